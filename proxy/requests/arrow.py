@@ -20,9 +20,9 @@ from contracts.limits import ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.commands import Caller
 from contracts.messages.lists import Texts, texts_in
 from contracts.money import DECIMALS
+from contracts.references import is_reference
 from proxy.answers.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
 from proxy.requests.columns import Strings, Transfers
-from proxy.requests.fields import is_reference
 
 _MESSAGES_MAX: Final = 1_000
 """Batches and dictionaries in a stream. Each takes pyarrow some microseconds, even an empty one."""

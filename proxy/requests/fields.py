@@ -22,6 +22,7 @@ from contracts.limits import (
 from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import Rank
 from contracts.money import AMOUNT_PATTERN, DECIMALS
+from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.requests.instants import INSTANT_PATTERN, parse_instant
 
 SEQUENCE_MAX: Final = 2**63 - 1
@@ -72,13 +73,13 @@ Reference = Annotated[
     str,
     Meta(
         description=(
-            f"A text for the statements of both sides: up to {REFERENCE_LENGTH_MAX} printable"
-            " characters."
+            f"A text for the statements of both sides: up to {REFERENCE_LENGTH_MAX} Unicode code"
+            " points, without control characters, line breaks or bidirectional overrides."
         ),
         examples=["Order 4711"],
         extra_json_schema={
             "maxLength": REFERENCE_LENGTH_MAX,
-            "pattern": r"^[^\x00-\x1f\x7f-\x9f]*$",
+            "pattern": REFERENCE_PATTERN,
         },
     ),
 ]
@@ -158,7 +159,10 @@ FIELD_FAULTS: Final = {
     "too_many_decimals": "has more decimals than the currency",
     "amount_too_large": f"must be at most {AMOUNT_MINOR_MAX} minor units",
     "amount_not_positive": "must be above zero",
-    "invalid_reference": f"must be up to {REFERENCE_LENGTH_MAX} printable characters in one line",
+    "invalid_reference": (
+        f"must be up to {REFERENCE_LENGTH_MAX} characters, without control characters, line breaks"
+        " or bidirectional overrides"
+    ),
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
     "invalid_instant": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
@@ -181,15 +185,9 @@ def _text(is_valid: Callable[[str], object], code: str) -> Callable[[str], str |
     return lambda text: text if is_valid(text) else invalid(code)
 
 
-_JOINERS: Final = {0x200C: None, 0x200D: None}
-
-
-def is_reference(text: str) -> bool:
-    """Return whether a text may be a transfer's reference: short, printable and in one line."""
-    if len(text) > REFERENCE_LENGTH_MAX:
-        return False
-    # Persian and Hindi words need the two joiners, and so do many emoji.
-    return text.isprintable() or text.translate(_JOINERS).isprintable()
+def _reference(text: str) -> str | InvalidValue:
+    problem = reference_problem(text)
+    return text if problem is None else InvalidValue("invalid_reference", problem)
 
 
 OWNER: Final = re.compile(_OWNER_PATTERN)
@@ -249,7 +247,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "currency": _text(DECIMALS.__contains__, "unknown_currency"),
     "amount": _checked_later,
     "overdraft_limit": _checked_later,
-    "reference": _text(is_reference, "invalid_reference"),
+    "reference": _reference,
     "owner": _text(OWNER.fullmatch, "invalid_owner"),
     "prefix": _IDENTIFIER,
     "status": _status,

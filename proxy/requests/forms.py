@@ -18,6 +18,7 @@ from contracts.identifiers import is_identifier
 from contracts.messages.commands import Caller, ChangeAccount, OpenAccount, Transfer
 from contracts.messages.queries import AccountAnswer
 from contracts.money import DECIMALS, AmountProblem, parse_amount
+from contracts.references import is_reference
 from proxy.answers.problems import INVALID_REQUEST, NOT_JSON, Problem
 from proxy.requests.examination import examine
 from proxy.requests.fields import (
@@ -29,7 +30,6 @@ from proxy.requests.fields import (
     Reference,
     Status,
     invalid,
-    is_reference,
 )
 
 _LIMIT: Final = "How far the balance may go below zero."

@@ -44,7 +44,8 @@ export class NewTransferView {
           ${amountField({ label: "Amount", name: "amount", value: amount })}
           ${currencyField(currency)}
         </div>
-        <label>Reference, for both statements <input name="reference" maxlength="140"></label>
+        <!-- No maxlength: it counts an emoji twice and silently truncates pasted text. -->
+        <label>Reference, for both statements <input name="reference"></label>
         <details><summary>More choices</summary>
           <label>If the accounts live in different partitions, keep them in step by
             <select name="way"><option value="">what the wallet is set to</option>

@@ -235,6 +235,9 @@ REFERENCES = [
     "\u00fcber \u20ac 5",
     "\u0645\u06cc\u200c\u062e\u0648\u0627\u0647\u0645",  # Persian with a joiner
     "\U0001f468\u200d\U0001f469\u200d\U0001f467" * 28,  # 140 characters of emoji
+    "\u5c71\u7530\u3000\u592a\u90ce",  # a Japanese name with an ideographic space
+    "10\u00a0000\u202f\u20ac",  # no-break spaces
+    "\U0001fae9",  # an emoji of Unicode 16, which Python 3.11 does not know
 ]
 
 

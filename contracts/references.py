@@ -1,0 +1,39 @@
+"""The validation rule for a transfer's reference.
+
+The forbidden characters are a fixed list. `str.isprintable` and `unicodedata` follow the Unicode
+version of the interpreter, so a reference would be valid on one server and invalid on another.
+"""
+
+import re
+from typing import Final
+
+from contracts.limits import REFERENCE_LENGTH_MAX
+
+UNSAFE_CHARACTERS: Final = (
+    r"\u0000-\u001f\u007f-\u009f"  # C0 and C1 controls: tab, newline, escape
+    r"\u2028\u2029"  # line and paragraph separators
+    r"\u202a-\u202e\u2066-\u2069"  # bidirectional embeddings, overrides and isolates
+)
+"""Characters that can alter how the surrounding text is displayed, as a regex character class."""
+
+REFERENCE_PATTERN: Final = f"^[^{UNSAFE_CHARACTERS}]*$"
+"""For JSON Schema. It omits surrogates, which in JavaScript would also match most emoji."""
+
+_FORBIDDEN: Final = re.compile(rf"[{UNSAFE_CHARACTERS}\ud800-\udfff]")
+
+
+def is_reference(text: str) -> bool:
+    """Return whether a text is a valid reference."""
+    return not text or (len(text) <= REFERENCE_LENGTH_MAX and _FORBIDDEN.search(text) is None)
+
+
+def reference_problem(text: str) -> str | None:
+    """Return why a text is not a valid reference, as the predicate of a sentence, or None."""
+    if len(text) > REFERENCE_LENGTH_MAX:
+        return f"must be at most {REFERENCE_LENGTH_MAX} characters, but has {len(text):,}"
+    if found := _FORBIDDEN.search(text):
+        return (
+            "must not contain control characters, line breaks or bidirectional overrides, but has"
+            f" U+{ord(found[0]):04X} at position {found.start() + 1}"
+        )
+    return None
