@@ -138,7 +138,7 @@ async def _submit(gateway: Gateway, command: Command, wait_ms: int) -> Result | 
     same = columns_of(
         [command] * times, [command.amount_minor] * times, command.coordination, command.caller
     )
-    listed = int((await gateway.submit_all(same, wait_ms=wait_ms))[-1])
+    listed = int((await gateway.submit_all(same, wait_ms=wait_ms)).codes[-1])
     result = None if listed == PENDING else await gateway.submit(command, wait_ms=wait_ms)
     if result is not None and not NOT_REMEMBERED & {listed, code_of(result)}:
         told = f"{command} in a list was answered {listed}, and alone {result}"

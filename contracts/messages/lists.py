@@ -180,6 +180,14 @@ class Outcomes(Exact, frozen=True):
         codes[codes == REPEATED] = np.frombuffer(self.first_codes, np.uint8)
         return codes.tobytes()
 
+    @property
+    def replayed(self) -> bytes:
+        """One byte per transfer: 1 if it was decided earlier, else 0. Empty if none was."""
+        if not self.first_codes:
+            return b""
+        is_replayed: NDArray[np.bool_] = np.frombuffer(self.codes, np.uint8) == REPEATED
+        return is_replayed.tobytes()
+
 
 def texts_in(letters: bytes, lengths: NDArray[Any]) -> Texts:
     """Split letters into texts of these lengths."""

@@ -28,13 +28,15 @@ class Result(Struct, frozen=True, array_like=True):
     does not know it."""
 
 
-class ListResult(Struct, frozen=True, array_like=True):
+class ListResult(Struct, frozen=True, array_like=True, omit_defaults=True):
     """The outcomes of one list of transfers."""
 
     first_number: int
     """Request number of the first transfer."""
     codes: bytes
     """See `lists.Outcomes.final_codes`."""
+    replayed: bytes = b""
+    """See `lists.Outcomes.replayed`."""
 
 
 def repeated_transfer(request_number: int, sequence: int) -> Result:

@@ -5,24 +5,25 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from proxy.answers.outcomes import BY_CODE, Codes
+from proxy.answers.outcomes import BY_CODE, BatchResult
 
 _PLACES: Final = np.zeros(256, np.int8)
 """For each code its place in `BY_CODE`."""
 _PLACES[list(BY_CODE)] = range(len(BY_CODE))
 
 
-def write_outcomes(transaction_ids: Any, codes: Codes) -> bytes:
-    """Return a stream with the columns `transaction_id`, `status` and `code`.
+def write_outcomes(transaction_ids: Any, result: BatchResult) -> bytes:
+    """Return a stream with the columns `transaction_id`, `status`, `code` and `replayed`.
 
     `transaction_ids` is an Arrow array of strings.
     """
-    places = pa.array(_PLACES[codes])
+    places = pa.array(_PLACES[result.codes])
     table = pa.table(
         {
             "transaction_id": transaction_ids,
             "status": _column("status", places),
             "code": _column("code", places),
+            "replayed": pa.array(result.replayed),
         }
     )
     stream = pa.BufferOutputStream()

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from http import HTTPStatus
-from typing import Annotated, Final, Literal, NotRequired, TypedDict
+from typing import Annotated, Final, Literal, NamedTuple, NotRequired, TypedDict
 
 import numpy as np
 from msgspec import Meta
@@ -25,6 +25,14 @@ PENDING: Final = 254
 INVALID: Final = 253
 
 
+class BatchResult(NamedTuple):
+    """The outcomes of a batch as columns, in request order."""
+
+    codes: Codes
+    replayed: NDArray[np.bool_]
+    """Whether each outcome is a replay of an earlier decision. False while it is pending."""
+
+
 class TransferOutcome(TypedDict):
     """The outcome of one transfer."""
 
@@ -39,6 +47,17 @@ class TransferOutcome(TypedDict):
                 " it."
             )
         ),
+    ]
+    replayed: NotRequired[
+        Annotated[
+            bool,
+            Meta(
+                description=(
+                    "`true` if the transfer had already been decided and this is a replay of its"
+                    " original outcome; absent otherwise. A replay moves no money."
+                )
+            ),
+        ]
     ]
     code: NotRequired[
         Annotated[str, Meta(description="Stable name of the reason, if it was not completed.")]
@@ -56,14 +75,25 @@ def code_of(result: Result | None) -> int:
     return COMPLETED if result.rejection is None else result.rejection
 
 
-def outcomes_of(transaction_ids: Iterable[str], codes: Iterable[int]) -> list[TransferOutcome]:
-    """Describe the outcomes of transfers."""
-    return [
+def outcome_of(transaction_id: str, result: Result | None) -> TransferOutcome:
+    """Describe the outcome of one transfer. `result` is None if it is not known."""
+    outcome: TransferOutcome = {**BY_CODE[code_of(result)], "transaction_id": transaction_id}
+    if result is not None and result.repeated:
+        outcome["replayed"] = True
+    return outcome
+
+
+def outcomes_of(transaction_ids: Iterable[str], result: BatchResult) -> list[TransferOutcome]:
+    """Describe the outcomes of a batch."""
+    outcomes: list[TransferOutcome] = [
         {**BY_CODE[code], "transaction_id": transaction_id}
         if code  # most are completed, and have less to copy
         else {"transaction_id": transaction_id, "status": "completed"}
-        for transaction_id, code in zip(transaction_ids, codes, strict=True)
+        for transaction_id, code in zip(transaction_ids, result.codes.tolist(), strict=True)
     ]
+    for index in np.flatnonzero(result.replayed).tolist():
+        outcomes[index]["replayed"] = True
+    return outcomes
 
 
 def refusal_of(transaction_id: str | None, problem: Problem) -> TransferOutcome:

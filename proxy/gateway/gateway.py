@@ -45,7 +45,7 @@ from contracts.messages.status import (
 )
 from contracts.partitioning import SlotMap
 from contracts.subjects import status_subject
-from proxy.answers.outcomes import PENDING, Codes
+from proxy.answers.outcomes import PENDING, BatchResult
 from proxy.answers.overview import GatewayStatus
 from proxy.answers.pace import Pace
 from proxy.answers.problems import Problem
@@ -124,7 +124,7 @@ class Gateway:
         self.pace.note(perf_counter() - began_s, completed=not is_refused, refused=is_refused)
         return result
 
-    async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> Codes:
+    async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
         """Send transfers in their order, and return their outcomes in the same order.
 
         An outcome is PENDING if it is not known within wait_ms, or if nothing could be sent. Its
@@ -144,7 +144,7 @@ class Gateway:
         completed = int(np.count_nonzero(codes == COMPLETED))
         refused = len(codes) - completed - int(np.count_nonzero(codes == PENDING))
         self.pace.note(perf_counter() - began_s, completed=completed, refused=refused)
-        return codes
+        return BatchResult(codes, outcomes.replayed & (codes != PENDING))
 
     async def _first_outcomes(
         self, repeats: Mapping[Name, int], until_s: float

@@ -129,6 +129,8 @@ class BulkOutcomes:
         """REPEATED for a transfer whose first outcome must be asked for."""
         self.sequences: Numbers = np.zeros(count, np.int64)
         """For each repeated transfer a sequence at which readers know its first outcome."""
+        self.replayed = np.zeros(count, np.bool_)
+        """Whether each transfer had been decided before."""
 
     def are_known(self, places: Numbers) -> bool:
         """Return whether all transfers at these places have an outcome."""
@@ -142,12 +144,17 @@ class BulkOutcomes:
         found = result.codes or bytes([COMPLETED]) * len(places)
         if len(found) != len(places) or found.translate(None, _CODES):
             return
+        if len(result.replayed) not in {0, len(places)}:
+            return
         codes = np.frombuffer(found, np.uint8)
         is_new = self.codes[places] == PENDING
         self.codes[places[is_new]] = codes[is_new]
+        if result.replayed:
+            self.replayed[places[is_new]] = np.frombuffer(result.replayed, np.uint8)[is_new]
 
     def note(self, place: int, result: Result | None) -> None:
         """Note the outcome of one transfer, unless it is known already."""
         if result is not None and self.codes[place] == PENDING:
             self.codes[place] = REPEATED if result.repeated else code_of(result)
             self.sequences[place] = result.sequence
+            self.replayed[place] = result.repeated

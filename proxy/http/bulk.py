@@ -10,7 +10,7 @@ import orjson
 from contracts.coordination import Coordination
 from contracts.limits import ARROW_BYTES_MAX, BODY_BYTES_MAX, BULK_BYTES_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Caller, Transfer
-from proxy.answers.outcomes import INVALID, Codes, TransferOutcome, outcomes_of, refusal_of
+from proxy.answers.outcomes import INVALID, BatchResult, TransferOutcome, outcomes_of, refusal_of
 from proxy.answers.problems import (
     BODY_TOO_LARGE,
     TOO_MANY_REQUESTS,
@@ -44,7 +44,7 @@ class _Given(NamedTuple):
     size: int
     """How many there are."""
     valid: Transfers
-    answer: Callable[[Codes], WholeResponse]
+    answer: Callable[[BatchResult], WholeResponse]
     """Makes the answer from the outcomes of the valid ones."""
 
 
@@ -87,8 +87,8 @@ async def _read_json(app: App, request: Request, coordination: Coordination) -> 
         transfers, refused = await _parse_each(items, coordination, caller)
     transaction_ids = [*map(bytes.decode, transfers.transaction_ids.tolist())]
 
-    def answer(codes: Codes) -> WholeResponse:
-        outcomes = _in_order(outcomes_of(transaction_ids, codes.tolist()), refused)
+    def answer(result: BatchResult) -> WholeResponse:
+        outcomes = _in_order(outcomes_of(transaction_ids, result), refused)
         if not is_lines:
             return json_response(200, outcomes)
         lines = [orjson.dumps(each, option=orjson.OPT_APPEND_NEWLINE) for each in outcomes]
@@ -117,9 +117,10 @@ def _parse_arrow(body: bytes, coordination: Coordination, caller: Caller | None)
         raise Problem(UNSUPPORTED_MEDIA_TYPE, _NO_ARROW) from None
     given = read_transfers(body, coordination, caller)
 
-    def answer(codes: Codes) -> WholeResponse:
-        every = np.full(len(given.is_valid), INVALID, np.uint8)
-        every[given.is_valid] = codes
+    def answer(result: BatchResult) -> WholeResponse:
+        size = len(given.is_valid)
+        every = BatchResult(np.full(size, INVALID, np.uint8), np.zeros(size, np.bool_))
+        every.codes[given.is_valid], every.replayed[given.is_valid] = result
         return WholeResponse(200, ARROW, write_outcomes(given.transaction_ids, every))
 
     return _Given(len(given.is_valid), given.valid, answer)

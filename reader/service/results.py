@@ -40,8 +40,8 @@ class ResultSender:
 
     def push_list(self, decided: DecidedList, journaled_us: int) -> None:
         """Send the outcomes of a list at the end of this turn, in a frame of their own."""
-        asked = decided.transfers
-        result = ListResult(asked.first_number, decided.outcomes.final_codes)
+        asked, outcomes = decided.transfers, decided.outcomes
+        result = ListResult(asked.first_number, outcomes.final_codes, outcomes.replayed)
         frame = ResultFrame([], journaled_us, self._now_us(), [result])
         self._lists.add(asked.sender_id, [frame])
 

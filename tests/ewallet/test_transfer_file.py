@@ -181,7 +181,8 @@ async def test_the_client_takes_tables_too(wallet: Wallet) -> None:
     async with WalletClient(wallet.url, timeout_s=20) as client:
         outcomes = [outcome async for outcome in client.transfer_many(table(21_000))]
         alone = [outcome async for outcome in client.transfer_many([payment("t0", "nobody")])]
-    assert outcomes[:2] == [*alone, {"transaction_id": "t1", "status": "completed"}]
+    assert alone == [{**outcomes[0], "replayed": True}]
+    assert outcomes[1] == {"transaction_id": "t1", "status": "completed"}
     assert len(outcomes) == 21_000
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from contracts.messages.commands import Command
 from contracts.messages.queries import Answer, Query
 from contracts.messages.results import Result
-from proxy.answers.outcomes import Codes
+from proxy.answers.outcomes import BatchResult
 from proxy.answers.problems import NO_ANSWER, Problem
 from proxy.answers.timing import Timing
 from proxy.gateway.gateway import Gateway
@@ -53,7 +53,7 @@ class TappedGateway(Gateway):
                 self._waits.discard(limit)
         return await super().submit(command, wait_ms=wait_ms, timing=timing)
 
-    async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> Codes:
+    async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
         """Send the transfers of a bulk request."""
         self.submitted += 1
         return await super().submit_all(transfers, wait_ms=wait_ms)

@@ -43,7 +43,7 @@ async def test_the_outcomes_of_a_list_are_pushed_as_one_result(tmp_path: Path) -
         await journals.append(writer.frames)
         await reader.reach(writer.tip.sequence)
         codes = bytes((COMPLETED, Rejection.INSUFFICIENT_FUNDS, COMPLETED, COMPLETED))
-        lists = [ListResult(5, b""), ListResult(6, codes)]
+        lists = [ListResult(5, b""), ListResult(6, codes, replayed=bytes((0, 0, 1, 0)))]
         await reader.pushes({"p1": writer.expected[1]["p1"]}, lists)
         page = await reader.ask(EntriesQuery("anna", 500))
         assert page == writer.books.entries("anna", 500, None, tip=writer.tip.sequence)

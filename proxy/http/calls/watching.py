@@ -7,7 +7,7 @@ from aiohttp import hdrs, web
 
 from contracts.limits import WAIT_MS_DEFAULT
 from proxy.access.identity import Identity, Scope
-from proxy.answers.outcomes import TransferOutcome, code_of, outcomes_of, refusal_of
+from proxy.answers.outcomes import TransferOutcome, outcome_of, refusal_of
 from proxy.answers.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UPGRADE_REQUIRED, Problem
 from proxy.http.app import App, Request
 from proxy.http.calls.call import Call, CallGroup, Reply
@@ -75,8 +75,7 @@ async def _make_transfer(app: App, message: bytes, identity: Identity) -> Transf
         result = await app.gateway.submit(transfer, wait_ms=WAIT_MS_DEFAULT)
     except Problem as problem:
         return refusal_of(transaction_id_in(message), problem)
-    (outcome,) = outcomes_of([transfer.transaction_id], [code_of(result)])
-    return outcome
+    return outcome_of(transfer.transaction_id, result)
 
 
 _FROM_CLIENT: Final = (Subscribe, Unsubscribe, SendTransfer, Ping)

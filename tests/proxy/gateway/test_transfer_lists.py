@@ -56,7 +56,7 @@ async def make(gateway: Gateway, *transfers: Transfer, wait_ms: int = WAIT_MS) -
     together = [*transfers, *others]
     amounts_minor = [each.amount_minor for each in together]
     listed = columns_of(together, amounts_minor, Coordination.TWO_PHASE_COMMIT, None)
-    codes = await gateway.submit_all(listed, wait_ms=wait_ms)
+    codes, _ = await gateway.submit_all(listed, wait_ms=wait_ms)
     return [int(code) for code in codes[: len(transfers)]]
 
 

@@ -63,8 +63,10 @@ async def test_each_transfer_has_an_outcome_of_its_own_and_a_repeat_gets_it_agai
     wallet: Wallet,
 ) -> None:
     table = pa.Table.from_pylist([item for item, _ in OUTCOMES])
-    for _ in range(2):
+    for replays in ([1], [0, 1, 3, 4, 7, 8]):
         outcomes = await send(wallet, table)
+        assert outcomes["replayed"].to_pylist() == [row in replays for row in range(len(table))]
+        outcomes = outcomes.drop_columns("replayed")
         assert outcomes.column_names == ["transaction_id", "status", "code"]
         assert [tuple(row.values()) for row in outcomes.to_pylist()] == [
             told for _, told in OUTCOMES

@@ -91,8 +91,21 @@ async def test_each_transfer_has_an_outcome_of_its_own_and_a_repeat_gets_it_agai
     expected = [(item["transaction_id"], outcome) for item, outcome in OUTCOMES]
     assert brief(outcomes) == expected
     assert await balance(wallet, "issuer") == "-2.00"
-    assert await send(wallet, items) == outcomes
+    assert [index for index, each in enumerate(outcomes) if "replayed" in each] == [1, 4]
+    never_decided = {"idempotency_conflict", "invalid_request"}
+    assert await send(wallet, items) == [
+        each if each.get("code") in never_decided else each | {"replayed": True}
+        for each in outcomes
+    ]
     assert await balance(wallet, "issuer") == "-2.00"
+
+
+@pytest.mark.parametrize("size", [4, 200], ids=["as single commands", "as columns"])
+async def test_outcomes_say_which_transfers_are_replays(wallet: Wallet, size: int) -> None:
+    items = [payment(f"t{number}") for number in range(size)]
+    assert not any("replayed" in each for each in await send(wallet, items[::2]))
+    outcomes = await send(wallet, items)
+    assert [each.get("replayed") for each in outcomes] == [True, None] * (size // 2)
 
 
 async def test_a_transfer_is_recognised_whichever_way_it_comes(wallet: Wallet) -> None:
@@ -145,7 +158,7 @@ async def test_a_malformed_transfer_is_refused_alone(
         assert (refused["transaction_id"], refused["status"]) == (transaction_id, "refused")
         assert refused["code"] == code
         assert field is None or field in {each["field"] for each in refused["errors"]}
-        assert completed == {"transaction_id": "good", "status": "completed"}
+        assert brief([completed]) == [("good", "completed")]
 
 
 async def test_the_answer_to_a_list_full_of_errors_is_not_longer_than_others(
@@ -189,7 +202,7 @@ async def test_the_largest_request_is_made_in_full(wallet: Wallet) -> None:
     outcomes = await send(wallet, items)
     assert brief(outcomes) == [(item["transaction_id"], "completed") for item in items]
     assert await balance(wallet, "ann") == "100.00"
-    assert await send(wallet, items[::-1]) == outcomes[::-1]
+    assert await send(wallet, items[::-1]) == [each | {"replayed": True} for each in outcomes[::-1]]
 
 
 async def test_transfers_between_partitions_wait_for_their_end() -> None:
@@ -239,7 +252,7 @@ async def test_single_requests_go_on_while_bulk_requests_wait(wallet: Wallet) ->
     assert (await single)["status"] == 201
     first, *others = await asyncio.gather(*waiting)
     assert {each["status"] for each in first} == {"completed"}
-    assert others == [first] * 7
+    assert [*map(brief, others)] == [brief(first)] * 7
 
 
 async def test_a_bulk_request_counts_as_many_requests(open_wallet: Any) -> None:

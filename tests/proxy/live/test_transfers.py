@@ -44,7 +44,7 @@ async def test_many_transfers_are_under_way_and_each_is_answered_by_its_id(
         assert answers.keys() == set(ids)
         assert {each["status"] for each in answers.values()} == {"completed"}
         await client.say(**payment("t1"))
-        assert await client.hear() == answers["t1"]
+        assert await client.hear() == answers["t1"] | {"replayed": True}
         assert (await client.subscribe("ann"))["balance"] == "600.00"
 
 
