@@ -13,6 +13,8 @@ from hypothesis import settings
 from simulation.loop import VirtualLoop
 from tests.steady_loop import SteadyLoop
 
+pytest_plugins = ["tests.retries"]
+
 settings.register_profile("without deadlines", deadline=None)
 settings.register_profile("inner loop", deadline=None, max_examples=5)
 settings.load_profile("without deadlines")

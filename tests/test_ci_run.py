@@ -1,10 +1,12 @@
-"""`.ci/run` ends the Docker engine that was started for it, and no other.
+"""`.ci/run` ends the Docker engine that was started for it, and no other. It retries only timeouts.
 
 The tools that it calls are scripts here, and the engine is a process that sleeps.
 """
 
 import os
+import re
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -52,6 +54,9 @@ class Machine:
             path.write_text(f"#!/bin/sh\n{text}")
             path.chmod(0o755)
         (folder / "clone").mkdir()
+
+    def replace_make(self, script: str) -> None:
+        (self._folder / "bin" / "make").write_text(f"#!/bin/sh\n{script}")
 
     def run(self, program: Path, *, fails: str = "", docker_host: str = "") -> int:
         """Run `.ci/run` and return its exit code."""
@@ -114,3 +119,69 @@ def test_an_engine_that_the_script_only_tells_of_goes_on(machine: Machine) -> No
 def test_where_an_engine_answers_none_is_started(machine: Machine) -> None:
     assert machine.run(RUN, docker_host="unix:///there") == 0
     assert machine.calls() == ["make test browser TESTS=server", f"make {LAST}"]
+
+
+FLAKY_TESTS: Final = """
+import asyncio, subprocess, pytest
+
+def during(first, second):
+    try:
+        raise first
+    finally:
+        raise second
+
+def fail(error):
+    raise error
+
+async def expire():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.wait_for(asyncio.Event().wait(), 0))
+
+def playwright_timeout():
+    from playwright.sync_api import TimeoutError
+    raise TimeoutError("no such button")
+
+DOUBLED = "money doubled"
+CASES = {
+    "timeout": lambda: fail(TimeoutError()),
+    "subprocess": lambda: fail(subprocess.TimeoutExpired("ewallet", 1)),
+    "task group": lambda: asyncio.run(expire()),
+    "playwright": playwright_timeout,
+    "assertion": lambda: fail(AssertionError(DOUBLED)),
+    "pytest.fail": lambda: pytest.fail(DOUBLED),
+    "other error": lambda: fail(KeyError()),
+    "message": lambda: fail(ValueError("TimeoutError: " + DOUBLED)),
+    "assertion after timeout": lambda: during(TimeoutError(), AssertionError(DOUBLED)),
+    "timeout after assertion": lambda: during(AssertionError(DOUBLED), TimeoutError()),
+    "timeout after group": lambda: during(ExceptionGroup("", [AssertionError()]), TimeoutError()),
+    "mixed group": lambda: fail(ExceptionGroup("", [TimeoutError(), KeyError()])),
+    "timeout in teardown": lambda: fail(AssertionError(DOUBLED)),
+    "assertion in teardown": lambda: fail(TimeoutError()),
+}
+TEARDOWNS = {"timeout in teardown": TimeoutError(), "assertion in teardown": AssertionError()}
+
+@pytest.mark.parametrize("case", [*CASES])
+def test_fails_once(case, request):
+    if case in TEARDOWNS:
+        error = TEARDOWNS.pop(case)
+        request.addfinalizer(lambda: fail(error))
+    CASES.pop(case, lambda: print("passed on retry:", case))()
+"""
+
+
+def test_only_timeouts_are_retried_and_any_other_failure_fails_the_build(
+    machine: Machine, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """Every case fails once, and would pass on a retry."""
+    (tmp_path / "clone" / "test_flaky.py").write_text(FLAKY_TESTS)
+    machine.replace_make(
+        f"PYTHONPATH='{RUN.parent.parent}' PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 '{sys.executable}'"
+        " -m pytest -p rerunfailures -p tests.conftest -p asyncio -s --tb=no --max-suite-reruns 99"
+    )
+    assert machine.run(RUN, docker_host="unix:///there") != 0
+    assert re.findall("passed on retry: (.*)", capfd.readouterr().out) == [
+        "timeout",
+        "subprocess",
+        "task group",
+        "playwright",
+    ]

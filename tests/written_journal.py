@@ -82,9 +82,9 @@ def _await_listener(port: int) -> None:
     while True:
         try:
             socket.create_connection(("127.0.0.1", port), timeout=DEADLINE_S).close()
-        except ConnectionRefusedError:
+        except ConnectionRefusedError as error:
             if time.monotonic() > deadline:
-                raise
+                raise TimeoutError(f"nothing listens on port {port}") from error
             time.sleep(0.01)
         else:
             return

@@ -142,7 +142,8 @@ class Cluster:
             with suppress(AssertionError):  # it is away itself, or something else still is
                 self._docker("exec", self._name(proxy), "python", "-IS", "-c", _READY)
                 return
-            assert time.monotonic() < deadline_s, self.logs()
+            if time.monotonic() > deadline_s:
+                raise TimeoutError(self.logs())
             time.sleep(0.2)
 
     def is_healthy(self, server: str) -> bool:

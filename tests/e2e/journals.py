@@ -104,7 +104,13 @@ def assert_all_whole_and_equal(cluster: Cluster) -> None:
         is_whole = not any(copy.lost for each in found.values() for copy in each.values())
         if is_whole and found[NATS[0]] == found[NATS[1]] == found[NATS[2]]:
             return
-        assert time.monotonic() < deadline_s, found
+        if time.monotonic() > deadline_s:
+            # Lag is a timeout. Damage, or two hashes at one sequence, is a failure.
+            assert is_whole, found
+            for stream in found[NATS[0]]:
+                tips = {(each[stream].sequence, each[stream].hash) for each in found.values()}
+                assert len(tips) == len(dict(tips)), found
+            raise TimeoutError(found)
         time.sleep(0.5)
 
 

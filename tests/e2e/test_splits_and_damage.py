@@ -111,5 +111,6 @@ def told_to_lack(cluster: Cluster, server: str, streams: list[str]) -> None:
         told = [line for line in logs.splitlines() if f"//{server}:" in line and " lost " in line]
         if all(any(f" {stream}," in line for line in told) for stream in streams):
             return
-        assert time.monotonic() < deadline_s, logs
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(logs)
         time.sleep(0.5)

@@ -25,7 +25,8 @@ def await_touch(ready: Path, than_ns: int) -> int:
     """Wait for the next touch of the file, and return its time."""
     deadline = time.monotonic() + DEADLINE_S
     while not ready.exists() or ready.stat().st_mtime_ns <= than_ns:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"{ready} was not touched")
         time.sleep(0.02)
     return ready.stat().st_mtime_ns
 

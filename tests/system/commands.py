@@ -29,8 +29,10 @@ def run(*words: object, stdin: str = "", **settings: str) -> subprocess.Complete
             timeout=COMMAND_S_MAX,
             check=False,
         )
-        if ended.returncode != 1 or time.monotonic() > deadline_s:
+        if ended.returncode != 1:
             return ended
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(ended.stderr)
 
 
 def ewallet(*words: object, stdin: str = "", **settings: str) -> str:

@@ -85,7 +85,9 @@ class Stack:
         """Kill all processes at once, as a power cut would."""
         self.stop(signal.SIGKILL)
         deadline = time.monotonic() + STOP_S_MAX
-        while _holders(self.data) and time.monotonic() < deadline:
+        while holders := _holders(self.data):
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"processes {holders} outlived the wallet")
             time.sleep(0.02)
 
     def pids(self, role: str) -> list[int]:

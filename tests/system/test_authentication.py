@@ -125,6 +125,7 @@ def test_clients_do_what_their_keys_allow_until_these_are_revoked(wallet: Stack)
     said(wallet, f"keys revoke {ann.split('_')[1]}")
     deadline = time.monotonic() + DEADLINE_S
     while "(unauthenticated)" not in ewallet(wallet, "balance ann", ann).output:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimeoutError("the revoked key is still accepted")
     assert "no key" in ewallet(wallet, f"keys revoke {ann.split('_')[1]}").output
     said(wallet, "transfer bank ann 1.00 USD", bank)

@@ -80,6 +80,8 @@ def _restore_twice(file: Path, new: Stack) -> None:
         while not _is_begun(new.data) and time.monotonic() < deadline:
             time.sleep(0.005)
         restoring.kill()
+    if not _is_begun(new.data):
+        raise TimeoutError("the restore did not begin")
     assert "run it again with the same file" in new.refuses_to_start()
     ewallet(*command)
     assert "There is a wallet already" in run(*command).stderr

@@ -91,7 +91,8 @@ def until_grown(file: Path, following: subprocess.Popen[bytes], *, above: int) -
     deadline_s = time.monotonic() + WAIT_S_MAX
     while file.stat().st_size <= above:
         assert following.poll() is None, following.communicate()
-        assert time.monotonic() < deadline_s
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(f"{file} did not grow")
         time.sleep(0.05)
 
 

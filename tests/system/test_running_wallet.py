@@ -241,7 +241,8 @@ def test_the_terminal_tells_of_a_child_that_died_and_of_its_return(
     deadline_s = time.monotonic() + RUN_S_MAX
     told = rf"(?s){role}\S* was killed by SIGKILL and is restarted.*{role}\S* is ready again"
     while not re.search(told, wallet.errors()[before:]):
-        assert time.monotonic() < deadline_s, wallet.errors()[before:]
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(wallet.errors()[before:])
         time.sleep(0.05)
 
 

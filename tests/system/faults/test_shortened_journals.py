@@ -101,7 +101,8 @@ def _await_parts(folder: Path, count: int) -> list[Path]:
     """Return the parts in a folder when there are `count` of them."""
     deadline = time.monotonic() + STALL_S_MAX
     while len(parts := list(folder.glob("*/*[0-9]"))) < count:
-        assert time.monotonic() < deadline
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"{folder} has {len(parts)} of {count} parts")
         time.sleep(0.01)
     return parts
 
