@@ -4,8 +4,8 @@ from collections import Counter
 from typing import Final
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
+from contracts.protocols import WAYS
 from simulation.processes import WriterProcess
-from writer.core.coordination import WAYS
 from writer.core.coordinator import Coordinator
 from writer.core.idempotency import KnownOutcomes
 

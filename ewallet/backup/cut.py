@@ -27,8 +27,8 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import DecidedList, EventFrame
-from writer.core.coordination import GIVING_UP, MOVES, WAYS
-from writer.core.coordination.lifecycle import FINAL, Phase
+from contracts.protocols import GIVING_UP, MOVES, WAYS
+from contracts.protocols.lifecycle import FINAL, Phase
 
 _CoordinatorsEvent = CoordinationBegun | StepAnswerRecorded | CoordinationTimedOut
 _SharedEvent = TransferStarted | TransferFinished | StepTaken | StepRefused | _CoordinatorsEvent

@@ -1,7 +1,7 @@
 """Writer and reader each define which amounts a step moves. Both definitions must agree."""
 
+from contracts.protocols import MOVES
 from reader.core.coordinated import POSTED_BY_OUTCOME, POSTED_BY_STEP
-from writer.core.coordination import MOVES
 
 
 def test_the_reader_posts_what_the_writer_moves() -> None:

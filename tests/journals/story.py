@@ -10,9 +10,9 @@ from contracts.messages.commands import AccountStatus, Caller, ClosePast, OpenAc
 from contracts.messages.events import Event, TransferRejected
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.parties import COORDINATOR
+from contracts.protocols import WAYS
 from contracts.rejections import Rejection
 from tests.writer.world import COORDINATED, World, changed, transfer
-from writer.core.coordination import WAYS
 
 ANN: Final = Caller("ann", may_debit_any=False)
 BEN: Final = Caller("https://idp.example#ben", may_debit_any=False)

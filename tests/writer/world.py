@@ -17,9 +17,9 @@ from contracts.messages.lists import TransferList
 from contracts.messages.steps import StepMessage, TakeStep, Tick
 from contracts.parties import COORDINATOR, parties
 from contracts.partitioning import SlotMap
+from contracts.protocols import WAYS
 from contracts.rejections import Rejection
 from tests.transfer_lists import queued
-from writer.core.coordination import WAYS
 from writer.core.coordinator import Coordinator
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedFrame

@@ -27,9 +27,9 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
 from contracts.parties import COORDINATOR
 from contracts.partitioning import SlotMap
+from contracts.protocols import WAYS
+from contracts.protocols.lifecycle import Phase
 from contracts.rejections import Rejection
-from writer.core.coordination import WAYS
-from writer.core.coordination.lifecycle import Phase
 from writer.core.idempotency import Contents, KnownOutcomes
 from writer.core.rules import Message, Outgoing
 from writer.core.sides import (

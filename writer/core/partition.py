@@ -42,10 +42,10 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
 from contracts.parties import COORDINATOR
 from contracts.partitioning import SlotMap
+from contracts.protocols import WAYS
+from contracts.protocols.lifecycle import SideState
 from contracts.rejections import NOT_REMEMBERED, Rejection
 from writer.core.accounts import Accounts, Terms
-from writer.core.coordination import WAYS
-from writer.core.coordination.lifecycle import SideState
 from writer.core.idempotency import KnownOutcomes
 from writer.core.rejections import rejection_of_move, rejection_within
 from writer.core.rules import Blocked, Message, Outgoing

@@ -6,9 +6,9 @@ The checks run in the order of the Rejection enum, and the first one that fails 
 from typing import Final
 
 from contracts.messages.commands import AccountStatus, Transfer
+from contracts.protocols.lifecycle import Move
 from contracts.rejections import Rejection
 from writer.core.accounts import Accounts
-from writer.core.coordination.lifecycle import Move
 
 _OPEN: Final = AccountStatus.OPEN  # an enum's members cost more to look up
 _CLOSED: Final = AccountStatus.CLOSED

@@ -1,7 +1,7 @@
 """One partition's sides of transfers to and from other partitions.
 
-Owns unfinished sides, holds and locks. The tables of `coordination` say what steps do to them.
-Knows neither order nor time: partition and machine settle those.
+Owns unfinished sides, holds and locks. The tables of `contracts.protocols` say what steps do to
+them. Knows neither order nor time: partition and machine settle those.
 """
 
 from collections.abc import Iterator
@@ -22,10 +22,10 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.steps import StepAnswered, TakeStep
+from contracts.protocols import GIVING_UP, MOVES, TAKEN_BEFORE, WAYS
+from contracts.protocols.lifecycle import FINAL, Move, SideState
 from contracts.rejections import Rejection
 from writer.core.accounts import Accounts
-from writer.core.coordination import GIVING_UP, MOVES, TAKEN_BEFORE, WAYS
-from writer.core.coordination.lifecycle import FINAL, Move, SideState
 from writer.core.idempotency import Contents, KnownOutcomes, Naming
 from writer.core.rejections import rejection_of_move
 from writer.core.rules import Blocked

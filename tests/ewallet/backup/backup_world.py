@@ -18,13 +18,13 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import decode_event_frame
 from contracts.parties import parties, party_name
+from contracts.protocols import WAYS
 from contracts.rejections import NOT_REMEMBERED
 from ewallet.backup.cut import Cut
 from ewallet.backup.file import BackupWriter, End, Header, Reached
 from ewallet.backup.reading import JournalReading
 from ewallet.backup.taking import merge
 from tests.writer.world import World, shake, transfer
-from writer.core.coordination import WAYS
 from writer.core.machine import Decision
 
 PARTITIONS = 3

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from contracts.coordination import Coordination
 from contracts.parties import parties
+from contracts.protocols import WAYS
 from tests.drawing import examples
 from tests.ewallet.backup.backup_world import (
     PARTITIONS,
@@ -20,7 +21,6 @@ from tests.ewallet.backup.backup_world import (
     tips,
 )
 from tests.writer.world import opened, transfer
-from writer.core.coordination import WAYS
 
 
 @examples(25)

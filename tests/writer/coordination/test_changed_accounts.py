@@ -5,9 +5,9 @@ import pytest
 from contracts.coordination import Coordination, Step
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChangeRejected, TransferRejected
+from contracts.protocols import WAYS
 from contracts.rejections import Rejection
 from tests.writer.world import World, changed, opened, outcomes, transfer
-from writer.core.coordination import WAYS
 
 ALL_WAYS = pytest.mark.parametrize("way", WAYS)
 OPEN, FROZEN, CLOSED = AccountStatus

@@ -18,10 +18,10 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.parties import COORDINATOR
+from contracts.protocols import WAYS
 from contracts.rejections import Rejection
 from tests.drawing import examples
 from tests.writer.world import World, opened, outcomes, shake, transfer
-from writer.core.coordination import WAYS
 
 ALL_WAYS = pytest.mark.parametrize("way", WAYS)
 

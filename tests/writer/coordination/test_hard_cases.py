@@ -26,9 +26,9 @@ from contracts.messages.events import (
 from contracts.messages.frames import EVENT_FRAME
 from contracts.messages.steps import StepAnswered, TakeStep, Tick
 from contracts.parties import COORDINATOR
+from contracts.protocols import WAYS
 from contracts.rejections import Rejection
 from tests.writer.world import COORDINATED, World, opened, outcomes, transfer
-from writer.core.coordination import WAYS
 from writer.core.sides import content_of
 
 

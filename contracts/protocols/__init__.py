@@ -7,10 +7,10 @@ Partitions, the coordinator, backups and tests read the same tables.
 from typing import Final
 
 from contracts.coordination import Coordination
-from writer.core.coordination.lifecycle import FINAL, Moves, SideState
-from writer.core.coordination.saga import CHOREOGRAPHY, ORCHESTRATION
-from writer.core.coordination.tcc import TCC
-from writer.core.coordination.two_phase_commit import TWO_PHASE_COMMIT
+from contracts.protocols.lifecycle import FINAL, Moves, SideState
+from contracts.protocols.saga import CHOREOGRAPHY, ORCHESTRATION
+from contracts.protocols.tcc import TCC
+from contracts.protocols.two_phase_commit import TWO_PHASE_COMMIT
 
 WAYS: Final = {
     Coordination.CHOREOGRAPHY: CHOREOGRAPHY,

@@ -13,7 +13,7 @@ its answer when the payee has the money.
 from typing import Final
 
 from contracts.coordination import Step
-from writer.core.coordination.lifecycle import FINISHED, Move, SideState, Stage, Way
+from contracts.protocols.lifecycle import FINISHED, Move, SideState, Stage, Way
 
 TCC: Final = Way(
     start=Move(SideState.STARTED),

@@ -12,7 +12,7 @@ payee's side commits first: when the client gets its answer, the payee has the m
 from typing import Final
 
 from contracts.coordination import Step
-from writer.core.coordination.lifecycle import FINISHED, Move, SideState, Stage, Way
+from contracts.protocols.lifecycle import FINISHED, Move, SideState, Stage, Way
 
 _DEBIT: Final = (Step.PREPARE_DEBIT,)
 _CREDIT: Final = (Step.PREPARE_CREDIT,)

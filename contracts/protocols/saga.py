@@ -14,7 +14,7 @@ With orchestration, the coordinator asks for the same steps, one after the other
 from typing import Final
 
 from contracts.coordination import Step
-from writer.core.coordination.lifecycle import FINISHED, Move, Moves, SideState, Stage, Way
+from contracts.protocols.lifecycle import FINISHED, Move, Moves, SideState, Stage, Way
 
 _TAKE_FROM_PAYER: Final = Move(SideState.DEBITED, posted=-1, incoming=+1, may_be_refused=True)
 

@@ -2,9 +2,8 @@
 
 from contracts import coordination
 from contracts.coordination import Step
-from tests.writer.world import COORDINATED
-from writer.core.coordination import GIVING_UP, MOVES, WAYS
-from writer.core.coordination.lifecycle import FINAL, FINISHED, SideState
+from contracts.protocols import GIVING_UP, MOVES, WAYS
+from contracts.protocols.lifecycle import FINAL, FINISHED, SideState
 
 HOLD_ENDED = (Step.CONFIRM_DEBIT,)
 """The step that is refused if the payer's hold has expired."""
@@ -12,7 +11,7 @@ HOLD_ENDED = (Step.CONFIRM_DEBIT,)
 
 def test_every_stage_leads_to_the_end_and_says_what_follows_a_refusal() -> None:
     refusable = {step for (_, step), move in MOVES.items() if move.may_be_refused}
-    for way in COORDINATED:
+    for way in coordination.COORDINATED:
         stages, ends = WAYS[way].stages, {FINISHED}
         for _ in stages:
             ends |= {name for name, stage in stages.items() if stage.then in ends}
