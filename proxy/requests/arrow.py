@@ -1,11 +1,12 @@
 """The transfers in an Arrow stream. Importing this module needs pyarrow, which is optional.
 
-Clients can send any bytes. So this module first checks all lengths and offsets that pyarrow would
-trust. Then it checks each value, with the same rules as in JSON.
+Clients can send any bytes, and memory and CPU time must stay proportional to their number. So the
+message headers are checked first, then all lengths and offsets that pyarrow would trust, and then
+each value, with the same rules as in JSON.
 """
 
-import struct
 from collections.abc import Callable
+from itertools import groupby
 from typing import Any, Final
 
 import numpy as np
@@ -22,20 +23,8 @@ from contracts.messages.lists import Texts, texts_in
 from contracts.money import DECIMALS
 from contracts.references import is_reference
 from proxy.answers.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
+from proxy.requests.arrow_messages import NotArrow, check_messages
 from proxy.requests.columns import Strings, Transfers
-
-_MESSAGES_MAX: Final = 1_000
-"""Batches and dictionaries in a stream. Each takes pyarrow some microseconds, even an empty one."""
-
-_HEAD_BYTES_MAX: Final = 64 * 1_024
-"""Size of the schema and of each batch's head, which have a few hundred bytes."""
-
-_DICTIONARY_MAX: Final = 10 * ARROW_TRANSFERS_MAX
-"""Values in the dictionaries of all batches of a column."""
-
-
-class NotArrow(Exception):
-    """The body is no stream of transfers. The message says why."""
 
 
 class ArrowTransfers(Struct, frozen=True):
@@ -54,23 +43,31 @@ def read_transfers(
     """Return the transfers in a stream. Raise Problem if it can't be read."""
     try:
         table = _read(body)
-        if table.num_rows > ARROW_TRANSFERS_MAX:
-            raise Problem(BODY_TOO_LARGE)
-        table.validate(full=True)
-        checked = pa.table({name: _RULES[name](table[name]) for name in table.column_names})
+        columns = {name: _combined(table[name]) for name in table.column_names}
+        checked = pa.table({name: rule(columns[name]) for name, rule in _RULES.items()})
+        masks = [column.is_valid().to_numpy() for column in checked.columns]
+        references = None
+        if "reference" in columns:
+            references, mask = _references(columns["reference"])
+            masks.append(mask)
     except (NotArrow, pa.ArrowException, OSError, UnicodeDecodeError) as error:
         why = str(error).partition("\n")[0]
         raise Problem(NOT_ARROW, f"{NOT_ARROW.detail} The error: {why}.") from None
+    is_valid = np.logical_and.reduce(masks)
+    valid = checked
+    if not is_valid.all():
+        valid = checked.filter(is_valid)
+        references = None if references is None else references[is_valid]
     return ArrowTransfers(
         transaction_ids=checked["transaction_id"].combine_chunks(),
-        is_valid=np.logical_and.reduce(
-            [column.is_valid().to_numpy() for column in checked.columns]
-        ),
-        valid=_columns(checked.drop_null(), coordination, caller),
+        is_valid=is_valid,
+        valid=_columns(valid, references, coordination, caller),
     )
 
 
-def _columns(table: Any, coordination: Coordination, caller: Caller | None) -> Transfers:
+def _columns(
+    table: Any, references: Strings | None, coordination: Coordination, caller: Caller | None
+) -> Transfers:
     both = [table[name].combine_chunks() for name in ("from_account_id", "to_account_id")]
     accounts = pa.concat_arrays(both).dictionary_encode()
     sides = accounts.indices.to_numpy().astype(np.int64)
@@ -83,7 +80,7 @@ def _columns(table: Any, coordination: Coordination, caller: Caller | None) -> T
         currency_codes=_strings(currencies.dictionary),
         currencies=currencies.indices.to_numpy().astype(np.int64),
         transaction_ids=_texts(table["transaction_id"]),
-        references=_strings(table["reference"]) if "reference" in table.column_names else None,
+        references=references,
         coordination=coordination,
         caller=caller,
     )
@@ -116,31 +113,28 @@ def _currencies(texts: Any) -> Any:
     return pc.is_in(texts, value_set=pa.array(DECIMALS, texts.type))
 
 
-def _references(texts: Any) -> Any:
-    different = texts.dictionary_encode()
-    known = [text is not None and is_reference(text) for text in different.dictionary.to_pylist()]
-    return pa.array(known, pa.bool_()).take(different.indices)
+def _references(texts: Any) -> tuple[Strings, NDArray[np.bool_]]:
+    """Return each row's reference (empty for null), and whether it is valid.
+
+    Rows with the same reference share one `str`, because a dictionary-encoded row may take one byte
+    of the body and stand for 560.
+    """
+    encoded = texts.dictionary_encode()
+    distinct = [*(text or "" for text in encoded.dictionary.to_pylist()), ""]
+    indices = encoded.indices.cast(pa.int64()).fill_null(len(distinct) - 1).to_numpy()
+    return np.array(distinct, object)[indices], np.array([*map(is_reference, distinct)])[indices]
 
 
 def _checked(is_valid: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Return a function that makes plain strings of a column, with null for invalid ones."""
 
     def check(texts: Any) -> Any:
-        if isinstance(texts, pa.ChunkedArray):
-            texts = texts.combine_chunks()
         if isinstance(texts, pa.DictionaryArray):
-            if len(texts.dictionary) > ARROW_TRANSFERS_MAX:
-                raise NotArrow("a dictionary has more values than a list may have transfers")
             # Invalid values are gone before the column is expanded, so it can't get large.
             return check(texts.dictionary).take(texts.indices)
         return _valid(texts, is_valid(texts)).cast(pa.string())
 
     return check
-
-
-def _references_or_none(texts: Any) -> Any:
-    """Return plain strings, empty for null: such a transfer has no reference."""
-    return pc.if_else(texts.is_null(), "", _checked(_references)(texts))
 
 
 def _amounts(column: Any) -> Any:
@@ -159,9 +153,8 @@ _RULES: Final[dict[str, Callable[[Any], Any]]] = {
     "to_account_id": _checked(_identifiers),
     "amount_minor": _amounts,
     "currency": _checked(_currencies),
-    "reference": _references_or_none,
 }
-_OPTIONAL: Final = {"reference"}
+_COLUMNS: Final = {*_RULES, "reference"}
 
 
 # --- the stream ---
@@ -169,21 +162,20 @@ _OPTIONAL: Final = {"reference"}
 
 def _read(body: bytes) -> Any:
     """Return a table whose columns have the right types. Its values are not validated yet."""
-    _check_messages(body)
+    check_messages(body)
     options = pa.ipc.IpcReadOptions(use_threads=False)
     with pa.ipc.open_stream(body, options=options) as reader:
         _check_schema(reader.schema)
         table = reader.read_all()
     table.validate()
-    encoded = [column for column in table.columns if pa.types.is_dictionary(column.type)]
-    if any(sum(len(part.dictionary) for part in each.chunks) > _DICTIONARY_MAX for each in encoded):
-        raise NotArrow("its dictionaries are too large")
+    if table.num_rows > ARROW_TRANSFERS_MAX:
+        raise Problem(BODY_TOO_LARGE)
     return table
 
 
 def _check_schema(schema: Any) -> None:
     names = schema.names
-    if len(set(names)) < len(names) or not _RULES.keys() - _OPTIONAL <= set(names) <= _RULES.keys():
+    if len(set(names)) < len(names) or not _RULES.keys() <= set(names) <= _COLUMNS:
         raise NotArrow(f"its columns are {', '.join(names)[:200]}")
     for field in schema:
         kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
@@ -192,51 +184,31 @@ def _check_schema(schema: Any) -> None:
             raise NotArrow(f"the column {field.name} is of type {str(field.type)[:50]}")
 
 
-def _check_messages(body: bytes) -> None:
-    for number, message in enumerate(pa.ipc.MessageReader.open_stream(body)):
-        if number >= _MESSAGES_MAX:
-            raise NotArrow("it has too many batches")
-        if message.metadata.size > _HEAD_BYTES_MAX:
-            raise NotArrow("the head of a batch is too large")
-        try:
-            growth = _growth(message.metadata.to_pybytes())
-        except (struct.error, IndexError):
-            raise NotArrow("the head of a batch is damaged") from None
-        if growth:
-            raise NotArrow(f"it {growth}")
+def _combined(column: Any) -> Any:
+    """Validate the chunks of a column, and return them as one array."""
+    if not pa.types.is_dictionary(column.type):
+        column.validate(full=True)
+        return column.combine_chunks()
+    # pyarrow would validate and unify a dictionary once for every batch that uses it.
+    kind = column.type
+    dictionaries, indices, offset = [pa.array([], kind.value_type)], [pa.array([], pa.int64())], 0
+    for _, group in groupby(column.chunks, _dictionary_identity):
+        chunks = list(group)
+        own = pa.chunked_array([chunk.indices for chunk in chunks])
+        own.validate(full=True)
+        run = pa.DictionaryArray.from_arrays(own.combine_chunks(), chunks[0].dictionary)
+        run.validate(full=True)
+        dictionaries.append(run.dictionary)
+        indices.append(pc.add(run.indices.cast(pa.int64()), pa.scalar(offset, pa.int64())))
+        offset += len(run.dictionary)
+    values, rows = pa.concat_arrays(dictionaries), pa.concat_arrays(indices)
+    if len(values) > len(rows):  # values that no row uses are not worth checking
+        used = rows.dictionary_encode()
+        values, rows = values.take(used.dictionary), used.indices
+    return pa.DictionaryArray.from_arrays(rows, values)
 
 
-_DICTIONARY_BATCH: Final = 2
-_RECORD_BATCH: Final = 3
-
-
-def _growth(head: bytes) -> str:
-    """Return what could make a message far larger in memory, empty if nothing does.
-
-    Compressed buffers could expand to any size. After each delta, pyarrow copies the dictionary
-    before it. pyarrow can't refuse them, so this reads the FlatBuffers tables `DictionaryBatch` and
-    `RecordBatch`. Raise struct.error or IndexError if the head is damaged.
-    """
-    message = _target(head, 0)
-    kind, content = head[_field(head, message, 1)], _target(head, _field(head, message, 2))
-    if kind == _DICTIONARY_BATCH:
-        is_delta = _field(head, content, 2)
-        if is_delta and head[is_delta]:
-            return "adds to a dictionary"
-        content = _target(head, _field(head, content, 1))
-    has_buffers = kind in {_DICTIONARY_BATCH, _RECORD_BATCH}
-    return "is compressed" if has_buffers and _field(head, content, 3) else ""
-
-
-def _field(head: bytes, table: int, number: int) -> int:
-    """Return the place of a field of a FlatBuffers table, 0 if it is not there."""
-    fields = table - int(struct.unpack_from("<i", head, table)[0])
-    (size,) = struct.unpack_from("<H", head, fields)
-    if 4 + 2 * number >= size:
-        return 0
-    (offset,) = struct.unpack_from("<H", head, fields + 4 + 2 * number)
-    return table + int(offset) if offset else 0
-
-
-def _target(head: bytes, place: int) -> int:
-    return place + int(struct.unpack_from("<I", head, place)[0])
+def _dictionary_identity(chunk: Any) -> tuple[int, list[int]]:
+    """Return a key that is the same for the batches that share a dictionary in memory."""
+    dictionary = chunk.dictionary
+    return len(dictionary), [buffer.address for buffer in dictionary.buffers() if buffer]

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import struct
+import tracemalloc
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -16,6 +19,7 @@ from contracts.limits import ARROW_TRANSFERS_MAX
 from contracts.messages.commands import Transfer
 from proxy.answers.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
 from proxy.requests.arrow import ArrowTransfers, read_transfers
+from proxy.requests.arrow_messages import NotArrow, check_messages
 from proxy.requests.forms import parse_transfer
 
 WAY = Coordination.TCC
@@ -165,9 +169,118 @@ def test_a_long_text_that_is_used_often_takes_no_memory() -> None:
     assert not found.is_valid.any()
 
 
-MANY = pa.DictionaryArray.from_arrays(
-    pa.array([0, 1], pa.int32()), [f"{number}" for number in range(ARROW_TRANSFERS_MAX + 1)]
+def test_values_that_no_row_uses_are_ignored() -> None:
+    many = pa.DictionaryArray.from_arrays(
+        pa.array([7, None], pa.int32()), [f"{number}" for number in range(ARROW_TRANSFERS_MAX + 1)]
+    )
+    found = read(stream(ENCODED.set_column(5, "reference", many)))
+    assert [command.reference for command in commands(found)] == ["7", ""]
+
+
+def test_each_batch_is_read_with_its_own_dictionary() -> None:
+    tables = [
+        PLAIN.set_column(5, "reference", pa.array(texts).dictionary_encode())
+        for texts in (["a", "b"], ["a", "b"], ["c", "a"], ["d", "d"])
+    ]
+    found = read(stream(pa.concat_tables(tables)))
+    assert "".join(command.reference for command in commands(found)) == "ababcadd"
+
+
+def test_the_metadata_of_pandas_and_the_framing_of_old_writers_are_accepted() -> None:
+    table = PLAIN.replace_schema_metadata({"pandas": "x" * 5_000, "": ""})
+    assert read(stream(table, use_legacy_format=True)).is_valid.all()
+
+
+def with_shared_offsets(body: bytes, count: int) -> bytes:
+    """Make all offsets of the first FlatBuffers vector with this length point to one object."""
+    start = body.index(struct.pack("<I", count)) + 4
+    target = start + struct.unpack_from("<I", body, start)[0]
+    offsets = [target - position for position in range(start, start + 4 * count, 4)]
+    return body[:start] + struct.pack(f"<{count}I", *offsets) + body[start + 4 * count :]
+
+
+def with_batch_metadata(metadata: dict[str, str], **options: Any) -> bytes:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, PLAIN.schema, options=pa.ipc.IpcWriteOptions(**options)) as writer:
+        writer.write_batch(PLAIN.to_batches()[0], custom_metadata=metadata)
+    return bytes(sink.getvalue())
+
+
+def with_currency_field(field: pa.Field) -> bytes:
+    return bytes(PLAIN.schema.set(4, field).serialize())
+
+
+PAIRS = {"long": "x" * 30_000} | {f"{number}": "" for number in range(776)}
+FIELDS = [pa.field(name, pa.null()) for name in ["x" * 20_000, *[""] * 776]]
+SHARED = {
+    "schema metadata": stream(PLAIN.replace_schema_metadata(PAIRS)),
+    "field metadata": with_currency_field(pa.field("currency", pa.string(), metadata=PAIRS)),
+    "message metadata": with_batch_metadata(PAIRS),
+    "fields": bytes(pa.schema(FIELDS).serialize()),
+    "children": with_currency_field(pa.field("currency", pa.struct(FIELDS))),
+}
+
+
+@pytest.mark.parametrize(
+    ("vector", "why"),
+    [
+        ("schema metadata", "its metadata is larger than the header"),
+        ("field metadata", "its metadata is larger than the header"),
+        ("message metadata", "a message has custom metadata"),
+        ("fields", "it has 777 columns"),
+        ("children", "the column currency is of a nested type"),
+    ],
 )
+def test_many_offsets_to_one_long_string_are_rejected_before_it_is_copied(
+    vector: str, why: str
+) -> None:
+    body = with_shared_offsets(SHARED[vector], 777)
+    with pytest.raises(NotArrow, match=why):
+        check_messages(body)  # which doesn't use pyarrow
+    assert why in refused(body).detail
+
+
+def repeated_reference() -> bytes:
+    """Return rows whose references would take 56 MB if each had a copy."""
+    zeros = pa.array([0] * ARROW_TRANSFERS_MAX, pa.int8())
+    columns = {
+        name: pa.DictionaryArray.from_arrays(zeros, [value])
+        for name, value in (ROW | {"reference": "💶" * 140}).items()
+    }
+    return stream(pa.table(columns | {"amount_minor": pa.repeat(1, len(zeros))}))
+
+
+def repeated_dictionary() -> bytes:
+    """Return many batches that share a large dictionary, and one with another."""
+    large, other = (
+        PLAIN.set_column(5, "reference", pa.DictionaryArray.from_arrays([0, 0], values))
+        for values in (["a", "x" * 1_000_000, *map(str, range(20_000))], ["b"])
+    )
+    return stream(pa.concat_tables([*[large] * 900, other]))
+
+
+def tiny_batches() -> bytes:
+    return stream(pa.concat_tables([PLAIN[:1]] * 990))
+
+
+_POOLS: list[pa.MemoryPool] = []
+"""A pool must outlive its buffers."""
+
+
+@pytest.mark.parametrize("make", [repeated_reference, repeated_dictionary, tiny_batches])
+def test_memory_is_proportional_to_the_size_of_the_body(make: Callable[[], bytes]) -> None:
+    body, default = make(), pa.default_memory_pool()
+    _POOLS.append(pool := pa.proxy_memory_pool(default))
+    read(stream(ENCODED))  # pyarrow imports modules on first use
+    pa.set_memory_pool(pool)
+    tracemalloc.start()
+    try:
+        assert read(body).is_valid.all()
+        _, python_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        pa.set_memory_pool(default)
+    assert python_bytes + pool.max_memory() < 25 * len(body)
 
 
 @pytest.mark.parametrize(
@@ -186,8 +299,20 @@ MANY = pa.DictionaryArray.from_arrays(
         (stream(ENCODED, compression="zstd"), "it is compressed"),
         (stream(GROWING, emit_dictionary_deltas=True), "it adds to a dictionary"),
         (stream(pa.concat_tables([PLAIN[:1]] * 1_000)), "too many batches"),
-        (stream(ENCODED.set_column(5, "reference", MANY)), "a dictionary has more values"),
+        (
+            with_batch_metadata(
+                {"ARROW:experimental_compression": "zstd"},
+                metadata_version=pa.ipc.MetadataVersion.V4,
+            ),
+            "a message has custom metadata",
+        ),
+        (with_currency_field(pa.field("currency", pa.string_view())), "of type string_view"),
+        (with_currency_field(pa.field("currency", pa.null())), "of type null"),
+        (with_currency_field(pa.field("currency", pa.json_())), "of an extension type"),
+        (stream(PLAIN) * 2, "more data follows"),
+        (bytes(PLAIN.schema.serialize()) * 2, "not a schema followed by record batches"),
     ],
+    ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_another_body_is_refused_with_what_is_expected(body: bytes, why: str) -> None:
     problem = refused(body)
