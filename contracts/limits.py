@@ -26,6 +26,9 @@ AMOUNT_MINOR_MAX: Final = 2**63 - 1
 AMOUNT_TEXT_LENGTH_MAX: Final = 32
 """Characters of an amount at the API: 19 digits, a point and some room for zeros."""
 
+HEADER_BYTES_MAX: Final = 16 * 1_024 + 64
+"""One HTTP header: a token or cookies of 16 KB, and the header's name."""
+
 BODY_BYTES_MAX: Final = 4_096
 """Size of a request body at the API. The largest valid one has under 3,500 bytes."""
 

@@ -49,7 +49,29 @@ class TokenSettings:
         "Issuer (`iss`) of the tokens that clients may use as well.",
         matching(r"[!\x22$-~]{1,128}"),
     )
-    audience: str = setting("EWALLET_JWT_AUDIENCE", "Audience (`aud`) that these tokens must have.")
+    audiences: tuple[str, ...] = setting(
+        "EWALLET_JWT_AUDIENCE",
+        "Audience that these tokens must have, or several separated by commas.",
+        texts("the accepted audiences", bool),
+    )
+    audience_claim: str = setting(
+        "EWALLET_JWT_AUDIENCE_CLAIM",
+        "Claim that holds the audience: aud, or client_id for access tokens without one (Cognito).",
+        one_of("aud", "client_id"),
+        default="aud",
+    )
+    scope_claims: tuple[str, ...] = setting(
+        "EWALLET_JWT_SCOPE_CLAIMS",
+        "Claims with scopes, as a string or an array: scp,roles (the string `scope` if unset).",
+        texts("names of claims, such as scp,roles", re.compile(r"\S+").fullmatch),
+        default=(),
+    )
+    scope_prefix: str = setting(
+        "EWALLET_JWT_SCOPE_PREFIX",
+        "Prefix of the wallet's scopes in tokens, such as wallet/. Scopes without it are ignored.",
+        matching(r"\S+"),
+        default="",
+    )
     keys: str = setting(
         "EWALLET_JWT_KEYS", "File or https address of the issuer's public keys (JWKS).", _key_place
     )

@@ -58,7 +58,7 @@ def wallet_with_a_key(folder: Path) -> Iterator[Running]:
             "create",
             "load",
         ]
-        scopes = ["read", "transfer", "open", "operate", "every-account"]
+        scopes = ["read", "transfer", "open", "operate", "issue", "monitor", "every-account"]
         made = subprocess.run(
             [*create, "--data-dir", folder / "data", *(f"--scope={scope}" for scope in scopes)],
             capture_output=True,

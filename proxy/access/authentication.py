@@ -17,8 +17,10 @@ from aiohttp import hdrs, web
 from broker.port import Broker, BrokerFault
 from proxy.access.identity import ANYBODY, Identity, Scope
 from proxy.access.keys import KEY_PREFIX, ApiKey, digest_of, read_keys
+from proxy.answers.overview import token_keys_problem
 from proxy.answers.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UNAUTHENTICATED, Problem
 from proxy.http.hosts import is_own_page
+from proxy.requests.fields import FieldProblem
 
 if TYPE_CHECKING:
     from proxy.access.tokens import Tokens
@@ -45,7 +47,7 @@ class Authenticator:
         self._by_digest: dict[str, Identity] = {}
         self._key_ids: frozenset[str] = frozenset()
         self._known: dict[str, Identity] = {}
-        """Clients by their keys and tokens, the oldest first."""
+        """Cache of verified credentials, oldest first: API keys, and digests of tokens."""
 
     async def authorize(self, request: web.BaseRequest, scope: Scope | None) -> Identity:
         """Return the client. Raise Problem if it is unknown or may not make the call."""
@@ -67,12 +69,14 @@ class Authenticator:
         """Return the client that has a key or token. Raise Problem if it is not valid."""
         if self.is_off:
             return ANYBODY
-        if credential not in self._known:
+        # Tokens can be 16 KB long, so a full cache of them would take 160 MB.
+        entry = credential if credential.startswith(KEY_PREFIX) else digest_of(credential)
+        if entry not in self._known:
             identity = await self._verify(credential)
             if len(self._known) >= REMEMBERED_MAX:
                 del self._known[next(iter(self._known))]
-            self._known[credential] = identity
-        return self._known[credential]
+            self._known[entry] = identity
+        return self._known[entry]
 
     async def _verify(self, credential: str) -> Identity:
         if _CREDENTIAL.fullmatch(credential) is None:
@@ -90,6 +94,13 @@ class Authenticator:
             self._tokens is not None and identity.key_id in self._tokens.keys
         )
         return has_key and identity.expires_at > time.time()
+
+    def missing(self) -> list[FieldProblem]:
+        """Return the health problems of token verification, for the status and `/readyz`."""
+        tokens = self._tokens
+        if tokens is None or tokens.load_error is None:
+            return []
+        return [token_keys_problem(tokens.load_error, has_keys=bool(tokens.keys))]
 
     def use_keys(self, keys: list[ApiKey]) -> None:
         """Replace the list of keys."""

@@ -20,7 +20,11 @@ class Scope(StrEnum):
     OPEN = "open"
     """Open accounts of its own."""
     OPERATE = "operate"
-    """Change accounts, and see the status of the wallet."""
+    """Manage accounts: freeze, close and reopen them, and lower their overdraft limits."""
+    ISSUE = "issue"
+    """Grant overdrafts when opening or changing an account, and thereby create money."""
+    MONITOR = "monitor"
+    """See the status of the wallet."""
     EVERY_ACCOUNT = "every-account"
     """Use all other rights on the accounts of every owner."""
 
@@ -32,7 +36,7 @@ class Identity(Struct, frozen=True):
     """The client as commands name it; None without authentication."""
     scopes: frozenset[Scope]
     key_id: str = ""
-    """Id of its API key, or of the issuer's key that signed its token."""
+    """Id of its API key, or fingerprint of the key that signed its token."""
     expires_at: float = inf
     """Unix seconds until which its key or token is valid."""
 

@@ -53,7 +53,7 @@ _LIST: Final = msgspec.json.Decoder(list[ApiKey])
 
 def digest_of(key: str) -> str:
     """Return the hash by which a key is found in the list."""
-    return sha256(key.encode()).hexdigest()
+    return sha256(key.encode(errors="replace")).hexdigest()
 
 
 def make_key(

@@ -1,27 +1,36 @@
-"""Rules about what the scopes of a client allow."""
+"""Authorisation rules that depend on the content of a request, not only on its endpoint.
+
+An overdraft creates money, so only the scope `issue` grants one. There are three ways to grant one:
+opening an account with a limit, raising a limit, and giving an account with a limit a new owner.
+"""
 
 from contracts.messages.commands import ChangeAccount, OpenAccount
+from contracts.messages.queries import AccountAnswer
 from proxy.access.identity import Identity, Scope
 from proxy.answers.problems import NOT_ALLOWED, Problem
 
-_OTHERS_ACCOUNT = (
-    "Without the scope `every-account`, your accounts can only have you as `owner`. Leave it out."
-)
-_OVERDRAFT = (
-    "Without the scope `operate` you can't open an account that may go below zero. Leave out"
-    " `overdraft_limit`."
-)
+
+def check_opening(command: OpenAccount, identity: Identity) -> None:
+    """Raise Problem if the client may not open an account with this owner or overdraft limit."""
+    _check_owner(command.owner, identity)
+    if command.overdraft_limit_minor:
+        _check_issues(identity, "Opening an account with an overdraft limit")
 
 
-def check_terms(command: OpenAccount | ChangeAccount, identity: Identity) -> None:
-    """Raise Problem if the client may not give an account this owner or overdraft limit.
+def check_change(command: ChangeAccount, known: AccountAnswer, identity: Identity) -> None:
+    """Raise Problem if the client may not make this change to the account `known`.
 
-    An overdraft is money that its owner does not have, so clients can't grant it to themselves.
+    A stale `known` is safe: the writer rejects the command if the account has changed since.
     """
-    if identity.owner is not None and command.owner not in {None, identity.owner}:
-        raise Problem(NOT_ALLOWED, _OTHERS_ACCOUNT)
-    if command.overdraft_limit_minor and Scope.OPERATE not in identity.scopes:
-        raise Problem(NOT_ALLOWED, _OVERDRAFT)
+    assert command.known_sequence == known.terms_sequence
+    owner, limit_minor, _ = command.applied_to(
+        known.owner, known.overdraft_limit_minor, known.status
+    )
+    _check_owner(owner, identity)
+    if limit_minor > known.overdraft_limit_minor:
+        _check_issues(identity, "Raising an overdraft limit")
+    if limit_minor and owner != known.owner:
+        _check_issues(identity, "Changing the owner of an account with an overdraft limit")
 
 
 def check_reads_all(identity: Identity) -> None:
@@ -29,4 +38,20 @@ def check_reads_all(identity: Identity) -> None:
     if identity.owner is not None:
         raise Problem(
             NOT_ALLOWED, "This needs the scope `every-account`. Use another API key or token."
+        )
+
+
+def _check_owner(owner: str, identity: Identity) -> None:
+    if identity.owner not in {None, owner}:
+        raise Problem(
+            NOT_ALLOWED,
+            "Without the scope `every-account`, your accounts can only have you as `owner`. Leave"
+            " it out.",
+        )
+
+
+def _check_issues(identity: Identity, action: str) -> None:
+    if Scope.ISSUE not in identity.scopes:
+        raise Problem(
+            NOT_ALLOWED, f"{action} needs the scope `issue`. Use an API key or token that has it."
         )

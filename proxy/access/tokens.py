@@ -1,17 +1,19 @@
-"""Signed tokens (JWT) of the issuer that the settings name.
+"""Verification of signed access tokens (JWT) from the configured issuer, using PyJWT.
 
-PyJWT checks them. The issuer's public keys come from a file or an https address (JWKS), never from
-an address in a token. They are read every few minutes, and when a token names an unknown key.
+The issuer's public keys (JWKS) come from a file or an https URL in the settings, never from a URL
+in a token. They are reloaded every few minutes, and whenever no known key verifies a token.
 """
 
 import asyncio
 import logging
 import ssl
 import time
-from collections.abc import Mapping
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
+from urllib.request import getproxies, proxy_bypass
 
 import aiohttp
 import jwt
@@ -27,20 +29,29 @@ from proxy.requests.fields import OWNER
 _log = logging.getLogger(__name__)
 
 REFRESH_S: Final = 300.0
-"""Interval at which the issuer's keys are read."""
+"""Interval between reloads of the JWKS."""
 
 PAUSE_S: Final = 10.0
-"""Shortest time between two readings, however many tokens name unknown keys."""
+"""Minimum time between two reloads, however many tokens fail. Also the delay before a retry."""
 
 _FETCH_S: Final = 5.0
 
 LEEWAY_S: Final = 5
-"""How far the issuer's clock may be off."""
+"""Tolerated clock skew between the issuer and this process."""
 
-_REQUIRED: Final = ["exp", "iss", "aud", "sub"]
+_RSA: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 
-ALGORITHMS: Final = ("EdDSA", "ES256", "RS256")
-"""Signatures that tokens may have. None of them has a secret that a proxy would know."""
+ALGORITHMS: Final = (*_RSA, "ES256", "ES384", "ES512", "EdDSA")
+"""Accepted signature algorithms. All are asymmetric, so a proxy can't forge tokens."""
+
+
+class SigningKey(Struct, frozen=True):
+    """A public key of the issuer."""
+
+    kid: str
+    algorithms: tuple[str, ...]
+    """The algorithms that it may verify. The key determines them, not the token."""
+    public_key: Any
 
 
 class _Jwks(Struct):
@@ -50,117 +61,173 @@ class _Jwks(Struct):
 _JWKS: Final = msgspec.json.Decoder(_Jwks)
 
 
-class NoKeys(Exception):
-    """The issuer's keys can't be read. The message says why."""
+class JwksError(Exception):
+    """The issuer's keys can't be loaded. The message says why."""
 
 
 class Tokens:
-    """Verifies tokens with the keys of their issuer."""
+    """Verifies tokens against the keys of their issuer."""
 
     def __init__(self, settings: TokenSettings) -> None:
         self._settings = settings
-        self.keys: Mapping[str, jwt.PyJWK] = {}
-        """The issuer's keys by their ids."""
-        self._read_at = -PAUSE_S
-        self._reading = asyncio.Lock()
+        self.keys: dict[str, SigningKey] = {}
+        """The issuer's keys by fingerprint. A `kid` won't do, because issuers may reuse one."""
+        self.load_error: str | None = "the first attempt is still running"
+        """Why the latest attempt to load the keys failed; None if it succeeded."""
+        self._loaded_at = -PAUSE_S
+        self._loading = asyncio.Lock()
 
     async def run(self) -> None:
-        """Read the issuer's keys again and again."""
+        """Reload the issuer's keys periodically, and sooner after a failure."""
         while True:
             await self._refresh()
-            await asyncio.sleep(REFRESH_S)
+            await asyncio.sleep(REFRESH_S if self.load_error is None else PAUSE_S)
 
     async def verify(self, token: str) -> Identity:
-        """Return the client that has a token. Raise Problem if that is not certain."""
+        """Return the identity in a token. Raise Problem if the token can't be verified."""
         try:
-            key = await self._key_of(jwt.get_unverified_header(token).get("kid", ""))
-            claims = jwt.decode(
-                token,
-                key,
-                algorithms=[key.algorithm_name],  # the key decides, not the token
-                issuer=self._settings.issuer,
-                audience=self._settings.audience,
-                leeway=LEEWAY_S,
-                options={"require": _REQUIRED},
-            )
-            return _client(claims, key)
-        except (jwt.PyJWTError, RecursionError) as fault:  # deep JSON exhausts the stack
-            why = f"The token is not accepted: {fault}. Get a new one from your issuer."
-            raise Problem(UNAUTHENTICATED, why) from fault
-
-    async def _key_of(self, key_id: str) -> jwt.PyJWK:
-        if key_id not in self.keys:
+            with suppress(jwt.InvalidSignatureError):  # the issuer may have rotated its keys
+                return self._verify_with_known_keys(token)
             await self._refresh()
-        if not self.keys:
-            raise Problem(
-                UNAVAILABLE, "The issuer's keys can't be read now. Retry in a few seconds."
-            )
-        if key_id not in self.keys:
-            raise jwt.InvalidTokenError("The issuer does not have the key that signed it")
-        return self.keys[key_id]
+            if not self.keys:
+                why = "The keys of the token's issuer can't be loaded. Retry in a few seconds."
+                raise Problem(UNAVAILABLE, why)
+            return self._verify_with_known_keys(token)
+        except (jwt.PyJWTError, RecursionError) as error:  # deep JSON exhausts the stack
+            why = f"The token is not accepted: {error}. Get a new one from your issuer."
+            raise Problem(UNAUTHENTICATED, why) from error
+
+    def _verify_with_known_keys(self, token: str) -> Identity:
+        """Raise InvalidSignatureError if no known key signed the token, or another PyJWTError."""
+        header = jwt.get_unverified_header(token)
+        algorithm = header.get("alg")
+        if algorithm not in ALGORITHMS:
+            raise jwt.InvalidAlgorithmError(f"Its algorithm is none of {', '.join(ALGORITHMS)}")
+        why = "The issuer's JWKS has no signing key with its `kid`"
+        for fingerprint, key in self.keys.items():
+            if key.kid != header.get("kid", ""):
+                continue
+            if algorithm not in key.algorithms:
+                why = f"The issuer's key with its `kid` is not for {algorithm}"
+                continue
+            with suppress(jwt.InvalidSignatureError):
+                return self._identity(self._claims(token, key), fingerprint)
+            why = "Its signature does not match the issuer's key"
+        raise jwt.InvalidSignatureError(why)
+
+    def _claims(self, token: str, key: SigningKey) -> dict[str, Any]:
+        """Return the claims after checking signature, lifetime, issuer and audience."""
+        settings = self._settings
+        claim = settings.audience_claim
+        claims = jwt.decode(
+            token,
+            key.public_key,
+            algorithms=key.algorithms,
+            issuer=settings.issuer,
+            audience=settings.audiences,
+            leeway=LEEWAY_S,
+            options={"require": ["exp", "iss", "sub", claim], "verify_aud": claim == "aud"},
+        )
+        if claim != "aud" and claims[claim] not in settings.audiences:
+            raise jwt.InvalidAudienceError(f"Its `{claim}` is not a client of this wallet")
+        return claims
+
+    def _identity(self, claims: dict[str, Any], fingerprint: str) -> Identity:
+        name = f"{claims['iss']}#{claims['sub']}"
+        if not OWNER.fullmatch(name):
+            raise jwt.InvalidTokenError("Its subject is too long, or has spaces or non-ASCII text")
+        expires_at = int(claims["exp"]) + LEEWAY_S
+        return identify(name, self._scopes(claims), key_id=fingerprint, expires_at=expires_at)
+
+    def _scopes(self, claims: dict[str, Any]) -> list[str]:
+        """Return the granted scopes that have the configured prefix, without that prefix."""
+        configured, prefix = self._settings.scope_claims, self._settings.scope_prefix
+        granted: list[str] = []
+        for value in map(claims.get, configured or ["scope"]):
+            if isinstance(value, str):
+                granted += value.split(" ")
+            elif isinstance(value, list) and configured:  # RFC 9068 allows only a string
+                granted += (each for each in value if isinstance(each, str))
+        return [each.removeprefix(prefix) for each in granted if each.startswith(prefix)]
 
     async def _refresh(self) -> None:
-        """Read the issuer's keys, unless that was done a moment ago. Keep the old after a fault."""
-        async with self._reading:
-            if time.monotonic() - self._read_at < PAUSE_S:
+        """Reload the keys, at most once in PAUSE_S. If that fails, keep the known ones."""
+        async with self._loading:
+            if time.monotonic() - self._loaded_at < PAUSE_S:
                 return
             try:
-                self.keys = keys_in(await _read(self._settings.keys))
-            except NoKeys as fault:
+                self.keys, self.load_error = keys_in(await _read(self._settings.keys)), None
+            except JwksError as error:
+                self.load_error = str(error)
                 _log.warning(
-                    "The keys that verify tokens could not be read: %s. Check EWALLET_JWT_KEYS."
-                    " Until then the known keys stay valid.",
-                    fault,
+                    "The keys that verify tokens could not be read: %s. Check EWALLET_JWT_KEYS and"
+                    " https_proxy. Keys that were loaded earlier stay valid.",
+                    error,
                 )
-            self._read_at = time.monotonic()
+            self._loaded_at = time.monotonic()
 
 
-def _client(claims: dict[str, Any], key: jwt.PyJWK) -> Identity:
-    """Return the client that a verified token names. Raise InvalidTokenError."""
-    name = f"{claims['iss']}#{claims['sub']}"
-    if not OWNER.fullmatch(name):
-        raise jwt.InvalidTokenError("Its subject is too long or has other characters than ASCII")
-    words = claims.get("scope")
-    return identify(
-        name,
-        words.split() if isinstance(words, str) else [],
-        key_id=key.key_id or "",
-        expires_at=int(claims["exp"]) + LEEWAY_S,
-    )
+def keys_in(document: bytes) -> dict[str, SigningKey]:
+    """Return the signing keys of a JWKS by fingerprint, skipping those for other ALGORITHMS.
 
-
-def keys_in(document: bytes) -> dict[str, jwt.PyJWK]:
-    """Return the signing keys in a JWKS by their ids. Those of other ALGORITHMS are left out.
-
-    Raise NoKeys if none is left.
+    Raise JwksError if there are none.
     """
     try:
         listed = _JWKS.decode(document).keys
     except UNREADABLE as error:
-        raise NoKeys(f"this is no JWKS: {error!r}") from error
+        raise JwksError(f"the document is not a JWKS: {error}") from error
     found = {}
     for each in listed:
-        with suppress(jwt.PyJWTError):  # of a kind that PyJWT does not know
+        with suppress(jwt.PyJWTError, TypeError):  # a key type that PyJWT does not know
             key = jwt.PyJWK(each)
             if key.algorithm_name in ALGORITHMS and key.public_key_use in (None, "sig"):
-                found[key.key_id or ""] = key
+                # `alg` is optional. A curve implies it, but an RSA key fits several.
+                is_any_rsa = key.key_type == "RSA" and not each.get("alg")
+                algorithms = _RSA if is_any_rsa else (key.algorithm_name,)
+                fingerprint = sha256(msgspec.json.encode(each, order="sorted")).hexdigest()
+                found[fingerprint] = SigningKey(key.key_id or "", algorithms, key.key)
     if not found:
-        raise NoKeys(f"the JWKS has no key for {', '.join(ALGORITHMS)}")
+        raise JwksError(f"the JWKS has no signing key for any of {', '.join(ALGORITHMS)}")
     return found
 
 
-async def _read(place: str) -> bytes:
-    """Return the content of a file or of an https address. Raise NoKeys."""
+async def _read(location: str) -> bytes:
+    """Return the content of a file or an https URL. Raise JwksError."""
+    if location.startswith("https://"):
+        return await _fetch(location)
     try:
-        if not place.startswith("https://"):
-            return Path(place).read_bytes()  # noqa: ASYNC240 # a small file, every few minutes
-        # Made each time, so that it knows the authorities that SSL_CERT_FILE names now.
-        connector = aiohttp.TCPConnector(ssl=ssl.create_default_context())
-        limit = aiohttp.ClientTimeout(total=_FETCH_S)
-        async with (
-            aiohttp.ClientSession(connector=connector, timeout=limit) as session,
-            session.get(place, allow_redirects=False, raise_for_status=True) as answer,
-        ):
-            return await answer.read()
-    except (OSError, aiohttp.ClientError) as fault:
-        raise NoKeys(f"{place}: {fault!r}") from fault
+        return Path(location).read_bytes()  # noqa: ASYNC240 # a small file, every few minutes
+    except OSError as error:
+        raise JwksError(str(error)) from error
+
+
+async def _fetch(url: str) -> bytes:
+    """Download a document, honouring `https_proxy` and `no_proxy`. Raise JwksError."""
+    # Created each time, so that it trusts the authorities that SSL_CERT_FILE holds now.
+    connector = aiohttp.TCPConnector(ssl=ssl.create_default_context())
+    timeout, proxy = aiohttp.ClientTimeout(total=_FETCH_S), None
+    try:
+        async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
+            proxy = _forward_proxy(url)
+            async with session.get(url, proxy=proxy, allow_redirects=False) as response:
+                if response.status == 200:  # noqa: PLR2004
+                    return await response.read()
+                why = f"status {response.status}"
+    # The text of the first two errors may contain the forward proxy's password.
+    except aiohttp.ClientResponseError as error:
+        why = f"status {error.status}"
+    except (aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError):
+        why = "malformed URL"
+    except TimeoutError:
+        why = f"no response within {_FETCH_S:.0f} s"
+    except (OSError, ValueError, aiohttp.ClientError) as error:
+        why = str(error)
+    raise JwksError(f"{url}{' through https_proxy' if proxy else ''}: {why}")
+
+
+def _forward_proxy(url: str) -> str | None:
+    """Return the forward proxy for a URL. As in curl, its scheme defaults to http."""
+    proxy = getproxies().get("https")
+    if not proxy or proxy_bypass(urlsplit(url).netloc):
+        return None
+    return proxy if "://" in proxy else f"http://{proxy}"

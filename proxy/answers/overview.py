@@ -258,7 +258,7 @@ def is_ready(overview: Overview) -> bool:
 
 
 _COORDINATOR: Final = "coordinator"
-_STOPPING: Final = frozenset({"not_connected", "no_writer", "no_reader"})
+_STOPPING: Final = frozenset({"not_connected", "no_writer", "no_reader", "no_keys"})
 
 _DETAILS: Final = {
     "not_connected": "This proxy has no connection to NATS. Check that NATS runs.",
@@ -267,7 +267,7 @@ _DETAILS: Final = {
     "refused": "Its journal is damaged, or a bug stopped it. The writers' logs say what to do.",
 }
 
-_SEE_STATUS: Final = "`ewallet status` says more, with a key that has the scope `operate`."
+_SEE_STATUS: Final = "`ewallet status` says more, with a key that has the scope `monitor`."
 
 
 def without_addresses(missing: Sequence[FieldProblem]) -> list[FieldProblem]:
@@ -275,6 +275,17 @@ def without_addresses(missing: Sequence[FieldProblem]) -> list[FieldProblem]:
     return [
         each if each["code"] in _DETAILS else {**each, "detail": _SEE_STATUS} for each in missing
     ]
+
+
+def token_keys_problem(load_error: str, *, has_keys: bool) -> FieldProblem:
+    """Describe a failure to load the issuer's JWKS. A proxy without any keys is not ready."""
+    effect = "Keys loaded earlier are still in use" if has_keys else "Requests with tokens get 503"
+    return {
+        "field": "tokens",
+        "code": "stale_keys" if has_keys else "no_keys",
+        "detail": f"This proxy could not load the issuer's keys: {load_error}. {effect}. Check"
+        " EWALLET_JWT_KEYS and https_proxy.",
+    }
 
 
 def _missing(field: str, code: str) -> FieldProblem:

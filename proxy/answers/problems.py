@@ -15,6 +15,7 @@ from contracts.limits import (
     BODY_BYTES_MAX,
     BULK_BYTES_MAX,
     BULK_TRANSFERS_MAX,
+    HEADER_BYTES_MAX,
 )
 from contracts.messages.queries import Missing
 from contracts.rejections import Rejection
@@ -176,7 +177,8 @@ UNSUPPORTED_CONTENT_ENCODING: Final = ProblemKind(
 HEAD_TOO_LARGE: Final = ProblemKind(
     "head_too_large",
     431,
-    "The request line or a header is too long. Send only the headers that /docs lists.",
+    f"The request line is too long, or a header exceeds {HEADER_BYTES_MAX // 1_024} KB. Send a"
+    " smaller token or fewer cookies.",
 )
 
 ACCOUNT_NOT_FOUND: Final = ProblemKind(

@@ -79,7 +79,7 @@ const isVisible = () => document.visibilityState === "visible";
 /** A browser opens six connections to a host, for all its tabs together. So a hidden tab must not keep
  * any open. */
 function followVisibility() {
-  app.status.want(isVisible() && session.may("operate"));
+  app.status.want(isVisible() && session.may("monitor"));
   view?.setVisible?.(isVisible());
 }
 

@@ -9,14 +9,15 @@ from typing import Final
 
 from aiohttp import web
 
+from contracts.limits import HEADER_BYTES_MAX
 from proxy.answers.problems import TOO_MANY_CONNECTIONS, Problem
 from proxy.http.app import App
 from proxy.http.connection import Connection
 from proxy.http.responses import problem_response
 from proxy.http.routing import Routes
 
-HEAD_LINE_BYTES_MAX: Final = 4_096
-"""Bound of the request line and of each header. The longest valid address has under 600 bytes."""
+REQUEST_LINE_BYTES_MAX: Final = 4_096
+"""The longest valid URL has under 600 bytes."""
 
 HEADERS_MAX: Final = 64
 
@@ -54,8 +55,8 @@ class HttpServer(web.Server):
             # It also counts from the start of the connection, so it bounds the first head too.
             keepalive_timeout=self._app.idle_timeout_s,
             access_log=None,
-            max_line_size=HEAD_LINE_BYTES_MAX,
-            max_field_size=HEAD_LINE_BYTES_MAX,
+            max_line_size=REQUEST_LINE_BYTES_MAX,
+            max_field_size=HEADER_BYTES_MAX,
             max_headers=HEADERS_MAX,
             lingering_time=LINGER_S,
             read_bufsize=READ_BUFFER_BYTES,

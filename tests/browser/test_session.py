@@ -44,7 +44,7 @@ def test_a_person_signs_in_makes_the_first_transfer_and_signs_out(
     browser: Browser, guarded: Stack
 ) -> None:
     """It works whatever the person has tried before, and moves the money once."""
-    scopes = ("read", "operate", "open", "transfer", "every-account")
+    scopes = ("read", "monitor", "operate", "issue", "open", "transfer", "every-account")
     key = make_key(guarded, "maria", *scopes)
     visit = Visit(browser, guarded.url, viewport=NARROW)
     visit.expected = "status of 4"  # the browser notes each refusal
@@ -99,7 +99,7 @@ def test_a_session_that_ends_while_money_is_sent_does_not_pay_twice(
     browser: Browser, guarded: Stack
 ) -> None:
     """The first answer gets lost. Then another person signs in, and at last the first one again."""
-    key = make_key(guarded, "eve", "read", "operate", "open", "transfer")
+    key = make_key(guarded, "eve", "read", "monitor", "issue", "open", "transfer")
     visit = Visit(browser, guarded.url)
     visit.expected = "Failed to load"
     page = visit.page
@@ -163,7 +163,7 @@ def test_a_key_for_some_accounts_is_told_why_unfinished_transfers_are_not_shown(
     visit = Visit(browser, guarded.url)
     visit.expected = "401"
     visit.page.goto("/console#/system")
-    sign_in(visit.page, make_key(guarded, "olga", "read", "operate"))
+    sign_in(visit.page, make_key(guarded, "olga", "read", "monitor"))
     unfinished = visit.page.get_by_role("region", name="Unfinished transfers")
     expect(unfinished).to_contain_text("Not shown: your key lacks the scope every-account.")
     visit.check()

@@ -69,7 +69,18 @@ def keys() -> None:
 )
 @names_servers
 def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **options: Any) -> None:
-    """Make a key for the client NAME, and print it once."""
+    """Make a key for the client NAME, and print it once.
+
+    \b
+    Scopes:
+      read           read and watch its own accounts
+      transfer       pay from its own accounts
+      open           open accounts
+      operate        freeze, close and reopen accounts, and lower limits
+      issue          grant overdrafts, with `open` or `operate`: creates money
+      monitor        see the status of the wallet
+      every-account  apply the other scopes to the accounts of all owners
+    """  # noqa: D301 - click reads the backspace
     now_s = int(time.time())
     key, stored = make_key(
         name,

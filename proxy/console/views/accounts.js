@@ -61,9 +61,10 @@ export class AccountsView {
       onClose: () => this.#tell(""),
       fields: html`${idField({ label: "Account id", name: "account_id" })}
         ${currencyField()}
+        ${this.#app.session.may("issue") ? html`
         ${amountField({ label: "May go below zero by", name: "overdraft_limit", value: "0" })}
         <p class="note">Money enters the wallet through an account that may go below zero, such as a
-          bank's. Leave 0 for all others.</p>`,
+          bank's. Leave 0 for all others.</p>` : nothing}`,
     });
   }
 

@@ -26,7 +26,7 @@ export class FirstSteps {
   #says = "";
 
   constructor(session, update) {
-    this.#mayTry = ["open", "operate", "transfer"].every((scope) => session.may(scope));
+    this.#mayTry = ["open", "issue", "transfer"].every((scope) => session.may(scope));
     this.#update = update;
   }
 

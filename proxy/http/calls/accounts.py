@@ -4,7 +4,7 @@ from typing import Final
 
 from contracts.messages.queries import AccountAnswer, AccountQuery, EntriesAnswer, EntriesQuery
 from proxy.access.identity import Scope
-from proxy.access.rights import check_reads_all, check_terms
+from proxy.access.rights import check_change, check_opening, check_reads_all
 from proxy.answers import problems
 from proxy.answers.problems import INVALID_REQUEST, Problem
 from proxy.answers.representations import (
@@ -45,11 +45,11 @@ async def open_account(app: App, request: Request) -> WholeResponse:
     """Open an account.
 
     A repeated request gets the first answer again. An overdraft limit above 0 needs the scope
-    `operate`, and another owner than you needs `every-account`.
+    `issue`, and another owner than you needs `every-account`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     command = parse_account(request.values["account_id"], body, request.identity.caller)
-    check_terms(command, request.identity)
+    check_opening(command, request.identity)
     return await submit(app, request, command)
 
 
@@ -57,14 +57,15 @@ async def change_account(app: App, request: Request) -> WholeResponse:
     """Change the owner, the overdraft limit or the status of an account.
 
     Fields that the body leaves out don't change. Another owner than you needs the scope
-    `every-account`.
+    `every-account`. Raising the overdraft limit, or changing the owner of an account that has one,
+    needs `issue`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     account_id = request.values["account_id"]
     query = AccountQuery(account_id, owner=request.identity.owner)
     known = await ask(app, query, AccountAnswer)
     command = parse_change(account_id, body, known, request.identity.caller)
-    check_terms(command, request.identity)
+    check_change(command, known, request.identity)
     return await submit(app, request, command)
 
 

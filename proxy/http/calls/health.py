@@ -7,7 +7,9 @@ from proxy.access.identity import Scope
 from proxy.access.rights import check_reads_all
 from proxy.answers import problems
 from proxy.answers.overview import (
+    GatewayStatus,
     Healthy,
+    Overview,
     Ready,
     ShownStatus,
     is_ready,
@@ -39,7 +41,7 @@ async def status(app: App, _: Request) -> WholeResponse:
     found = await app.gateway.status()
     now_ms = app.now_ms()
     shown: ShownStatus = {
-        **wallet_overview(app.gateway.slots.partition_count, found),
+        **_overview(app, found),
         "at": format_instant(now_ms),
         "pace": app.meter.measure(found.proxies, now_ms),
     }
@@ -54,7 +56,7 @@ async def health(_app: App, _: Request) -> WholeResponse:
 
 async def readiness(app: App, _: Request) -> WholeResponse:
     """Say whether transfers can be made."""
-    overview = wallet_overview(app.gateway.slots.partition_count, await app.gateway.status())
+    overview = _overview(app, await app.gateway.status())
     missing = overview["missing"]
     if not app.authenticator.is_off:
         missing = without_addresses(missing)
@@ -62,6 +64,12 @@ async def readiness(app: App, _: Request) -> WholeResponse:
         raise Problem(NOT_READY, errors=missing)
     ready: Ready = {"status": "degraded" if missing else "ready", "missing": missing}
     return json_response(200, ready)
+
+
+def _overview(app: App, found: GatewayStatus) -> Overview:
+    overview = wallet_overview(app.gateway.slots.partition_count, found)
+    overview["missing"] += app.authenticator.missing()
+    return overview
 
 
 HEALTH: Final = CallGroup(
@@ -72,7 +80,7 @@ HEALTH: Final = CallGroup(
             "GET",
             "/wallet/transfers/unfinished",
             unfinished_transfers,
-            Scope.OPERATE,
+            Scope.MONITOR,
             parameters=UnfinishedParameters,
             replies=(Reply(200, "The oldest ones of all partitions.", (UnfinishedTransfers,)),),
         ),
@@ -80,7 +88,7 @@ HEALTH: Final = CallGroup(
             "GET",
             "/wallet/status",
             status,
-            Scope.OPERATE,
+            Scope.MONITOR,
             replies=(Reply(200, "The wallet as this proxy sees it.", (ShownStatus,)),),
         ),
         Call("GET", "/healthz", health, replies=(Reply(200, "It runs.", (Healthy,)),)),

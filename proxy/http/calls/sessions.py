@@ -9,14 +9,21 @@ from typing import Annotated, Final, TypedDict
 from aiohttp import web
 from msgspec import Meta
 
+from contracts.limits import HEADER_BYTES_MAX
 from proxy.access.authentication import COOKIE
 from proxy.access.identity import Identity
 from proxy.answers import problems
+from proxy.answers.problems import Problem
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
 from proxy.http.calls.call import Call, CallGroup, Reply
 from proxy.http.responses import HeaderLines, WholeResponse, json_response
 from proxy.requests.forms import SignInForm, parse_sign_in
+
+_COOKIE_BYTES_MAX: Final = 4_096
+"""Browsers silently drop larger cookies."""
+
+_TOO_LONG: Final = "This token does not fit in a browser's cookie (4 KB). Sign in with an API key."
 
 
 class Session(TypedDict):
@@ -37,7 +44,10 @@ async def sign_in(app: App, request: Request) -> WholeResponse:
     The cookie lasts until the browser ends or the key is revoked. Only pages of the wallet itself
     can use it. Other programs send their key with each request.
     """
-    key = parse_sign_in(await read_body(request.http, timeout_s=app.body_timeout_s))
+    body = await read_body(request.http, timeout_s=app.body_timeout_s, bytes_max=HEADER_BYTES_MAX)
+    key = parse_sign_in(body)
+    if len(f"{COOKIE}={key}") > _COOKIE_BYTES_MAX:
+        raise Problem(problems.BODY_TOO_LARGE, _TOO_LONG)
     identity = await app.authenticator.authenticate(key)
     # Without authentication no key is checked, so this text could hold anything.
     is_checked = not app.authenticator.is_off

@@ -52,7 +52,7 @@ class Issuer:
         return jwt.encode(given, key or self.ed, algorithm, headers={"kid": kid})
 
     def settings(self, **changes: Any) -> TokenSettings:
-        fields: dict[str, Any] = {"issuer": NAME, "audience": AUDIENCE, "keys": str(self.jwks)}
+        fields: dict[str, Any] = {"issuer": NAME, "audiences": (AUDIENCE,), "keys": str(self.jwks)}
         return TokenSettings(**fields | changes)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext
 from pathlib import Path
 
 import aiohttp
@@ -11,13 +10,11 @@ import pytest
 
 from broker.memory.broker import MemoryServer
 from broker.slot_map import provide_slot_map
-from contracts.messages.commands import AccountStatus, ChangeAccount, OpenAccount
 from contracts.partitioning import SlotMap
 from proxy.access import authentication
 from proxy.access.authentication import Authenticator
-from proxy.access.identity import ANYBODY, Identity, Scope, identify
+from proxy.access.identity import Scope
 from proxy.access.keys import change_keys
-from proxy.access.rights import check_terms
 from proxy.answers.problems import Problem
 from proxy.http.calls.table import CALLS, GROUPS
 from proxy.http.openapi import describe
@@ -40,36 +37,6 @@ def test_the_description_names_the_scope_of_each_call() -> None:
         security = paths[call.path][call.method.lower()].get("security", [])
         scopes = [scope for each in security for names in each.values() for scope in names]
         assert set(scopes) == ({call.scope} if call.scope else set()), call.name
-
-
-OWNER = identify("ann", [Scope.OPEN])
-OPERATOR = identify("ann", [Scope.OPEN, Scope.OPERATE])
-BROKER = identify("ann", [Scope.OPEN, Scope.EVERY_ACCOUNT])
-
-
-@pytest.mark.parametrize(
-    ("identity", "owner", "overdraft", "may_open"),
-    [
-        (OWNER, "ann", 0, True),
-        (OWNER, "bob", 0, False),
-        (OWNER, "", 0, False),
-        (OWNER, "ann", 1, False),
-        (OPERATOR, "ann", 1, True),
-        (OPERATOR, "bob", 1, False),
-        (BROKER, "bob", 0, True),
-        (BROKER, "", 0, True),
-        (BROKER, "bob", 1, False),
-        (ANYBODY, "", 1, True),
-    ],
-)
-def test_a_client_has_accounts_of_its_own_and_grants_itself_no_overdraft(
-    identity: Identity, owner: str, overdraft: int, *, may_open: bool
-) -> None:
-    opening = OpenAccount("a", "USD", overdraft, owner)
-    change = ChangeAccount("a", 1, owner, overdraft, AccountStatus.OPEN)
-    for command in (opening, change):
-        with nullcontext() if may_open else pytest.raises(Problem):
-            check_terms(command, identity)
 
 
 @pytest.mark.server

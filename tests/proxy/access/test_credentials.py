@@ -83,7 +83,8 @@ def tokens(issuer: Issuer) -> dict[str, tuple[str, int]]:
         "the public key as a secret": (public_key_as_a_secret, 401),
         "address of a key": (sign(stranger, kid="https://evil.example/jwks.json"), 401),
         "key id that is no text": (forged(issuer, {"alg": "EdDSA", "kid": [1]}, b""), 401),
-        "huge claims": (sign(name="a" * 5_000), 431),
+        "16 KB": (sign(name="a" * 11_950), 200),
+        "more than 16 KB": (sign(name="a" * 13_000), 431),
     }
 
 

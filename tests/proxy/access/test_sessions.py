@@ -43,6 +43,19 @@ async def test_a_key_is_exchanged_for_a_cookie_that_no_script_can_read(wallet: W
     assert await sign_in(wallet, "a\r\nSet-Cookie: b") == (401, "")
 
 
+async def test_the_session_is_found_among_16_kb_of_other_cookies(wallet: Wallet) -> None:
+    others = "; ".join(f'c{n}={{"id": "{"x" * 1_000}"}}' for n in range(16))
+    headers = {"Cookie": f"{others}; {COOKIE}={KEY}"}
+    async with wallet.client.get("/session", headers=headers) as response:
+        assert await response.json() == SESSION
+
+
+async def test_a_token_that_browsers_would_drop_gets_an_explanation(wallet: Wallet) -> None:
+    for length in (4_081, 16_384):
+        async with wallet.client.post("/session", json={"key": "a" * length}) as response:
+            assert "Sign in with an API key" in (await response.json())["detail"]
+
+
 async def test_over_https_the_cookie_is_secure(tmp_path: Path) -> None:
     pair = make_certificate(tmp_path)
     certificate = Certificate(str(pair.certificate), str(pair.key))

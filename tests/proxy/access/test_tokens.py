@@ -2,21 +2,41 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import ssl
+from base64 import b64encode
 from collections.abc import AsyncIterator
+from contextlib import nullcontext, suppress
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from jwt.algorithms import get_default_algorithms
 
+from broker.memory.broker import MemoryServer
 from proxy.access import tokens as access_tokens
+from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
-from proxy.access.tokens import Tokens, keys_in
+from proxy.access.tokens import ALGORITHMS, Tokens, keys_in
 from proxy.answers.problems import Problem
+from proxy.config import TokenSettings
+from runtime.settings import read_settings
 from tests.certificates import make_certificate
-from tests.proxy.access.issuer import NAME, Issuer, authenticator_for
+from tests.proxy.access.issuer import (
+    AUDIENCE,
+    NAME,
+    Issuer,
+    authenticator_for,
+    guarded_wallet,
+    key_for,
+)
+from tests.proxy.world import running
 
 
 @pytest.fixture
@@ -36,7 +56,113 @@ async def test_a_token_names_its_caller_and_its_scopes(issuer: Issuer) -> None:
 def test_keys_for_other_signatures_are_left_out(issuer: Issuer) -> None:
     listed = json.loads(issuer.jwks.read_bytes())["keys"]
     secret = {"kty": "oct", "kid": "shared", "alg": "HS256", "k": "c2VjcmV0"}
-    assert keys_in(json.dumps({"keys": [*listed, secret]}).encode()).keys() == {"ed", "ec"}
+    malformed = listed[1] | {"kid": "malformed", "alg": ["EdDSA"]}
+    keys = keys_in(json.dumps({"keys": [*listed, secret, malformed]}).encode())
+    assert {key.kid for key in keys.values()} == {"ed", "ec"}
+
+
+ENTRA = {"SCOPE_CLAIMS": "scp,roles", "SCOPE_PREFIX": "wallet."}
+COGNITO = {"AUDIENCE_CLAIM": "client_id", "AUDIENCE": "app1, app2", "SCOPE_PREFIX": "wallet/"}
+
+
+@pytest.mark.parametrize(
+    ("settings", "claims", "scopes"),
+    [
+        ({}, {"scp": "read", "roles": ["read"]}, set()),
+        ({}, {"scope": ["read"]}, set()),
+        ({}, {"scope": "wallet/read wallet.read other\u00a0issue"}, set()),
+        ({}, {"aud": None, "client_id": "wallet"}, None),
+        ({"SCOPE_CLAIMS": "scope"}, {"scope": ["read", 1, ["issue"], "x issue"]}, {"read"}),
+        ({"SCOPE_CLAIMS": "scp"}, {"scp": ["read", "open"], "scope": "issue"}, {"read", "open"}),
+        (ENTRA, {"scp": "wallet.read issue", "roles": ["wallet.open"]}, {"read", "open"}),
+        (COGNITO, {"aud": None, "client_id": "app2", "scope": "wallet/read shop/issue"}, {"read"}),
+        (COGNITO, {"aud": None, "client_id": "app"}, None),
+        (COGNITO, {"aud": None, "client_id": ["app1"]}, None),
+        (COGNITO, {"aud": "app1"}, None),  # an ID token
+    ],
+)
+async def test_the_claims_of_real_providers_count_only_where_the_settings_say_so(
+    issuer: Issuer, settings: dict[str, str], claims: dict[str, Any], scopes: object
+) -> None:
+    """`scopes` is None if the token must be rejected."""
+    given = {"ISSUER": NAME, "AUDIENCE": AUDIENCE, "KEYS": str(issuer.jwks)} | settings
+    environment = {f"EWALLET_JWT_{name}": value for name, value in given.items()}
+    tokens = Tokens(read_settings(TokenSettings, environment))
+    with pytest.raises(Problem) if scopes is None else nullcontext():
+        assert (await tokens.verify(issuer.token(**{"scope": None} | claims))).scopes == scopes
+
+
+async def test_every_algorithm_works_and_a_rejection_gives_the_true_reason(issuer: Issuer) -> None:
+    rsa_key = rsa.generate_private_key(65_537, 2_048)
+    curves = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
+    private: dict[str, Any] = dict.fromkeys(ALGORITHMS, rsa_key) | {"EdDSA": issuer.ed}
+    private |= {name: ec.generate_private_key(curve) for name, curve in curves.items()}
+    public = {
+        name: get_default_algorithms()[name].to_jwk(key.public_key(), as_dict=True)
+        for name, key in private.items()
+    }
+    pinned = [key | {"kid": name, "alg": name} for name, key in public.items()]
+    unpinned = [key | {"kid": "shared"} for key in public.values()]
+    issuer.jwks.write_text(json.dumps({"keys": pinned + unpinned}))
+    tokens = Tokens(issuer.settings())
+    for name, key in private.items():
+        await tokens.verify(issuer.token(key, name, name))
+        await tokens.verify(issuer.token(key, name, "shared"))
+    for reason, token in {
+        "is not for PS256": issuer.token(rsa_key, "PS256", "RS256"),
+        "algorithm is none of": issuer.token(b"s" * 32, "HS256", "shared"),
+        "no signing key with its `kid`": issuer.token(kid="other"),
+        "signature does not match": issuer.token(issuer.ec, "ES256", "ES256"),
+    }.items():
+        with pytest.raises(Problem) as raised:
+            await tokens.verify(token)
+        assert reason in raised.value.detail
+
+
+@pytest.mark.virtual_time
+async def test_a_key_replaced_under_the_same_kid_ends_its_cached_tokens(
+    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authenticator, sweeps = authenticator_for(issuer), asyncio.Queue[None]()
+    broker = MemoryServer(lambda: 1).connect()
+    old, unaffected = issuer.token(), issuer.token(issuer.ec, "ES256", "ec")
+    other = await authenticator.authenticate(unaffected)
+    await authenticator.authenticate(old)
+    async with running(authenticator.run(broker, lambda: sweeps.put_nowait(None))):
+        await sweeps.get()
+        issuer.ed = Ed25519PrivateKey.generate()
+        issuer.publish()
+        monkeypatch.setattr(access_tokens, "PAUSE_S", 0)
+        await authenticator.authenticate(issuer.token())  # without waiting for the next reload
+        await sweeps.get()
+        with pytest.raises(Problem):
+            await authenticator.authenticate(old)
+    assert authenticator.is_current(other)
+
+
+@pytest.mark.server
+async def test_readiness_and_status_tell_whether_tokens_can_be_verified(
+    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(access_tokens, "PAUSE_S", 0.01)
+    tokens, (key, stored) = Tokens(issuer.settings()), key_for("probe", Scope.MONITOR)
+    authenticator = Authenticator(tokens=tokens)
+    authenticator.use_keys([stored])
+    issuer.jwks.unlink()
+    async with asyncio.timeout(60), running(tokens.run()), guarded_wallet(authenticator) as wallet:
+        wallet.client.headers["Authorization"] = f"Bearer {key}"
+        unready = await wallet.get("/readyz")
+        assert (unready["status"], unready["body"]["errors"][-1]["code"]) == (503, "no_keys")
+        assert "jwks.json" not in str(unready)
+        assert "jwks.json" in (await wallet.get("/wallet/status"))["body"]["missing"][-1]["detail"]
+        issuer.publish()
+        while (await wallet.get("/readyz"))["status"] != 200:
+            pass  # it recovers without any token arriving
+        issuer.jwks.unlink()
+        while "stale_keys" not in str(degraded := await wallet.get("/readyz")):
+            with pytest.raises(Problem):
+                await tokens.verify(issuer.token(kid="unknown"))
+        assert (degraded["status"], degraded["body"]["status"]) == (200, "degraded")
 
 
 async def test_a_new_key_is_found_after_a_pause_and_a_withdrawn_one_ends_its_tokens(
@@ -83,6 +209,8 @@ async def https_issuer(
     """Serve the issuer's keys over HTTPS, and return their address."""
     pair = make_certificate(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(pair.certificate))
+    for name in ("https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(pair.certificate, pair.key)
 
@@ -112,3 +240,42 @@ async def test_keys_come_over_https_from_the_address_in_the_settings_alone(
     monkeypatch.delenv("SSL_CERT_FILE")
     with pytest.raises(Problem):  # its certificate is not trusted
         await Tokens(issuer.settings(keys=https_issuer)).verify(issuer.token())
+
+
+async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with suppress(ConnectionError):
+        while data := await reader.read(65_536):
+            writer.write(data)
+    writer.close()
+
+
+@pytest.mark.server
+async def test_keys_are_fetched_through_https_proxy_unless_no_proxy_names_the_issuer(
+    issuer: Issuer, https_issuer: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tunnels: list[asyncio.Future[Any]] = []
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if b64encode(b"ann:right") not in await reader.readuntil(b"\r\n\r\n"):
+            writer.write(b"HTTP/1.1 407 Proxy Authentication Required\r\n\r\n")
+            writer.close()
+            return
+        back, onward = await asyncio.open_connection("localhost", urlsplit(https_issuer).port)
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        tunnels.append(asyncio.gather(relay(reader, onward), relay(back, writer)))
+
+    settings = issuer.settings(keys=https_issuer)
+    async with await asyncio.start_server(forward, "127.0.0.1") as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        for scheme in ("http://", ""):
+            monkeypatch.setenv("https_proxy", f"{scheme}ann:right@{address}")
+            await Tokens(settings).verify(issuer.token())
+        for broken, why in {address: "status 407", "a:b": "malformed URL"}.items():
+            monkeypatch.setenv("https_proxy", f"http://ann:secret@{broken}")
+            tokens = Tokens(settings)
+            with pytest.raises(Problem):
+                await tokens.verify(issuer.token())
+            assert tokens.load_error == f"{https_issuer} through https_proxy: {why}"
+        monkeypatch.setenv("no_proxy", "example.com,localhost")
+        await Tokens(settings).verify(issuer.token())
+        assert len(await asyncio.gather(*tunnels)) == 2

@@ -118,6 +118,28 @@ async def test_every_client_may_do_what_the_rules_say_and_nothing_else(stage: St
     assert wrong == []
 
 
+async def test_an_operator_without_issue_manages_accounts_but_gains_no_overdraft(
+    stage: Stage,
+) -> None:
+    token = stage.issuer.token(scope=" ".join(set(Scope) - {Scope.ISSUE}))
+    headers = {"Authorization": f"Bearer {token}"}
+    for method, account_id, body, status in (
+        ("PUT", "mint", {"currency": "USD", "overdraft_limit": "0.01"}, 403),
+        ("PATCH", "ann", {"overdraft_limit": "0.01"}, 403),
+        ("PATCH", "issuer", {"owner": "ann"}, 403),
+        ("PATCH", "issuer", {"owner": "bank", "overdraft_limit": "1000", "status": "frozen"}, 200),
+        ("PATCH", "issuer", {"overdraft_limit": "999.99"}, 200),
+        ("PATCH", "issuer", {"overdraft_limit": "1000.00"}, 403),
+        ("PATCH", "ann", {"owner": "bob"}, 200),
+    ):
+        path = f"/wallet/accounts/{account_id}"
+        async with stage.wallet.client.request(
+            method, path, json=body, headers=headers
+        ) as response:
+            assert response.status == status, body
+            assert ("`issue`" in await response.text()) == (status == 403)
+
+
 async def test_accounts_of_others_look_like_unknown_ones(stage: Stage) -> None:
     bob = with_key("stranger", BOB)
     for call in CALLS:
@@ -189,6 +211,7 @@ async def test_health_checks_do_not_name_the_servers_inside(stage: Stage) -> Non
         return encode_status(WriterStatus("w", partitions=[], coordinators=[], nats_faults=[fault]))
 
     await stage.wallet.world.server.connect().serve(status_subject("writer"), report)
+    await stage.wallet.client.post("/session", json={"key": stage.issuer.token()})  # loads the JWKS
     async with stage.wallet.client.get("/readyz") as answer:
         ready = await answer.json()
     assert [each["code"] for each in ready["missing"]] == ["server_fault"]

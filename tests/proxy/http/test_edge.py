@@ -131,7 +131,7 @@ async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], di
         (get(b"/wallet/accounts/ann?sequence=1&sequence=2"), 400, "invalid_request"),
         (get(b"/wallet/accounts/ann/transfers/t.1"), 400, "invalid_request"),
         (get(b"/" + b"a" * 9_000), 431, "head_too_large"),
-        (get(b"/", CLOSE + b"X: " + b"a" * 9_000 + b"\r\n"), 431, "head_too_large"),
+        (get(b"/", CLOSE + b"X: " + b"a" * 17_000 + b"\r\n"), 431, "head_too_large"),
         (get(b"/", CLOSE + b"X: a\r\n" * 70), 400, "malformed_http"),
         (get(b"/", CLOSE + b"X: a\x00b\r\n"), 400, "malformed_http"),
         (get(b"/", CLOSE, method=b"FROB"), 400, "malformed_http"),
