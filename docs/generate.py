@@ -11,8 +11,8 @@ import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from ewallet.cli.main import COMMANDS, main
-from proxy.answers.problems import ALL_KINDS
 from proxy.config import ProxySettings, TokenSettings
+from proxy.problems import ALL_KINDS
 from runtime.settings import JournalSettings, settings_of
 from writer.config import WriterSettings
 
@@ -22,7 +22,7 @@ ERRORS: Final = """\
 # Error codes
 
 Every request that does not succeed gets a problem document (RFC 9457) with a stable `code`. This
-page is made from `proxy/answers/problems.py` by `make docs`.
+page is made from `proxy/problems.py` by `make docs`.
 
 """
 SERVICES: Final = {

@@ -12,9 +12,9 @@ from contracts.messages.queries import AccountAnswer, AccountQuery
 from contracts.messages.results import Result
 from contracts.rejections import NOT_REMEMBERED
 from proxy.answers.outcomes import PENDING, code_of
-from proxy.answers.problems import Problem
 from proxy.gateway.gateway import Gateway
 from proxy.gateway.lists import LIST_TRANSFERS_MIN
+from proxy.problems import Problem
 from proxy.requests.columns import columns_of
 from simulation.audit.books import Violated, check
 from simulation.audit.questions import Questions

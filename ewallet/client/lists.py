@@ -11,7 +11,7 @@ from aiohttp import BytesIOPayload
 from contracts.coordination import Coordination
 from contracts.money import format_amount
 from proxy.answers.outcomes import TransferOutcome
-from proxy.answers.problems import ALL_KINDS, INVALID_REQUEST, Problem
+from proxy.problems import ALL_KINDS, INVALID_REQUEST, Problem
 from proxy.requests.forms import parse_transfer
 
 _JSON: Final = "application/json"

@@ -23,8 +23,8 @@ from contracts.messages.events import (
 from contracts.messages.frames import EventFrame
 from contracts.money import format_amount
 from contracts.rejections import NOT_REMEMBERED
-from proxy.answers.problems import BY_REJECTION
 from proxy.answers.representations import TransferTerms
+from proxy.problems import BY_REJECTION
 from proxy.requests.instants import format_instant
 from reader.core.coordinated import POSTED_BY_STEP
 

@@ -15,12 +15,11 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import hdrs, web
 
 from broker.port import Broker, BrokerFault
+from proxy.access.hosts import is_own_page
 from proxy.access.identity import ANYBODY, Identity, Scope
 from proxy.access.keys import KEY_PREFIX, ApiKey, digest_of, read_keys
 from proxy.answers.overview import token_keys_problem
-from proxy.answers.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UNAUTHENTICATED, Problem
-from proxy.http.hosts import is_own_page
-from proxy.requests.fields import FieldProblem
+from proxy.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UNAUTHENTICATED, FieldProblem, Problem
 
 if TYPE_CHECKING:
     from proxy.access.tokens import Tokens

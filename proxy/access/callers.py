@@ -7,15 +7,13 @@ A connection without a valid request belongs to no caller. When the server is fu
 oldest of these to make room for a new one.
 """
 
+import asyncio
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from contracts.limits import HELD_REQUESTS_MAX
-from proxy.answers.problems import TOO_MANY_REQUESTS, Problem
+from proxy.problems import TOO_MANY_REQUESTS, Problem
 from runtime.quotas import BURST_S, Rate, Shares
-
-if TYPE_CHECKING:
-    from proxy.http.connection import Connection
 
 CALLER_CONNECTIONS_MAX: Final = HELD_REQUESTS_MAX // 2
 
@@ -23,6 +21,15 @@ _TOO_MANY_CONNECTIONS: Final = (
     f"You have {CALLER_CONNECTIONS_MAX:,} connections to this server, which is the limit for one"
     " caller. Nothing was done. Close some, or send several requests on each connection."
 )
+
+
+class Connection(Protocol):
+    """The state of an HTTP connection that these limits read and update."""
+
+    transport: asyncio.Transport | None
+    caller: str | None
+    is_new: bool
+    rate_lines: bytes
 
 
 class Callers:
@@ -36,11 +43,11 @@ class Callers:
         policy = f'RateLimit-Policy: "caller";q={per_s * BURST_S};w={BURST_S}\r\n'
         self._rate_lines = policy.encode() + b'RateLimit: "caller";r=%d;t=1\r\n'
 
-    def add(self, connection: "Connection") -> None:
+    def add(self, connection: Connection) -> None:
         """Remember a connection without a valid request."""
         self._newcomers[connection] = None
 
-    def remove(self, connection: "Connection") -> None:
+    def remove(self, connection: Connection) -> None:
         """Forget a closed connection."""
         if connection.is_new:
             self._newcomers.pop(connection, None)
@@ -57,7 +64,7 @@ class Callers:
             oldest.transport.abort()
         return True
 
-    def let_in(self, connection: "Connection", caller: str | None) -> None:
+    def let_in(self, connection: Connection, caller: str | None) -> None:
         """Count a request of a caller. Raise Problem if it has too many."""
         is_other = connection.is_new or connection.caller != caller
         if is_other and not self._hand_over(connection, caller):
@@ -75,7 +82,7 @@ class Callers:
             if left is None:
                 raise Problem(TOO_MANY_REQUESTS)
 
-    def _hand_over(self, connection: "Connection", caller: str | None) -> bool:
+    def _hand_over(self, connection: Connection, caller: str | None) -> bool:
         """Give a connection to a caller. Return False if the caller has its share."""
         if connection.transport is None:  # the client left while its key was checked
             return True

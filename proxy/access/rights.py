@@ -7,7 +7,7 @@ opening an account with a limit, raising a limit, and giving an account with a l
 from contracts.messages.commands import ChangeAccount, OpenAccount
 from contracts.messages.queries import AccountAnswer
 from proxy.access.identity import Identity, Scope
-from proxy.answers.problems import NOT_ALLOWED, Problem
+from proxy.problems import NOT_ALLOWED, Problem
 
 
 def check_opening(command: OpenAccount, identity: Identity) -> None:

@@ -22,8 +22,8 @@ from msgspec import Struct
 
 from contracts.messages.frames import UNREADABLE
 from proxy.access.identity import Identity, identify
-from proxy.answers.problems import UNAUTHENTICATED, UNAVAILABLE, Problem
 from proxy.config import TokenSettings
+from proxy.problems import UNAUTHENTICATED, UNAVAILABLE, Problem
 from proxy.requests.fields import OWNER
 
 _log = logging.getLogger(__name__)

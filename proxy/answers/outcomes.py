@@ -10,8 +10,7 @@ from numpy.typing import NDArray
 
 from contracts.messages.lists import COMPLETED
 from contracts.messages.results import Result
-from proxy.answers.problems import BY_REJECTION, INVALID_REQUEST, TOO_MANY_REQUESTS, Problem
-from proxy.requests.fields import FieldProblem
+from proxy.problems import BY_REJECTION, INVALID_REQUEST, TOO_MANY_REQUESTS, FieldProblem, Problem
 from proxy.requests.forms import TransferForm
 
 _ERRORS_MAX: Final = len(TransferForm.__struct_fields__)

@@ -15,7 +15,7 @@ from contracts.messages.status import (
 from contracts.parties import COORDINATOR
 from proxy.answers.pace import PaceShown
 from proxy.answers.representations import Moment
-from proxy.requests.fields import FieldProblem
+from proxy.problems import FieldProblem
 from proxy.requests.instants import format_instant
 from runtime.memory import MEMORY_PERCENT_MAX
 

@@ -18,7 +18,6 @@ from contracts.messages.queries import (
     UnfinishedTransfer,
 )
 from contracts.money import format_amount
-from proxy.answers.problems import BY_REJECTION
 from proxy.answers.representations import (
     CoordinationName,
     Moment,
@@ -29,6 +28,7 @@ from proxy.answers.representations import (
     TransferTerms,
     transfer_terms,
 )
+from proxy.problems import BY_REJECTION
 from proxy.requests.instants import format_instant
 
 _START = "start"

@@ -7,10 +7,6 @@ stages between them are shown only if all moments are in order.
 
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Final
-
-TIMED: Final = "server-timing"
-"""The preference by which a client asks for the header."""
 
 
 class Timing:

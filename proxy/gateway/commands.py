@@ -14,10 +14,10 @@ from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, Undecodable
 from contracts.messages.results import ListResult, Result
 from contracts.partitioning import SlotMap
 from contracts.subjects import command_subject, result_subject
-from proxy.answers.problems import NO_ROOM, UNAVAILABLE, Problem
 from proxy.answers.timing import Timing
 from proxy.gateway.closed import Closed
 from proxy.gateway.held import Held, HeldRequests, parties_of
+from proxy.problems import NO_ROOM, UNAVAILABLE, Problem
 from runtime.waiting import let_more_arrive
 
 _log = logging.getLogger(__name__)

@@ -48,13 +48,13 @@ from contracts.subjects import status_subject
 from proxy.answers.outcomes import PENDING, BatchResult
 from proxy.answers.overview import GatewayStatus
 from proxy.answers.pace import Pace
-from proxy.answers.problems import Problem
 from proxy.answers.timing import Timing
 from proxy.gateway.bulk import Bulk
 from proxy.gateway.closed import Closed
 from proxy.gateway.commands import Commands
 from proxy.gateway.past import Past
 from proxy.gateway.readers import Readers
+from proxy.problems import Problem
 from proxy.requests.columns import Transfers
 
 _log = logging.getLogger(__name__)

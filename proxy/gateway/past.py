@@ -10,7 +10,7 @@ from typing import Final
 
 from contracts.messages.commands import ClosePast
 from contracts.messages.results import Result
-from proxy.answers.problems import UNAVAILABLE, Problem
+from proxy.problems import UNAVAILABLE, Problem
 
 _AHEAD_MS_MAX: Final = 1_000
 """If a moment is this little ahead of the writer's clock, the proxy waits. The client's clock may

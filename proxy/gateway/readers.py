@@ -14,7 +14,7 @@ from broker.port import Broker, NoResponse
 from contracts.limits import SEQUENCE_WAIT_MS
 from contracts.messages.queries import Answer, Query, TooBusy, decode_answer, encode_query
 from contracts.subjects import query_all_subject, query_subject
-from proxy.answers.problems import NO_ANSWER, Problem
+from proxy.problems import NO_ANSWER, Problem
 
 _RETRY_S: Final = 0.6
 """Pause before the first retry. Nearly all answers come within milliseconds. Each later pause is

@@ -6,7 +6,8 @@ from typing import Final
 from aiohttp import HttpVersion11, hdrs, web
 
 from contracts.limits import BODY_BYTES_MAX
-from proxy.answers.problems import (
+from proxy.http.responses import JSON
+from proxy.problems import (
     BODY_TIMEOUT,
     BODY_TOO_LARGE,
     MALFORMED_HTTP,
@@ -14,7 +15,6 @@ from proxy.answers.problems import (
     UNSUPPORTED_MEDIA_TYPE,
     Problem,
 )
-from proxy.http.responses import JSON
 
 _UTF8: Final = frozenset({"charset=utf-8", 'charset="utf-8"'})
 

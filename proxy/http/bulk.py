@@ -11,16 +11,16 @@ from contracts.coordination import Coordination
 from contracts.limits import ARROW_BYTES_MAX, BODY_BYTES_MAX, BULK_BYTES_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Caller, Transfer
 from proxy.answers.outcomes import INVALID, BatchResult, TransferOutcome, outcomes_of, refusal_of
-from proxy.answers.problems import (
+from proxy.http.app import App, Request
+from proxy.http.bodies import is_declared, read_body
+from proxy.http.responses import ARROW, JSON, JSON_LINES, WholeResponse, json_response
+from proxy.http.submitting import preferences_of
+from proxy.problems import (
     BODY_TOO_LARGE,
     TOO_MANY_REQUESTS,
     UNSUPPORTED_MEDIA_TYPE,
     Problem,
 )
-from proxy.http.app import App, Request
-from proxy.http.bodies import is_declared, read_body
-from proxy.http.responses import ARROW, JSON, JSON_LINES, WholeResponse, json_response
-from proxy.http.submitting import preferences_of
 from proxy.requests.bulk import parse_transfers, split_transfers, transaction_id_in
 from proxy.requests.columns import Transfers, columns_of
 from proxy.requests.forms import parse_transfer

@@ -6,10 +6,10 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
-from proxy.answers.problems import HEAD_TOO_LARGE, INTERNAL_ERROR, MALFORMED_HTTP, Problem
 from proxy.http.app import App
 from proxy.http.responses import WholeResponse, problem_response
 from proxy.live.websocket import WebSocketListener
+from proxy.problems import HEAD_TOO_LARGE, INTERNAL_ERROR, MALFORMED_HTTP, Problem
 
 _LAST: Final = {MALFORMED_HTTP, HEAD_TOO_LARGE, INTERNAL_ERROR}
 """After these problems the connection closes, because the next request can't be found."""

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from html import escape
 from typing import Final
 
-from proxy.answers.problems import ALL_KINDS
+from proxy.problems import ALL_KINDS
 from proxy.requests.fields import FIELD_FAULTS
 
 _BEGINNING: Final = """\

@@ -12,9 +12,9 @@ from msgspec.structs import fields
 
 from contracts.limits import BULK_TRANSFERS_MAX
 from proxy.access.authentication import COOKIE
-from proxy.answers.problems import ProblemDocument, ProblemKind
 from proxy.http.calls.call import Call, CallGroup, Reply
 from proxy.http.responses import ARROW, JSON, JSON_LINES, PROBLEM_JSON
+from proxy.problems import ProblemDocument, ProblemKind
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS
 
 _REF: Final = "#/components/schemas/{name}"

@@ -15,7 +15,7 @@ from wsgiref.handlers import format_date_time
 import orjson
 from aiohttp import HttpVersion10, web
 
-from proxy.answers.problems import RETRY_AFTER_S, Problem, document
+from proxy.problems import RETRY_AFTER_S, Problem, document
 
 JSON: Final = "application/json"
 JSON_LINES: Final = "application/x-ndjson"

@@ -8,22 +8,22 @@ from urllib.parse import unquote
 from aiohttp import HttpVersion11, hdrs, web
 from msgspec import Struct
 
-from proxy.answers.problems import (
-    HOST_NOT_ALLOWED,
-    INVALID_REQUEST,
-    MALFORMED_HTTP,
-    METHOD_NOT_ALLOWED,
-    NOT_FOUND,
-    Problem,
-)
+from proxy.access.hosts import is_allowed
 from proxy.http.app import App, Request
 from proxy.http.calls.call import Call
 from proxy.http.calls.table import CALLS
 from proxy.http.connection import Connection
 from proxy.http.files import read_files, serve_file, serve_root
-from proxy.http.hosts import is_allowed
+from proxy.problems import (
+    HOST_NOT_ALLOWED,
+    INVALID_REQUEST,
+    MALFORMED_HTTP,
+    METHOD_NOT_ALLOWED,
+    NOT_FOUND,
+    FieldProblem,
+    Problem,
+)
 from proxy.requests.examination import Values, examine
-from proxy.requests.fields import FieldProblem
 from proxy.requests.parameters import Pairs, split_query
 
 _HOSTS_REMEMBERED: Final = 64

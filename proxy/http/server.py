@@ -10,11 +10,11 @@ from typing import Final
 from aiohttp import web
 
 from contracts.limits import HEADER_BYTES_MAX
-from proxy.answers.problems import TOO_MANY_CONNECTIONS, Problem
 from proxy.http.app import App
 from proxy.http.connection import Connection
 from proxy.http.responses import problem_response
 from proxy.http.routing import Routes
+from proxy.problems import TOO_MANY_CONNECTIONS, Problem
 
 REQUEST_LINE_BYTES_MAX: Final = 4_096
 """The longest valid URL has under 600 bytes."""

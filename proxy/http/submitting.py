@@ -19,7 +19,6 @@ from contracts.messages.queries import (
     TransferAnswer,
 )
 from contracts.messages.results import Result
-from proxy.answers.problems import BY_MISSING, BY_REJECTION, Problem
 from proxy.answers.recorded import credited_at
 from proxy.answers.representations import (
     AccountOpened,
@@ -35,6 +34,7 @@ from proxy.answers.timing import Timing
 from proxy.gateway.gateway import OneAccountQuery
 from proxy.http.app import App, Request
 from proxy.http.responses import WholeResponse, json_response, problem_response
+from proxy.problems import BY_MISSING, BY_REJECTION, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.instants import format_instant
 from proxy.requests.preferences import Preferences, parse_preferences

@@ -23,8 +23,8 @@ from msgspec import Struct, structs
 
 from contracts.messages.changes import Change, ChangeFrame, Direction
 from contracts.messages.queries import AccountChanges, ChangesAnswer, Gap, Missing, NotFound
-from proxy.answers.problems import BY_MISSING, Problem
 from proxy.live.messages import AccountMessage, change_message, live_error, state_message
+from proxy.problems import BY_MISSING, Problem
 
 L = TypeVar("L", bound=Hashable)
 

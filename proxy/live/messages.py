@@ -11,9 +11,9 @@ from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesAnswer
 from contracts.money import format_amount
 from proxy.answers.outcomes import TransferOutcome
-from proxy.answers.problems import Problem
 from proxy.answers.representations import Moment, PartitionNumber, Text
-from proxy.requests.fields import FieldProblem, Owner, Reference, Status
+from proxy.problems import FieldProblem, Problem
+from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.instants import format_instant
 
 _NAMES: Final = {

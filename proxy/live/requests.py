@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from contracts.identifiers import is_identifier
-from proxy.answers.problems import INVALID_REQUEST, NOT_JSON, Problem
+from proxy.problems import INVALID_REQUEST, NOT_JSON, Problem
 from proxy.requests.examination import printable
 from proxy.requests.fields import SEQUENCE_MAX, Identifier, invalid
 from proxy.requests.forms import TransferForm

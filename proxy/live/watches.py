@@ -18,9 +18,9 @@ from contracts.messages.queries import Answer, ChangesAnswer, ChangesQuery, NotF
 from contracts.partitioning import SlotMap
 from contracts.subjects import change_subject, listen_subject
 from proxy.access.identity import Identity
-from proxy.answers.problems import NO_ROOM_TO_WATCH, Problem
 from proxy.live.feed import Delivery, Feed, OpenGap
 from proxy.live.outbox import News
+from proxy.problems import NO_ROOM_TO_WATCH, Problem
 from runtime.quotas import Shares
 
 _log = logging.getLogger(__name__)

@@ -14,7 +14,6 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from proxy.access.identity import Identity
 from proxy.answers.outcomes import TransferOutcome
-from proxy.answers.problems import INVALID_REQUEST, TOO_MANY_ACCOUNTS, Problem
 from proxy.live.messages import LiveMessage, Pong, Unsubscribed, live_error
 from proxy.live.outbox import ClientOutbox, News, websocket_frame
 from proxy.live.requests import (
@@ -25,6 +24,7 @@ from proxy.live.requests import (
     parse_operation,
 )
 from proxy.live.watches import Watches
+from proxy.problems import INVALID_REQUEST, TOO_MANY_ACCOUNTS, Problem
 
 CONNECTION_ACCOUNTS_MAX: Final = 1_000
 """Accounts that one connection may watch."""

@@ -22,7 +22,7 @@ from contracts.messages.commands import Caller
 from contracts.messages.lists import Texts, texts_in
 from contracts.money import DECIMALS
 from contracts.references import is_reference
-from proxy.answers.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
+from proxy.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
 from proxy.requests.arrow_messages import NotArrow, check_messages
 from proxy.requests.columns import Strings, Transfers
 

@@ -17,7 +17,7 @@ from contracts.messages.commands import Caller
 from contracts.messages.frames import UNREADABLE
 from contracts.money import parse_amounts
 from contracts.references import is_reference
-from proxy.answers.problems import BODY_TOO_LARGE, NOT_JSON, Problem
+from proxy.problems import BODY_TOO_LARGE, NOT_JSON, Problem
 from proxy.requests.columns import Transfers, columns_of
 from proxy.requests.forms import REQUIRED_MEMBERS, TransferForm
 

@@ -8,7 +8,8 @@ from msgspec import UNSET, Struct
 from msgspec.structs import FieldInfo, fields
 
 from contracts.limits import ID_LENGTH_MAX
-from proxy.requests.fields import RULES, FieldProblem, InvalidValue, invalid
+from proxy.problems import FieldProblem
+from proxy.requests.fields import RULES, InvalidValue, invalid
 
 Values = Mapping[str, Any]
 """Values of a request's fields by name, valid, and None for one that was not given."""

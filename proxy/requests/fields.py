@@ -5,7 +5,7 @@ A field has the same meaning in every path, query and body, so each has one rule
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Final, TypedDict
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
@@ -23,6 +23,7 @@ from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import Rank
 from contracts.money import AMOUNT_PATTERN, DECIMALS
 from contracts.references import REFERENCE_PATTERN, reference_problem
+from proxy.problems import FieldProblem
 from proxy.requests.instants import INSTANT_PATTERN, parse_instant
 
 SEQUENCE_MAX: Final = 2**63 - 1
@@ -110,14 +111,6 @@ Instant = Annotated[
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
 MinSequence = Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]
 PageLimit = Annotated[int, Meta(ge=1, le=PAGE_ENTRIES_MAX)]
-
-
-class FieldProblem(TypedDict):
-    """An error in a field of a request, or a missing part of the wallet."""
-
-    field: str
-    code: str
-    detail: str
 
 
 class InvalidValue(Struct, frozen=True):

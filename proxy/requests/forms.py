@@ -19,7 +19,7 @@ from contracts.messages.commands import Caller, ChangeAccount, OpenAccount, Tran
 from contracts.messages.queries import AccountAnswer
 from contracts.money import DECIMALS, AmountProblem, parse_amount
 from contracts.references import is_reference
-from proxy.answers.problems import INVALID_REQUEST, NOT_JSON, Problem
+from proxy.problems import INVALID_REQUEST, NOT_JSON, Problem
 from proxy.requests.examination import examine
 from proxy.requests.fields import (
     Amount,

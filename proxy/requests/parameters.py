@@ -12,7 +12,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import PAGE_ENTRIES_DEFAULT
 from contracts.messages.queries import AccountsQuery
-from proxy.answers.problems import INVALID_REQUEST, Problem
+from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.examination import Values
 from proxy.requests.fields import (
     COORDINATION_HEADER,

@@ -7,7 +7,6 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.limits import WAIT_MS_MAX
-from proxy.answers.timing import TIMED
 
 _WAIT: Final = re.compile(r'(?:^|[\s,;])wait\s*=\s*"?([0-9]{1,9})"?\s*(?:[,;]|$)', re.IGNORECASE)
 
@@ -30,4 +29,4 @@ def parse_preferences(header: str) -> Preferences:
     """
     wait = _WAIT.search(header)
     wait_ms = None if wait is None else min(int(wait[1]) * 1_000, WAIT_MS_MAX)
-    return Preferences(wait_ms, is_timed=TIMED in header.lower())
+    return Preferences(wait_ms, is_timed="server-timing" in header.lower())

@@ -23,8 +23,8 @@ from contracts.messages.queries import (
     UnfinishedAnswer,
     UnfinishedQuery,
 )
-from proxy.answers.problems import Problem
 from proxy.gateway.gateway import Gateway, OneAccountQuery
+from proxy.problems import Problem
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import Account, Taken, Terms, Transfer, Violated, check
 

@@ -9,9 +9,9 @@ from contracts.messages.commands import Command
 from contracts.messages.queries import Answer, Query
 from contracts.messages.results import Result
 from proxy.answers.outcomes import BatchResult
-from proxy.answers.problems import NO_ANSWER, Problem
 from proxy.answers.timing import Timing
 from proxy.gateway.gateway import Gateway
+from proxy.problems import NO_ANSWER, Problem
 from proxy.requests.columns import Transfers
 
 

@@ -3,10 +3,9 @@
 from typing import Final
 
 from contracts.messages.queries import AccountAnswer, AccountQuery, EntriesAnswer, EntriesQuery
+from proxy import problems
 from proxy.access.identity import Scope
 from proxy.access.rights import check_change, check_opening, check_reads_all
-from proxy.answers import problems
-from proxy.answers.problems import INVALID_REQUEST, Problem
 from proxy.answers.representations import (
     AccountOpened,
     AccountPage,
@@ -30,6 +29,7 @@ from proxy.http.calls.call import (
 )
 from proxy.http.responses import WholeResponse, json_response
 from proxy.http.submitting import ask, submit
+from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import invalid
 from proxy.requests.forms import AccountForm, ChangeForm, parse_account, parse_change
 from proxy.requests.parameters import (

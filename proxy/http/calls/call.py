@@ -7,8 +7,8 @@ from aiohttp import web
 from msgspec import Struct
 
 from proxy.access.identity import Scope
-from proxy.answers.problems import ProblemKind
 from proxy.http.app import App, Request
+from proxy.problems import ProblemKind
 from proxy.requests.parameters import NoParameters
 
 Handler = Callable[[App, Request], Awaitable[web.StreamResponse]]

@@ -3,9 +3,9 @@
 from typing import Final
 
 from contracts.messages.queries import UnfinishedAnswer, UnfinishedQuery
+from proxy import problems
 from proxy.access.identity import Scope
 from proxy.access.rights import check_reads_all
-from proxy.answers import problems
 from proxy.answers.overview import (
     GatewayStatus,
     Healthy,
@@ -16,11 +16,11 @@ from proxy.answers.overview import (
     wallet_overview,
     without_addresses,
 )
-from proxy.answers.problems import NOT_READY, Problem
 from proxy.answers.recorded import UnfinishedTransfers, unfinished_list
 from proxy.http.app import App, Request
 from proxy.http.calls.call import Call, CallGroup, Reply
 from proxy.http.responses import WholeResponse, json_response
+from proxy.problems import NOT_READY, Problem
 from proxy.requests.instants import format_instant
 from proxy.requests.parameters import UnfinishedParameters
 

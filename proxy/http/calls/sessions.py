@@ -10,14 +10,14 @@ from aiohttp import web
 from msgspec import Meta
 
 from contracts.limits import HEADER_BYTES_MAX
+from proxy import problems
 from proxy.access.authentication import COOKIE
 from proxy.access.identity import Identity
-from proxy.answers import problems
-from proxy.answers.problems import Problem
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
 from proxy.http.calls.call import Call, CallGroup, Reply
 from proxy.http.responses import HeaderLines, WholeResponse, json_response
+from proxy.problems import Problem
 from proxy.requests.forms import SignInForm, parse_sign_in
 
 _COOKIE_BYTES_MAX: Final = 4_096

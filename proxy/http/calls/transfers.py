@@ -14,11 +14,10 @@ from contracts.messages.queries import (
     TransferQuery,
     TransfersQuery,
 )
+from proxy import problems
 from proxy.access.identity import Scope
 from proxy.access.rights import check_reads_all
-from proxy.answers import problems
 from proxy.answers.outcomes import TransferOutcome
-from proxy.answers.problems import TRANSFER_NOT_FOUND, TRANSFER_NOT_MADE, Problem
 from proxy.answers.recorded import (
     RecordedCompleted,
     RecordedPending,
@@ -34,6 +33,7 @@ from proxy.http.bulk import submit_list
 from proxy.http.calls.call import DONE_HEADERS, PENDING, PENDING_HEADERS, Call, CallGroup, Reply
 from proxy.http.responses import WholeResponse, json_response
 from proxy.http.submitting import ask, credit_steps, submit
+from proxy.problems import TRANSFER_NOT_FOUND, TRANSFER_NOT_MADE, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.forms import TransferForm, parse_transfer
 from proxy.requests.parameters import (

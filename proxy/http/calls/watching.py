@@ -6,13 +6,12 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from contracts.limits import WAIT_MS_DEFAULT
+from proxy.access.hosts import is_own_page
 from proxy.access.identity import Identity, Scope
 from proxy.answers.outcomes import TransferOutcome, outcome_of, refusal_of
-from proxy.answers.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UPGRADE_REQUIRED, Problem
 from proxy.http.app import App, Request
 from proxy.http.calls.call import Call, CallGroup, Reply
 from proxy.http.connection import Connection
-from proxy.http.hosts import is_own_page
 from proxy.live.messages import (
     ChangeMessage,
     LiveError,
@@ -23,6 +22,7 @@ from proxy.live.messages import (
 )
 from proxy.live.requests import MESSAGE_BYTES_MAX, Ping, SendTransfer, Subscribe, Unsubscribe
 from proxy.live.websocket import HEARTBEAT_S, WebSocketListener
+from proxy.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UPGRADE_REQUIRED, Problem
 from proxy.requests.bulk import transaction_id_in
 from proxy.requests.forms import parse_transfer_message
 

@@ -15,9 +15,9 @@ from proxy.access import authentication
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from proxy.access.keys import change_keys
-from proxy.answers.problems import Problem
 from proxy.http.calls.table import CALLS, GROUPS
 from proxy.http.openapi import describe
+from proxy.problems import Problem
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.live.live_wallet import serve_live
 from tests.proxy.world import World, running

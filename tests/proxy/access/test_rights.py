@@ -10,7 +10,7 @@ from contracts.messages.commands import AccountStatus, ChangeAccount, OpenAccoun
 from contracts.messages.queries import AccountAnswer
 from proxy.access.identity import ANYBODY, Identity, Scope, identify
 from proxy.access.rights import check_change, check_opening
-from proxy.answers.problems import Problem
+from proxy.problems import Problem
 
 OPERATOR = identify("ann", [Scope.OPEN, Scope.OPERATE])
 ISSUER = identify("ann", [*OPERATOR.scopes, Scope.ISSUE])

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proxy.access.authentication import Authenticator
-from proxy.answers.problems import Problem
+from proxy.problems import Problem
 from tests.proxy.access.issuer import AUDIENCE, NAME, Issuer, authenticator_for
 
 VALUES = st.recursive(

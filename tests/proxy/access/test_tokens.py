@@ -24,8 +24,8 @@ from proxy.access import tokens as access_tokens
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from proxy.access.tokens import ALGORITHMS, Tokens, keys_in
-from proxy.answers.problems import Problem
 from proxy.config import TokenSettings
+from proxy.problems import Problem
 from runtime.settings import read_settings
 from tests.certificates import make_certificate
 from tests.proxy.access.issuer import (

@@ -22,8 +22,8 @@ from contracts.messages.queries import (
     UnfinishedQuery,
 )
 from contracts.rejections import Rejection
-from proxy.answers.problems import NO_ROOM, Problem
 from proxy.gateway.gateway import Gateway
+from proxy.problems import NO_ROOM, Problem
 from tests.proxy.world import (
     DEADLINE_S,
     WAIT_MS,

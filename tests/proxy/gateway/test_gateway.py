@@ -15,8 +15,8 @@ from contracts.subjects import (
     queue_stream,
     result_subject,
 )
-from proxy.answers.problems import Problem
 from proxy.gateway.gateway import Gateway
+from proxy.problems import Problem
 from tests.proxy.world import (
     WAIT_MS,
     World,

@@ -16,9 +16,9 @@ from contracts.messages.queries import (
     TransferQuery,
 )
 from contracts.messages.results import Result
-from proxy.answers.problems import Problem
 from proxy.gateway.gateway import Gateway
 from proxy.gateway.past import Past
+from proxy.problems import Problem
 from tests.proxy.world import World, opening, stored, submit, transfer
 
 pytestmark = pytest.mark.virtual_time

@@ -25,7 +25,7 @@ from contracts.messages.queries import (
     encode_answer,
 )
 from contracts.subjects import READER_QUEUE, query_all_subject, query_subject
-from proxy.answers.problems import Problem
+from proxy.problems import Problem
 from tests.proxy.world import World, opening, submit, transfer, turns
 
 pytestmark = pytest.mark.virtual_time

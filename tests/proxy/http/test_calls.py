@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from contracts.parties import COORDINATOR
-from proxy.answers.problems import NO_ANSWER, NO_ROOM, UNAVAILABLE, Problem
+from proxy.problems import NO_ANSWER, NO_ROOM, UNAVAILABLE, Problem
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import Wallet

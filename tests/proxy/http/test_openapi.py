@@ -11,12 +11,12 @@ import orjson
 import pytest
 
 from contracts.money import DECIMALS
-from proxy.answers.problems import ALL_KINDS
 from proxy.http.calls.call import Call
 from proxy.http.calls.table import CALLS, GROUPS
 from proxy.http.errors_page import errors_page
 from proxy.http.files import read_files
 from proxy.http.openapi import describe
+from proxy.problems import ALL_KINDS
 from proxy.requests.fields import FIELD_FAULTS, RULES
 from tests.proxy.conftest import Wallet
 

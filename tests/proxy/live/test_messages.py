@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesAnswer
-from proxy.answers.problems import ALL_KINDS, Problem
 from proxy.http.calls.table import GROUPS
 from proxy.http.openapi import describe
 from proxy.live.messages import change_message, live_error, state_message
@@ -23,6 +22,7 @@ from proxy.live.requests import (
     Subscribe,
     parse_operation,
 )
+from proxy.problems import ALL_KINDS, Problem
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
 TERMS = AccountChanges("USD", 500, 0, 0, 0, [])

@@ -16,11 +16,11 @@ from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import Answer, Query
 from contracts.subjects import change_subject
 from proxy.access.identity import ANYBODY, Identity, Scope, identify
-from proxy.answers.problems import NO_ANSWER, Problem
 from proxy.gateway.gateway import Gateway
 from proxy.live.messages import AccountMessage
 from proxy.live.outbox import News
 from proxy.live.watches import Watches
+from proxy.problems import NO_ANSWER, Problem
 from runtime.process import until_closed
 from tests.proxy.world import World, running, submit
 

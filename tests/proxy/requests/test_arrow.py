@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from contracts.coordination import Coordination
 from contracts.limits import ARROW_TRANSFERS_MAX
 from contracts.messages.commands import Transfer
-from proxy.answers.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
+from proxy.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
 from proxy.requests.arrow import ArrowTransfers, read_transfers
 from proxy.requests.arrow_messages import NotArrow, check_messages
 from proxy.requests.forms import parse_transfer

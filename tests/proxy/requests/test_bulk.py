@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
-from proxy.answers.problems import Problem
+from proxy.problems import Problem
 from proxy.requests.bulk import parse_transfers, split_transfers
 from proxy.requests.forms import parse_transfer
 

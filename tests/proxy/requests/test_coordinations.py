@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from contracts.coordination import Coordination
-from proxy.answers.problems import Problem
 from proxy.config import read_proxy_settings
+from proxy.problems import Problem
 from proxy.requests.fields import CHOICES_DEFAULT
 from proxy.requests.parameters import choose_coordination
 from runtime.process import Unfit

@@ -13,7 +13,7 @@ from contracts.coordination import Coordination
 from contracts.limits import BODY_BYTES_MAX
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount, OpenAccount, Transfer
 from contracts.messages.queries import AccountAnswer
-from proxy.answers.problems import Problem
+from proxy.problems import Problem
 from proxy.requests.forms import parse_account, parse_change, parse_transfer
 
 VALID = {

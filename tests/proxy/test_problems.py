@@ -9,7 +9,7 @@ import pytest
 from contracts.messages.queries import Missing
 from contracts.money import AmountProblem
 from contracts.rejections import NOT_REMEMBERED, Rejection
-from proxy.answers.problems import (
+from proxy.problems import (
     ALL_KINDS,
     BY_MISSING,
     BY_REJECTION,

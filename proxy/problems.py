@@ -19,7 +19,6 @@ from contracts.limits import (
 )
 from contracts.messages.queries import Missing
 from contracts.rejections import Rejection
-from proxy.requests.fields import FieldProblem
 
 RETRY_AFTER_S: Final = 1
 """Seconds to wait after a 503. Most failovers take about this long."""
@@ -37,6 +36,14 @@ class ProblemKind(Struct, frozen=True):
     def title(self) -> str:
         """The code in words."""
         return self.code.replace("_", " ").capitalize()
+
+
+class FieldProblem(TypedDict):
+    """An error in a field of a request, or a missing part of the wallet."""
+
+    field: str
+    code: str
+    detail: str
 
 
 class Problem(Exception):
