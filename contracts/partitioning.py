@@ -35,7 +35,7 @@ class SlotMap(Struct, frozen=True):
             raise NotASlotMap(f"it is no slot map: {error}") from error
 
     def encode(self) -> bytes:
-        """Return the map as JSON. Older versions also wrote the slots of each partition."""
+        """Return the map as JSON."""
         return msgspec.json.encode(self)
 
     def partition_of(self, account_id: str) -> int:

@@ -27,7 +27,7 @@ class Rejection(IntEnum):
     SAME_ACCOUNT = 40
     """Payer and payee are one account."""
     CROSS_PARTITION_NOT_SUPPORTED = 50
-    """Payer and payee live in different partitions. Only old journals hold this."""
+    """Payer and payee live in different partitions. Retired: see `legacy_formats`."""
     FROM_ACCOUNT_NOT_FOUND = 60
     TO_ACCOUNT_NOT_FOUND = 70
     FROM_ACCOUNT_NOT_OPEN = 73

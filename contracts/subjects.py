@@ -22,9 +22,6 @@ SLOT_MAP_SUBJECT: Final = "$KV.WALLET.slot-map"
 API_KEYS_SUBJECT: Final = "$KV.WALLET.api-keys"
 """The key of the list of API keys."""
 
-OLD_SNAPSHOTS_STREAM: Final = "OBJ_SNAPSHOTS"
-"""Stream in which writers kept snapshots before they had files for them. It is deleted."""
-
 LEASES_STREAM: Final = "KV_LEASES"
 """Stream of the key-value bucket `LEASES`: the running writers, and what each leads."""
 

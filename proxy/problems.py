@@ -9,6 +9,7 @@ from typing import Annotated, Final, NotRequired, TypedDict
 
 from msgspec import Meta, Struct
 
+from contracts.legacy_formats import RETIRED_REJECTIONS
 from contracts.limits import (
     ARROW_BYTES_MAX,
     ARROW_TRANSFERS_MAX,
@@ -259,11 +260,6 @@ past."""
 SAME_ACCOUNT: Final = ProblemKind(
     "same_account", 422, "Payer and payee were the same account." + _ID_IS_USED
 )
-CROSS_PARTITION_NOT_SUPPORTED: Final = ProblemKind(
-    "cross_partition_not_supported",
-    422,
-    "An earlier version of this wallet refused the transfer. Send it again: this version makes it.",
-)
 FROM_ACCOUNT_NOT_FOUND: Final = ProblemKind(
     "from_account_not_found",
     404,
@@ -357,7 +353,11 @@ ALL_KINDS: Final = tuple(kind for kind in globals().values() if isinstance(kind,
 
 _BY_CODE: Final = {kind.code: kind for kind in ALL_KINDS}
 
-BY_REJECTION: Final = {reason: _BY_CODE[reason.name.lower()] for reason in Rejection}
+BY_REJECTION: Final = {
+    reason: _BY_CODE[reason.name.lower()]
+    for reason in Rejection
+    if reason not in RETIRED_REJECTIONS
+}
 
 BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.ACCOUNT: ACCOUNT_NOT_FOUND,

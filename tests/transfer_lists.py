@@ -12,7 +12,6 @@ from contracts.messages.lists import (
     Outcomes,
     TransferList,
     columns_of,
-    numbers_of,
 )
 from writer.core.machine import QueuedList
 
@@ -58,7 +57,9 @@ def outcomes_of(asked: TransferList, events: Sequence[Event], journal: Sequence[
         codes=codes if any(codes) else b"",
         first_sequences=np.array(repeats, "<i8").tobytes(),
         first_codes=bytes(_code(journal[sequence - 1]) for sequence in repeats),
-        accounts=numbers_of(asked, numbers).astype("<i4").tobytes(),
+        accounts=np.array(
+            [numbers.get(each, -1) for each in asked.account_ids.split()], "<i4"
+        ).tobytes(),
     )
 
 

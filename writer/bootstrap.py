@@ -214,7 +214,6 @@ def _partition_status(leader: Leader) -> WriterPartition:
         partition=leader.party,
         epoch=leader.epoch,
         sequence=leader.durable.sequence,
-        in_flight=leader.in_flight,
         accounts=len(rules.accounts),
         unfinished=rules.unfinished_count,
         oldest_started_at_ms=rules.oldest_started_at_ms,
@@ -228,7 +227,6 @@ def _coordinator_status(leader: Leader) -> WriterCoordinator:
         name=party_name(leader.party),
         epoch=leader.epoch,
         sequence=leader.durable.sequence,
-        in_flight=leader.in_flight,
         unfinished=leader.machine.rules.unfinished_count,
         oldest_started_at_ms=leader.machine.rules.oldest_started_at_ms,
     )

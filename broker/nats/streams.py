@@ -3,17 +3,15 @@
 import base64
 import datetime as dt
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from broker.archive import Archive
-from broker.port import BrokerFault, BrokerUnfit, NoResponse, StoredMessage
+from broker.port import BrokerFault, BrokerUnfit, StoredMessage
 from contracts.limits import COMMAND_AGE_MS_MAX, COMMAND_QUEUE_BYTES_MAX, FRAME_BYTES_MAX
 from contracts.parties import parties
 from contracts.subjects import (
     LEASES_STREAM,
     LEASES_SUBJECTS,
-    OLD_SNAPSHOTS_STREAM,
     WALLET_STREAM,
     WALLET_SUBJECTS,
     journal_stream,
@@ -129,8 +127,6 @@ async def provide_streams(
         queue = queue_config(party, replicas)
         await provide_stream(api, queue)
         configs[queue["name"]] = queue
-    with suppress(NoResponse):  # NATS may still have the permissions of the version before
-        await api(f"STREAM.DELETE.{OLD_SNAPSHOTS_STREAM}")
     return configs
 
 

@@ -1,7 +1,7 @@
 """Events: recorded facts, in the past tense. A journal is a sequence of events and nothing else.
 
 Journals keep tags and the order of fields for ever: never reuse a tag, only append fields. Recorded
-wallets of every released format are replayed in `tests/journals`.
+journals of every format are replayed in `tests/journals`.
 
 Each command causes one event, whether it is accepted or refused. If there is no room for it, it
 causes none, and the proxy sends it again. Commands are decided in order, except that one may wait

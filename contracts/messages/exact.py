@@ -1,8 +1,7 @@
 """The base class of messages that a process acts on: events, commands and steps.
 
-An older version must not act on half of a newer version's message. So an unknown field is an error,
-like an unknown tag or number. Results, answers and changes only inform. There, a newer version may
-append fields, and older ones ignore them.
+A process must not act on half of a message, for example in a journal that a newer version wrote.
+So an unknown field is an error, like an unknown tag or number.
 """
 
 from msgspec import Struct

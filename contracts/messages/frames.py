@@ -5,6 +5,7 @@ array. Only this module turns frames into bytes and back.
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from hashlib import blake2b
 from itertools import repeat
 from typing import Annotated, Final, Generic, TypeVar
@@ -12,6 +13,7 @@ from typing import Annotated, Final, Generic, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from contracts import legacy_formats
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FRAME_BYTES_MAX, STEP_FRAME_STEPS_MAX
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id
@@ -145,10 +147,10 @@ class ResultFrame(Struct, frozen=True, array_like=True):
     """Outcomes for one proxy, from any partitions."""
 
     results: list[Result]
-    journaled_at_us: int = 0
+    journaled_at_us: int
     """Time at which the broker received the newest of the event frames, by its clock, Unix µs. It
-    is taken before the fsync. 0 from a reader of an older version."""
-    pushed_at_us: int = 0
+    is taken before the fsync."""
+    pushed_at_us: int
     """Time at which the reader sent this frame, by its clock, Unix µs."""
     lists: list[ListResult] = []
 
@@ -182,11 +184,22 @@ class _Codec(Generic[_T]):
             raise Undecodable(f"{self._kind.__name__}: {error}") from error
 
 
+class _DecidedListCodec(_Codec[DecidedList]):
+    def decode(self, data: bytes) -> DecidedList:
+        """Return the frame, which may be of a legacy format. Raise Undecodable."""
+        try:
+            return super().decode(data)
+        except Undecodable:
+            with suppress(*UNREADABLE):
+                return super().decode(data[:1] + legacy_formats.join_account_ids(data[1:]))
+            raise
+
+
 COMMAND_FRAME: Final = _Codec(CommandFrame)
 TRANSFER_LIST: Final = _Codec(TransferList, _COLUMNS)
 STEP_FRAME: Final = _Codec(StepFrame)
 EVENT_FRAME: Final = _Codec(EventFrame)
-DECIDED_LIST: Final = _Codec(DecidedList, _COLUMNS)
+DECIDED_LIST: Final = _DecidedListCodec(DecidedList, _COLUMNS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)
 

@@ -16,6 +16,7 @@ import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
+from contracts import legacy_formats
 from contracts.identifiers import has_id_characters
 from contracts.limits import ID_LENGTH_MAX, LIST_TRANSFERS_MAX
 from contracts.messages.commands import Caller, Currency, Id, Reference, Transfer
@@ -42,9 +43,8 @@ class TransferList(Exact, frozen=True):
     caller: Caller | None
     """None if the wallet runs without authentication."""
     currency: Currency
-    account_ids: str | list[Id]
-    """The accounts that take part, each once, in any order, with spaces between them. Older
-    versions made a list."""
+    account_ids: str
+    """The accounts that take part, each once, in any order, with spaces between them."""
     payers: bytes
     """For each transfer the payer's place among the accounts, 32 bits."""
     payees: bytes
@@ -110,8 +110,7 @@ def columns_of(transfers: TransferList) -> Columns:
 
 def accounts_of(transfers: TransferList) -> Texts:
     """Return the accounts of a list. Raise NotAList."""
-    ids = transfers.account_ids
-    text = ids if isinstance(ids, str) else " ".join(ids)
+    text = transfers.account_ids
     spaces = np.flatnonzero(np.frombuffer(text.encode("ascii", "replace"), np.uint8) == ord(" "))
     if len(spaces) >= 2 * LIST_TRANSFERS_MAX:
         raise NotAList("more accounts than transfers can have")
@@ -168,8 +167,7 @@ class Outcomes(Exact, frozen=True):
     first_codes: bytes = b""
     """For each repeated transfer the code of its first outcome."""
     accounts: bytes = b""
-    """For each of the list's accounts its number, 32 bits. Empty in older journals. See
-    `numbers_of`."""
+    """For each of the list's accounts its number, 32 bits. See `numbers_of`."""
 
     @property
     def final_codes(self) -> bytes:
@@ -199,18 +197,14 @@ def texts_in(letters: bytes, lengths: NDArray[Any]) -> Texts:
     return np.frombuffer(letters, f"S{size}")
 
 
-def numbers_of(
-    transfers: TransferList, known: Mapping[str, int], outcomes: Outcomes | None = None
-) -> Numbers:
-    """Return the number of each account of a list, -1 for one that was never opened.
+def numbers_of(transfers: TransferList, known: Mapping[str, int], outcomes: Outcomes) -> Numbers:
+    """Return the number of each account of a decided list, -1 for one that was never opened.
 
     A partition numbers its accounts from 0, in the order of their opening. `known` has all numbers.
-    It is not used if the outcomes hold the numbers, which is quicker.
     """
-    if outcomes is not None and outcomes.accounts:
-        return np.frombuffer(outcomes.accounts, "<i4").astype(np.int64)
-    ids = accounts_of(transfers).tolist()
-    return np.fromiter(map(known.get, map(bytes.decode, ids), repeat(-1)), np.int64, len(ids))
+    if not outcomes.accounts:
+        return legacy_formats.look_up_account_numbers(accounts_of(transfers), known)
+    return np.frombuffer(outcomes.accounts, "<i4").astype(np.int64)
 
 
 def events_of(transfers: TransferList, outcomes: Outcomes) -> Iterator[Event]:

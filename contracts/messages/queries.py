@@ -52,8 +52,6 @@ class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
     """The payer."""
     transaction_id: str
     min_sequence: int = 0
-    unused: int = 0
-    """Keeps the place of an old field, because fields are known by their places."""
     at_ms: int | None = None
     """Time by which the transfer was decided or never will be, Unix ms. The reader says that it is
     missing only if a later event exists."""

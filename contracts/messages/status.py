@@ -15,15 +15,13 @@ class WriterPartition(Struct, frozen=True):
     epoch: int
     sequence: int
     """Sequence of the last event that is known to be durable."""
-    in_flight: int
-    """Frames that were appended and are not acknowledged yet. Only older proxies read it."""
     accounts: int
     unfinished: int
     """Transfers to other partitions that started here and have no outcome yet."""
     oldest_started_at_ms: int
     """Start of the oldest unfinished transfer, Unix ms; 0 if there is none."""
-    tip_hash: str = ""
-    """Hash of the frame of `sequence`, hexadecimal; empty from a writer of an older version."""
+    tip_hash: str
+    """Hash of the frame of `sequence`, hexadecimal."""
     full: list[tuple[int, bool]] = []
     """Destinations to which no further transfer can start: the payee's partition, and whether the
     way needs the coordinator."""
@@ -35,8 +33,6 @@ class WriterCoordinator(Struct, frozen=True):
     name: str
     epoch: int
     sequence: int
-    in_flight: int
-    """Frames that are not acknowledged yet. Only older proxies read it."""
     unfinished: int
     oldest_started_at_ms: int
 
@@ -70,8 +66,8 @@ class ReaderPartition(Struct, frozen=True):
     lag_frames: int
     """Frames that were received and are not projected yet."""
     accounts: int
-    tip_hash: str = ""
-    """Hash of the frame of `sequence`, hexadecimal; empty from a reader of an older version."""
+    tip_hash: str
+    """Hash of the frame of `sequence`, hexadecimal."""
     unchained_frames: int = 0
     """Frames that this reader dropped since its start because they don't follow the chain."""
 

@@ -2,7 +2,7 @@
 
 An attacker with one role's password can't do another role's work. A proxy can't write a journal or
 send a step, and a reader can't send a command. No role can delete, purge or change a stream. There
-are two exceptions: writers delete the stream with old snapshots, and archived messages of journals.
+is one exception: writers may purge the archived messages of journals.
 
 Streams are listed one by one, because a NATS wildcard stands for a whole token.
 """
@@ -78,16 +78,13 @@ def _writer(partitions: Sequence[int], *, may_shorten: bool) -> Permissions:
         for party in all_parties
         for stream in (subjects.journal_stream(party), subjects.queue_stream(party))
     ]
-    # During an upgrade, writers of the version before still need their snapshots to start.
-    old = subjects.OLD_SNAPSHOTS_STREAM
-    buckets = (subjects.WALLET_STREAM, subjects.LEASES_STREAM, old)
+    buckets = (subjects.WALLET_STREAM, subjects.LEASES_STREAM)
     return Permissions(
         publish=(
             *(subjects.journal_subject(party) for party in all_parties),
             *(subjects.step_subject(party) for party in all_parties),
             *(f"$JS.API.STREAM.CREATE.{stream}" for stream in (*streams, *buckets)),
-            *_following((*streams, subjects.LEASES_STREAM, old)),
-            f"$JS.API.STREAM.DELETE.{old}",
+            *_following((*streams, subjects.LEASES_STREAM)),
             *(f"$JS.API.STREAM.PURGE.{subjects.journal_stream(party)}" for party in shortened),
             f"$JS.API.{_READ_WALLET}",
             subjects.SLOT_MAP_SUBJECT,

@@ -10,7 +10,6 @@ from typing import Final
 from ewallet.embedded.child import Program
 from ewallet.embedded.data_folder import DataFolder, write_private
 from ewallet.embedded.listening import free_loopback_ports
-from ewallet.nats.accounts import WALLET
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
 
@@ -39,7 +38,6 @@ def nats_program(
     settings = new_nats_settings(folder)
     permissions = permissions_of_roles(partitions, may_shorten=may_shorten)
     write_private(folder.nats_configuration, render(settings, permissions))
-    _name_account(folder.store)
 
     async def await_ready(_: asyncio.subprocess.Process) -> bool:
         await await_server(settings.port, settings.server_name)
@@ -55,13 +53,6 @@ def nats_program(
         pass_fds=(lock,),
     )
     return program, settings
-
-
-def _name_account(store: Path) -> None:
-    """Move the streams of an older wallet from NATS's default account to the present one."""
-    nameless = store / "jetstream" / "$G"
-    if nameless.exists() and not nameless.with_name(WALLET).exists():
-        nameless.rename(nameless.with_name(WALLET))
 
 
 async def await_server(port: int, server_name: str) -> None:

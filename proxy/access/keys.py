@@ -25,8 +25,7 @@ KEYS_MAX: Final = 1_000
 _TRIES: Final = 10
 
 _UNCONFIRMED: Final = (
-    "The NATS servers did not confirm the change. Look at `ewallet keys list`, and try again. If it"
-    " goes on, their configuration may be older than API keys: see `ewallet cluster-config`."
+    "The NATS servers did not confirm the change. Look at `ewallet keys list`, and try again."
 )
 
 
@@ -104,6 +103,5 @@ async def _read(broker: Broker) -> tuple[list[ApiKey], int]:
         return _LIST.decode(found.data), found.sequence
     except UNREADABLE as error:
         raise BrokerUnfit(
-            "The list of API keys (key `api-keys` of the bucket `WALLET`) is damaged, or another"
-            f" version made it: {error}."
+            f"The list of API keys (key `api-keys` of the bucket `WALLET`) is damaged: {error}."
         ) from error

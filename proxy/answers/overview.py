@@ -22,10 +22,7 @@ from runtime.memory import MEMORY_PERCENT_MAX
 TipHash = Annotated[
     str,
     Meta(
-        description=(
-            "Hash of the frame at `sequence`, hexadecimal. All processes have the same one there."
-            " Empty if the process is of an older version."
-        )
+        description="Hash of the frame at `sequence`, hexadecimal. It is the same in all processes."
     ),
 ]
 

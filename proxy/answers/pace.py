@@ -73,8 +73,7 @@ class PaceMeter:
     def measure(self, proxies: Sequence[ProxyStatus], now_ms: int) -> PaceShown | None:
         """Return the pace since an earlier call, or None if there was none lately.
 
-        A new process counts from the next call on. A process of another version, with other latency
-        classes, is left out.
+        A new process counts from the next call on. A malformed report is ignored.
         """
         interval_ms = now_ms - self._before_ms
         if not 0 <= interval_ms < _SHORTEST_MS:

@@ -15,8 +15,8 @@ from contracts.messages.frames import COMMAND_FRAME, TRANSFER_LIST, CommandFrame
 from contracts.messages.lists import COMPLETED, REPEATED, Numbers, TransferList
 from contracts.messages.results import ListResult, Result
 from contracts.partitioning import SlotMap
-from contracts.rejections import Rejection
 from proxy.answers.outcomes import PENDING, Codes, code_of
+from proxy.answers.problems import BY_REJECTION
 from proxy.requests.columns import Transfers
 
 Part = tuple[Numbers, TransferList | CommandFrame]
@@ -35,7 +35,7 @@ _LIST_BYTES: Final = LIST_BYTES_MAX - 9
 """A message begins with one more byte, and the first number takes up to 8 more once it is known."""
 _ENCODER: Final = Encoder()
 
-_CODES: Final = bytes((COMPLETED, *Rejection))
+_CODES: Final = bytes((COMPLETED, *BY_REJECTION))
 
 
 def groups_of(transfers: Transfers, slots: SlotMap) -> Iterator[tuple[int, Numbers, bool]]:
@@ -139,7 +139,7 @@ class BulkOutcomes:
     def note_list(self, places: Numbers, result: ListResult) -> None:
         """Note the outcomes of the list with these transfers. Those that are known stay.
 
-        Ignore a result that another proxy has forged, or that only a newer version understands.
+        Ignore a result that another proxy has forged.
         """
         found = result.codes or bytes([COMPLETED]) * len(places)
         if len(found) != len(places) or found.translate(None, _CODES):

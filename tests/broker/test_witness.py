@@ -84,15 +84,6 @@ def test_a_damaged_file_counts_as_empty_and_is_begun_again(path: Path) -> None:
         assert read_witness(path) == frame(1)
 
 
-def test_a_file_of_the_version_before_is_read(path: Path) -> None:
-    """It has the newest frame twice."""
-    keep(path, 2)
-    path.write_bytes(path.read_bytes() * 2)
-    assert read_witness(path) == frame(2)
-    keep(path, 3)
-    assert read_witness(path) == frame(3)
-
-
 def test_what_was_recorded_survives_kill_9(path: Path) -> None:
     """The write alone is enough, without a sync or a close."""
     program = (

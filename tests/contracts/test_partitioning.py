@@ -60,11 +60,6 @@ def test_a_map_is_read_back_as_it_was_written(partition_count: int) -> None:
     assert SlotMap.decode(slots.encode()) == slots
 
 
-def test_a_map_of_an_older_version_is_read() -> None:
-    ranges = b'[{"first_slot":0,"last_slot":16383,"partition":0}]'
-    assert SlotMap.decode(b'{"partition_count": 1, "ranges": ' + ranges + b"}") == SlotMap(1)
-
-
 @pytest.mark.parametrize(
     "data", [b"", b"[]", b'{"partition_count": 0}', b'{"partition_count":1025}']
 )

@@ -25,7 +25,7 @@ from tests.e2e.clients.audit import check_order
 from tests.e2e.clients.costs import Cost, markdown, terminal
 from tests.e2e.clients.load import PacedBank, connected
 from tests.e2e.clients.order import stale_reads
-from tests.e2e.cluster import SERVICES, SMALL_DISK, UPGRADE, Cluster, missing_for_docker
+from tests.e2e.cluster import ROLLING_RESTART, SERVICES, SMALL_DISK, Cluster, missing_for_docker
 from tests.e2e.faults import (
     KINDS,
     LEADING,
@@ -77,7 +77,7 @@ class Run:
     async def go(self) -> None:
         """Cause faults until the time is up. Raise AssertionError if anything is lost or wrong."""
         start = (self._cluster, self._session, self.books)
-        for services in UPGRADE:
+        for services in ROLLING_RESTART:
             replace = partial(cost_of_replacing, services, *start)
             await self._look_at(f"{', '.join(services)} replaced", replace)
         await self._look_at(f"full disk under {SMALL_DISK}", partial(cost_of_full_disk, *start))

@@ -25,15 +25,15 @@ FILES: Final = ("docker-compose.yml", "tests/e2e/small-disk.yml")
 NATS: Final = ("nats-1", "nats-2", "nats-3")
 SMALL_DISK: Final = "nats-3"
 """The server whose disk is so small that a test can fill it, and in memory."""
-UPGRADE: Final = (
+ROLLING_RESTART: Final = (
     NATS,
     ("reader-1", "reader-2"),
     ("writer-1", "writer-2"),
     ("proxy-1", "proxy-2"),
     ("entry",),
 )
-"""The steps of an upgrade: the services that are replaced, in this order."""
-SERVICES: Final = tuple(chain.from_iterable(UPGRADE))
+"""The steps of a rolling restart: the services that are replaced, in this order."""
+SERVICES: Final = tuple(chain.from_iterable(ROLLING_RESTART))
 
 NETWORKS: Final = {
     **dict.fromkeys(SERVICES, ("core",)),
@@ -160,8 +160,8 @@ class Cluster:
         self._docker("restart", self._name(service))
 
     def replace(self, *services: str) -> None:
-        """Replace the containers of services, as the documents describe for an upgrade."""
-        self._run("deploy/upgrade.sh", *services, timeout_s=START_S_MAX)
+        """Replace the containers of services, as the documents describe for a rolling restart."""
+        self._run("deploy/rolling-restart.sh", *services, timeout_s=START_S_MAX)
 
     def give_new_disk(self, server: str) -> None:
         """Replace a NATS server's disk, as the documents describe."""

@@ -113,7 +113,7 @@ async def cost_of(
 async def cost_of_replacing(
     services: Sequence[str], cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> Cost:
-    """Replace the services of one step of UPGRADE, one after the other."""
+    """Replace the services of one step of ROLLING_RESTART, one after the other."""
     fault = f"{', '.join(services)} replaced"
     async with asyncio.timeout(RUN_S_MAX), loaded(books, session, fault) as load:
         await asyncio.to_thread(cluster.replace, *services)

@@ -24,7 +24,7 @@ HANG_S: Final = 600.0
 """Ends a test that hangs."""
 
 
-async def test_an_upgrade_costs_only_latency_until_the_proxies_and_leaves_nothing_to_do(
+async def test_a_rolling_restart_costs_only_latency_until_the_proxies_and_leaves_nothing_to_do(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
     before = cluster.containers()

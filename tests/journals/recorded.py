@@ -1,4 +1,4 @@
-"""Recorded wallets: a file for each released format, which must keep its meaning for ever.
+"""Recorded wallets: a file for each journal format, which must keep its meaning for ever.
 
 A line has a message in bytes and in words, or the last state of an account. The words name events,
 reasons and steps, so a test notices if their numbers change their meaning.
@@ -11,25 +11,11 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import (
-    COMMAND_FRAME,
-    DECIDED_LIST,
-    EVENT_FRAME,
-    RESULT_FRAME,
-    STEP_FRAME,
-    TRANSFER_LIST,
-)
-from contracts.messages.results import Result
+from contracts.messages.frames import DECIDED_LIST, EVENT_FRAME
 
 FOLDER: Final = Path(__file__).parent
-CODECS: Final[dict[str, Any]] = {
-    "CommandFrame": COMMAND_FRAME,
-    "DecidedList": DECIDED_LIST,
-    "EventFrame": EVENT_FRAME,
-    "ResultFrame": RESULT_FRAME,
-    "StepFrame": STEP_FRAME,
-    "TransferList": TRANSFER_LIST,
-}
+CODECS: Final[dict[str, Any]] = {"DecidedList": DECIDED_LIST, "EventFrame": EVENT_FRAME}
+"""The frames that journals store. The bytes of other recorded messages are never decoded."""
 
 
 class Message(Struct, frozen=True, tag=True):
@@ -57,15 +43,19 @@ class Recording(Struct, frozen=True):
     messages: list[Message]
     accounts: list[Account]
 
+    @property
+    def stored(self) -> list[Message]:
+        """The frames of all journals."""
+        return self._of(*CODECS)
+
     def journal(self, party: int) -> list[bytes]:
         """Return a party's event frames, in order."""
-        frames = self._of("EventFrame", "DecidedList")
-        return [each.data for each in frames if each.party == party]
+        return [each.data for each in self.stored if each.party == party]
 
-    def answers(self, partition: int) -> list[Result]:
-        """Return what a partition's reader answered, in order, without repeats."""
-        frames = [each.data for each in self._of("ResultFrame") if each.party == partition]
-        return [result for data in frames for result in RESULT_FRAME.decode(data).results]
+    def answers(self, partition: int) -> list[dict[str, Any]]:
+        """Return in words what a partition's reader answered, in order, without repeats."""
+        frames = [each.says for each in self._of("ResultFrame") if each.party == partition]
+        return [result for frame in frames for result in frame["results"]]
 
     def _of(self, *kinds: str) -> list[Message]:
         return [each for each in self.messages if each.says["is"] in kinds]

@@ -1,4 +1,4 @@
-"""Wallets of every released format are understood: same events, balances and answers.
+"""Journals of every format are understood: same events, balances and answers.
 
 A number once stored keeps its meaning. A change that these tests refuse needs an event, a field
 or a number of its own; then `tests/journals/record.py` adds a recording of the new format.
@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, get_args
 
 import pytest
-from msgspec import Struct
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
-from contracts.messages.commands import Command, Transfer
+from contracts.messages.commands import Transfer
 from contracts.messages.events import (
     Event,
     TransferCompleted,
@@ -23,7 +23,7 @@ from contracts.messages.events import (
     TransferRepeated,
     TransferStarted,
 )
-from contracts.messages.steps import StepMessage
+from contracts.messages.frames import DECIDED_LIST, Undecodable
 from contracts.parties import COORDINATOR
 from contracts.rejections import NOT_REMEMBERED, Rejection
 from tests.journals.record import answered
@@ -32,12 +32,13 @@ from tests.reader.desk import Desk
 from tests.writer.world import World
 
 RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("format-*.jsonl"))}
+_NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE)
 of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=RECORDINGS)
 
 
 @of_every_format
-def test_every_message_still_says_what_it_said(recording: Recording) -> None:
-    for message in recording.messages:
+def test_every_frame_still_says_what_it_said(recording: Recording) -> None:
+    for message in recording.stored:
         frame = CODECS[message.says["is"]].decode(message.data)
         assert _known_then(in_words(frame), message.says) == message.says
 
@@ -57,7 +58,11 @@ def test_writers_replay_the_same_balances_and_finish_what_was_open(recording: Re
 def test_readers_tell_the_same_balances_and_answers(recording: Recording, tmp_path: Path) -> None:
     for partition in (0, 1):
         desk = Desk(tmp_path / str(partition), partition)
-        assert answered(desk, recording.journal(partition)) == recording.answers(partition)
+        results, expected = (
+            answered(desk, recording.journal(partition)),
+            recording.answers(partition),
+        )
+        assert _known_then(in_words(results), expected) == expected
         for recorded in recording.accounts:
             if recorded.party == partition:
                 account = desk.projection.accounts.account(recorded.account_id)
@@ -87,17 +92,27 @@ def test_a_transfer_that_comes_again_gets_its_first_answer(recording: Recording)
                     pass
 
 
-def test_the_newest_recording_is_of_what_is_stored_and_sent_now() -> None:
+def test_the_newest_recording_is_of_what_is_stored_now() -> None:
     """If this fails, record the new format. Otherwise no test would notice a later change of it."""
     *_, newest = RECORDINGS.values()
     frames = []
-    for message in newest.messages:
+    for message in newest.stored:
         codec = CODECS[message.says["is"]]
         frames.append(codec.decode(message.data))
         assert codec.encode(frames[-1]) == message.data
-    kinds = (*get_args(Event), *get_args(Command), *get_args(StepMessage))
+    kinds = get_args(Event)
     wanted = {kind.__name__ for kind in kinds} | {*map(repr, (*Coordination, *Step, *Rejection))}
-    assert wanted - set(_names_in(frames)) == {repr(Rejection.CANCELLED)}, "no journal holds it"
+    assert wanted - set(_names_in(frames)) == {*map(repr, _NEVER_STORED)}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [None, [], [0] * 7, [[]] * 7, [[[1]] * 7] * 7, [[["ann"]] * 7] * 7],
+    ids=repr,
+)
+def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None:
+    with pytest.raises(Undecodable):
+        DECIDED_LIST.decode(b"\x02" + msgpack.encode(fields))
 
 
 def _replayed(recording: Recording) -> World:
@@ -122,6 +137,8 @@ def _known_then(now: Any, then: Any) -> Any:
     """Leave out the fields that were appended since."""
     if isinstance(then, dict):
         return {name: _known_then(now[name], value) for name, value in then.items()}
+    if isinstance(then, list) and isinstance(now, str):  # the account ids of a batch
+        return now.split()
     if isinstance(then, list):
         return [_known_then(*each) for each in zip(now, then, strict=True)]
     return now

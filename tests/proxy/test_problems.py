@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from contracts.legacy_formats import RETIRED_REJECTIONS
 from contracts.messages.queries import Missing
 from contracts.money import AmountProblem
 from contracts.rejections import NOT_REMEMBERED, Rejection
@@ -21,8 +22,8 @@ from proxy.requests.fields import FIELD_FAULTS
 
 
 def test_every_rejection_has_a_problem_of_its_own_name() -> None:
-    assert {reason: BY_REJECTION[reason].code for reason in Rejection} == {
-        reason: reason.name.lower() for reason in Rejection
+    assert {reason: kind.code for reason, kind in BY_REJECTION.items()} == {
+        reason: reason.name.lower() for reason in set(Rejection) - RETIRED_REJECTIONS
     }
 
 
@@ -50,7 +51,7 @@ def test_a_rejection_has_its_promised_status(reason: Rejection, status: int) -> 
 def test_a_refusal_that_uses_up_its_transaction_id_says_so() -> None:
     """A repeat gets the same answer a year later, so its text is about the past."""
     of_accounts = {Rejection.ACCOUNT_EXISTS, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
-    of_transfers = set(Rejection) - of_accounts - {Rejection.CANCELLED}
+    of_transfers = set(BY_REJECTION) - of_accounts - {Rejection.CANCELLED}
     for reason in of_transfers:
         detail = BY_REJECTION[reason].detail
         assert detail.endswith("use a new one to try again.") == (reason not in NOT_REMEMBERED)

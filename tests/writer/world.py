@@ -13,7 +13,6 @@ from contracts.limits import PARTY_ANSWER_TICKS_MAX
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.events import Event, TransferFinished
 from contracts.messages.frames import CommandFrame, StepFrame, decode_event_frame
-from contracts.messages.lists import TransferList
 from contracts.messages.steps import StepMessage, TakeStep, Tick
 from contracts.parties import COORDINATOR, parties
 from contracts.partitioning import SlotMap
@@ -42,8 +41,6 @@ class World:
     journals: dict[int, list[bytes]] = field(default_factory=dict)
     stored: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """Records of old transaction ids, by party."""
-    queued: list[tuple[int, CommandFrame | StepFrame | TransferList]] = field(default_factory=list)
-    """Frames that arrived, each with its party."""
     machines: dict[int, Machine] = field(default_factory=dict)
     _numbers: int = 0
 
@@ -75,7 +72,6 @@ class World:
         """Send transfers within one partition as a list, and return their events."""
         party = self.slots.partition_of(transfers[0].from_account_id)
         machine, arrived = self.machines[party], queued(transfers, self._number(len(transfers)))
-        self.queued.append((party, arrived.frame))
         batch = machine.batch(arrived, self.now_ms)
         names = batch.records["name"].tolist()
         stored = {name: record for name, record in self.stored[party].items() if name in names}
@@ -204,7 +200,6 @@ class World:
         return first
 
     def _queue(self, party: int, frame: CommandFrame | StepFrame) -> list[Event]:
-        self.queued.append((party, frame))
         machine, group = self.machines[party], [QueuedFrame(frame.first_number, frame)]
         stored = {name: self.stored[party].get(name, b"") for name in machine.names(group)}
         decision = machine.decide(group, self.now_ms, stored)

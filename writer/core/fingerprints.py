@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.cmac import CMAC
 from numpy.typing import NDArray
 
+from contracts import legacy_formats
 from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.lists import Columns, Numbers, Texts, TransferList
 
@@ -98,9 +99,7 @@ class TransferFingerprints:
 
     def accounts(self, ids: list[str]) -> Words:
         """Return fingerprints of account ids."""
-        # An old journal may have opened accounts with other characters. No list names them, but
-        # "a" and "a\0" would have one fingerprint, and one could get the money of the other.
-        named = [each if each.isascii() and "\0" not in each else "" for each in ids]
+        named = legacy_formats.blank_unchecked_ids(ids)
         return self._names.begun(_words(np.array(named, np.bytes_)))
 
     def of_list(self, transfers: TransferList, columns: Columns) -> tuple[Words, Words, Words]:

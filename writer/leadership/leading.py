@@ -90,9 +90,8 @@ class Leading:
         led = {party: each for party, each in mandates if each.granted.is_set() or each.is_used}
         return Renewal(
             ready=frozenset(party for party, each in mandates if each.is_ready),
-            leads=frozenset(led),
+            leads={party: each.epoch for party, each in led.items()},
             is_new=any(each.is_new for each in self.mandates.values()),
-            epochs={party: each.epoch for party, each in led.items()},
         )
 
     async def _renew(self) -> None:
@@ -127,8 +126,6 @@ class Leading:
     # --- what follows from leases ---
 
     def _hear(self, message: StoredMessage) -> None:
-        if not message.subject.startswith(_LEASE):
-            return  # writers of older versions also recorded who leads
         writer_id = message.subject.removeprefix(_LEASE)
         if message.data:
             try:

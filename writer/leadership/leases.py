@@ -34,12 +34,11 @@ class Renewal(Struct, frozen=True):
 
     ready: frozenset[int]
     """Parties that it could lead at once."""
-    leads: frozenset[int]
-    """Parties that it leads, or for which it still has a frame in flight."""
+    leads: dict[int, int]
+    """Party → epoch, for those that it leads or still has a frame in flight for. The epoch is 0
+    until it has been opened."""
     is_new: bool = False
     """Whether it reads a journal, or has just done so. Others are then preferred."""
-    epochs: dict[int, int] = {}
-    """The epoch of each party that it leads; 0 before it has begun. Older versions name none."""
 
 
 class Leases:
@@ -59,8 +58,7 @@ class Leases:
         if writer_id not in {*self.live, self._own_id}:
             # NATS keeps a dead writer's last renewal for a minute, and may deliver it again. So the
             # first renewal gets its writer no party, and any other leader counts before it.
-            epochs = dict.fromkeys(renewal.leads, -1)
-            renewal = Renewal(frozenset(), renewal.leads, epochs=epochs)
+            renewal = Renewal(frozenset(), dict.fromkeys(renewal.leads, -1))
         self.live[writer_id], self._ends_ms[writer_id] = renewal, now_ms + LEASE_MS
         if writer_id == self._own_id:
             self._give_time(now_ms)
@@ -89,14 +87,11 @@ class Leases:
 
     @property
     def leaders(self) -> dict[int, str]:
-        """Party → the live writer that leads it. Of two, the one of the later epoch counts.
-
-        A leader of an older version always counts, because it would not yield to another one.
-        """
+        """Party → the live writer that leads it. Of two, the one of the later epoch counts."""
         claims = sorted(
-            (renewal.epochs.get(party, inf), writer_id, party)
+            (epoch, writer_id, party)
             for writer_id, renewal in self.live.items()
-            for party in renewal.leads
+            for party, epoch in renewal.leads.items()
         )
         return {party: writer_id for _, writer_id, party in claims}
 

@@ -61,8 +61,8 @@ def queued_frames(
             )
         elif needs_callers and _lacks_callers(queued):
             _log.error(
-                "%s: commands of %s were dropped, because they name no caller. Upgrade that proxy,"
-                " and set EWALLET_AUTH=1 for it too",
+                "%s: commands of %s were dropped, because they name no caller. Set"
+                " EWALLET_AUTH=1 for that proxy too",
                 party_name(party),
                 queued.frame.sender_id,
             )

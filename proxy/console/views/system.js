@@ -75,12 +75,12 @@ function partitionRows({ partition, writer, standbys, readers }) {
     count(reader.stored_sequence), html`<span class="chain">${chain(writer, reader)}</span>`]);
 }
 
-/** Compare the chains of writer and reader, as far as both tell them. */
+/** Compare the chains of writer and reader if both are at the same sequence. */
 function chain(writer, reader) {
   const dropped = reader.unchained_frames;
   const at = `at ${reader.tip_hash.slice(0, 8)}`
     + (dropped ? `, ${count(dropped)} frames dropped that did not chain` : "");
-  if (!writer?.tip_hash || writer.sequence !== reader.sequence) return `follows, ${at}`;
+  if (writer?.sequence !== reader.sequence) return `follows, ${at}`;
   if (writer.tip_hash === reader.tip_hash) return `whole, ${at}`;
   return bad(`writer at ${writer.tip_hash.slice(0, 8)}, reader ${at}: they differ`);
 }

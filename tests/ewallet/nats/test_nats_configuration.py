@@ -80,7 +80,6 @@ def test_lists_name_the_streams_of_this_wallet_alone(partitions: int) -> None:
     assert made == {
         "$JS.API.STREAM.CREATE.KV_WALLET",
         "$JS.API.STREAM.CREATE.KV_LEASES",
-        "$JS.API.STREAM.CREATE.OBJ_SNAPSHOTS",
         *(
             f"$JS.API.STREAM.CREATE.{kind}_{party}"
             for kind in ("EVT", "CMD")
@@ -103,10 +102,8 @@ def test_only_writers_may_send_steps_and_only_of_this_wallet() -> None:
 
 
 def test_no_list_names_a_way_to_lose_history() -> None:
-    """Only old snapshots can be deleted. They were made from the history."""
-    snapshots = "$JS.API.STREAM.DELETE.OBJ_SNAPSHOTS"
     for permissions in permissions_of_roles(2).values():
-        for subject in set(permissions.publish) - {snapshots}:
+        for subject in permissions.publish:
             assert not any(
                 verb in subject
                 for verb in ("STREAM.DELETE", "PURGE", "UPDATE", "MSG.DELETE", "RESTORE")

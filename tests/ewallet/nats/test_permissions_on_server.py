@@ -16,7 +16,6 @@ from nats.aio.msg import Msg
 
 from broker.nats.broker import NatsBroker
 from broker.nats.readers_consumers import make_consumers_for_readers
-from broker.nats.streams import is_missing
 from broker.port import BrokerFault
 from broker.slot_map import provide_slot_map, read_slot_map
 from contracts.parties import parties
@@ -283,15 +282,6 @@ async def test_each_role_connects_makes_and_reads_what_its_work_needs(
             assert await appended == 1
 
 
-async def test_a_writer_deletes_the_snapshots_of_an_older_wallet(settings: NatsSettings) -> None:
-    """They would stay on disk for ever."""
-    bucket = {"name": "OBJ_SNAPSHOTS", "subjects": ["$O.SNAPSHOTS.>"], "storage": "file"}
-    async with connected(settings, Role.WRITER) as writer:
-        assert "error" not in await writer.api("STREAM.CREATE.OBJ_SNAPSHOTS", bucket)
-        await writer.provide_streams(PARTITIONS)
-        assert is_missing(await writer.api("STREAM.INFO.OBJ_SNAPSHOTS"))
-
-
 @pytest.mark.parametrize(
     ("role", "subject"),
     [
@@ -413,7 +403,7 @@ async def test_no_answer_to_a_proxy_is_stored(seats: dict[Role, Seat], reply: st
         assert answer["state"]["last_seq"] == count, stream
 
 
-@pytest.mark.parametrize("subject", [*FORGED, "wallet.evt.1", "$KV.LEASES.leader.0"])
+@pytest.mark.parametrize("subject", [*FORGED, "wallet.evt.1", "$KV.LEASES.writer.a"])
 async def test_a_reader_can_not_let_the_server_write_for_it(
     settings: NatsSettings, subject: str
 ) -> None:

@@ -27,7 +27,7 @@ def led(partition: int, epoch: int, unfinished: int = 0, oldest_ms: int = 0) -> 
         partition=partition,
         epoch=epoch,
         sequence=9,
-        in_flight=0,
+        tip_hash="",
         accounts=2,
         unfinished=unfinished,
         oldest_started_at_ms=oldest_ms,
@@ -35,7 +35,7 @@ def led(partition: int, epoch: int, unfinished: int = 0, oldest_ms: int = 0) -> 
 
 
 def run(epoch: int = 1, unfinished: int = 0, oldest_ms: int = 0) -> WriterCoordinator:
-    return WriterCoordinator("c0", epoch, 5, 0, unfinished, oldest_ms)
+    return WriterCoordinator("c0", epoch, 5, unfinished, oldest_ms)
 
 
 def writer(
@@ -46,7 +46,7 @@ def writer(
 
 def followed(partition: int) -> ReaderPartition:
     return ReaderPartition(
-        partition=partition, sequence=8, stored_sequence=7, lag_frames=1, accounts=2
+        partition=partition, sequence=8, stored_sequence=7, lag_frames=1, accounts=2, tip_hash=""
     )
 
 

@@ -60,7 +60,7 @@ def test_a_process_that_is_new_counts_from_its_first_call_on() -> None:
     assert (second["proxies"], second["completed_per_s"]) == (1, 1.0)
 
 
-def test_a_process_of_another_version_is_left_out() -> None:
+def test_a_malformed_report_is_ignored() -> None:
     meter, strange = PaceMeter(), ProxyStatus("strange", 1, 1, [1, 1])
     ours = status("ours", Pace())
     meter.measure([ours, strange], 1_000)

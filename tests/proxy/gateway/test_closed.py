@@ -20,14 +20,14 @@ def pay(payer: int, payee: int, way: Coordination = CHOREOGRAPHY) -> Transfer:
 
 
 def led(partition: int, *full: tuple[int, bool]) -> WriterPartition:
-    return WriterPartition(partition, 1, 1, 0, 0, 0, 0, full=list(full))
+    return WriterPartition(partition, 1, 1, 0, 0, 0, "", full=list(full))
 
 
 def reason(closed: Closed, command: Command) -> str | None:
     return closed.reason(parties_of(command, SLOTS), is_opening=isinstance(command, OpenAccount))
 
 
-COORDINATED = WriterCoordinator("c0", 1, 1, 0, 0, 0)
+COORDINATED = WriterCoordinator("c0", 1, 1, 0, 0)
 
 
 @pytest.mark.parametrize(

@@ -135,7 +135,7 @@ def test_the_first_answer_of_a_transfer_stays() -> None:
 
 @pytest.mark.parametrize("codes", [bytes(1), bytes(3), bytes([COMPLETED, 99])])
 def test_outcomes_that_can_not_be_those_of_a_list_are_ignored(codes: bytes) -> None:
-    """Another proxy can forge a list with our id, and a newer writer may have new refusals."""
+    """Another proxy can forge a list with our id."""
     outcomes = BulkOutcomes(2)
     outcomes.note_list(np.arange(2), ListResult(7, codes))
     assert outcomes.codes.tolist() == [PENDING] * 2

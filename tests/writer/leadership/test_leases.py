@@ -18,7 +18,7 @@ Renewals = Iterable[tuple[int, str]]
 
 
 def said(ready: Collection[int], leads: Collection[int], epoch: int = 1) -> Renewal:
-    return Renewal(frozenset(ready), frozenset(leads), epochs=dict.fromkeys(leads, epoch))
+    return Renewal(frozenset(ready), dict.fromkeys(leads, epoch))
 
 
 def all_heard(own_id: str, **renewals: Renewal) -> Leases:

@@ -1,7 +1,8 @@
 #!/bin/sh
-# Replace the containers one after the other while the wallet works: deploy/upgrade.sh [SERVICE...]
+# Replace the containers one at a time, without downtime: deploy/rolling-restart.sh [SERVICE...]
 #
-# Run it in the folder of docker-compose.yml after `docker compose build`.
+# Run it in the folder of docker-compose.yml. It is not for a new version of the wallet, because
+# all services must run the same one.
 set -eu
 [ $# -gt 0 ] || set -- nats-1 nats-2 nats-3 reader-1 reader-2 writer-1 writer-2 proxy-1 proxy-2 entry
 for service; do

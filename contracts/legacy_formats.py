@@ -1,0 +1,64 @@
+"""Everything that exists only to keep journals of earlier formats readable.
+
+Journals are permanent and hash-chained, so they can't be migrated. Nothing else is backward
+compatible: not the messages between services, nor snapshots or data folders. `tests/journals` has
+a recording of each format.
+
+    format 1     Frames have no callers, and events no owner or reference. These fields were
+                 appended with defaults, so they need no code here.
+    format 3     A decided batch lacks the numbers of its accounts: `look_up_account_numbers`.
+    formats 3-4  A batch has its account ids as an array: `join_account_ids`.
+    any early    `RETIRED_REJECTIONS`, and unchecked account ids: `blank_unchecked_ids`.
+"""
+
+from collections.abc import Mapping
+from itertools import repeat
+from typing import Final
+
+import numpy as np
+from msgspec import DecodeError, Raw, msgpack
+from numpy.typing import NDArray
+
+from contracts.rejections import Rejection
+
+RETIRED_REJECTIONS: Final = frozenset({Rejection.CROSS_PARTITION_NOT_SUPPORTED})
+"""Reasons that no writer gives any more. They consumed no idempotency key, so the API never
+returns them."""
+
+_BATCH_FIELD: Final = 5
+_ACCOUNT_IDS_FIELD: Final = 4
+
+
+def join_account_ids(body: bytes) -> bytes:
+    """Convert the MessagePack of a format 3 or 4 `DecidedList` to the current format.
+
+    Raise one of `frames.UNREADABLE` if it has another shape.
+    """
+    frame = _fields(body, _BATCH_FIELD)
+    batch = _fields(frame[_BATCH_FIELD], _ACCOUNT_IDS_FIELD)
+    account_ids = msgpack.decode(batch[_ACCOUNT_IDS_FIELD], type=list[str])
+    batch[_ACCOUNT_IDS_FIELD] = Raw(msgpack.encode(" ".join(account_ids)))
+    frame[_BATCH_FIELD] = Raw(msgpack.encode(batch))
+    return msgpack.encode(frame)
+
+
+def _fields(struct: bytes | Raw, needed: int) -> list[Raw]:
+    fields = msgpack.decode(struct, type=list[Raw])
+    if needed >= len(fields):
+        raise DecodeError(f"field {needed} is missing")
+    return fields
+
+
+def look_up_account_numbers(ids: NDArray[np.bytes_], known: Mapping[str, int]) -> NDArray[np.int64]:
+    """Return the account numbers that a format 3 batch doesn't store; -1 for an unknown id."""
+    numbers = map(known.get, map(bytes.decode, ids.tolist()), repeat(-1))
+    return np.fromiter(numbers, np.int64, len(ids))
+
+
+def blank_unchecked_ids(account_ids: list[str]) -> list[str]:
+    r"""Replace ids that a NumPy byte string can't represent with "", which no batch can name.
+
+    Early writers opened accounts without checking the characters of the id. In an array, "a\0"
+    equals "a", so one account could receive the other's money.
+    """
+    return [each if each.isascii() and "\0" not in each else "" for each in account_ids]
