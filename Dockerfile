@@ -15,6 +15,7 @@ RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1; fi; \
         --requirement /wheels/requirements-arrow.txt
 COPY pyproject.toml README.md LICENSE ./
 COPY broker broker
+COPY clients/python clients/python
 COPY contracts contracts
 COPY ewallet ewallet
 COPY history history
@@ -22,7 +23,7 @@ COPY proxy proxy
 COPY reader reader
 COPY runtime runtime
 COPY writer writer
-RUN /opt/ewallet/bin/pip install --quiet --no-deps --no-build-isolation . \
+RUN /opt/ewallet/bin/pip install --quiet --no-deps --no-build-isolation . ./clients/python \
     && /opt/ewallet/bin/pip uninstall --quiet --yes setuptools pip
 
 # A named volume takes its owner from the folder of the image that it is first mounted on.

@@ -26,12 +26,12 @@ PIP     = $(BIN)/pip --disable-pip-version-check --quiet install --no-compile
 
 # The pip that comes with an old Python takes twice as long, so it first installs a newer one. Without
 # PYTHONWARNINGS, setuptools would show a long warning about editable installs.
-$(RUN): requirements.txt pyproject.toml
+$(RUN): requirements.txt pyproject.toml clients/python/pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed, this is " + sys.version) if sys.version_info < (3, 11) else None'
 	$(PYTHON) -m venv $(VENV)
 	grep -A 2 '^pip==' requirements-dev.txt | $(PIP) --require-hashes -r /dev/stdin
 	$(PIP) --require-hashes -r $(PINNED)
-	PYTHONWARNINGS=ignore $(PIP) --no-deps --no-build-isolation --editable .
+	PYTHONWARNINGS=ignore $(PIP) --no-deps --no-build-isolation --editable . --editable clients/python
 	touch $@
 
 # This holds for $(RUN) too when it is made for $(DEV), so that pip installs everything at once.
@@ -100,4 +100,4 @@ wheels:                 ## for `docker compose build` where a build reaches no p
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements.txt --requirement requirements-arrow.txt
 
 clean:                  ## everything that was installed or cached; never the data
-	rm -rf $(VENV) *.egg-info .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .wheels
+	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .wheels

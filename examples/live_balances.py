@@ -12,9 +12,7 @@ import asyncio
 import os
 from uuid import uuid4
 
-from ewallet.client import WalletClient
-from ewallet.client.faults import RefusedError
-from ewallet.client.subscription import Subscription
+from ewallet_client import AsyncSubscription, AsyncWalletClient, RejectedError
 
 URL = os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")
 RUN = uuid4().hex[:8]
@@ -24,7 +22,7 @@ SHOP, ALICE = f"shop-{RUN}", f"alice-{RUN}"
 async def main() -> None:
     """Open two accounts, watch them, and move money."""
     # `timeout_s` is how long a call may take, with all its repeats, before it gives up.
-    async with WalletClient(URL, timeout_s=30) as client:
+    async with AsyncWalletClient(URL, timeout_s=30) as client:
         # Money comes from accounts that may go below zero: the shop may owe 100 dollars.
         await client.open_account(SHOP, "USD", overdraft_limit="100.00")
         await client.open_account(ALICE, "USD")
@@ -39,7 +37,7 @@ async def main() -> None:
             await asyncio.gather(move_money(client), print_changes(live))
 
 
-async def move_money(client: WalletClient) -> None:
+async def move_money(client: AsyncWalletClient) -> None:
     """Make some transfers, one of them twice, and one that is refused."""
     for number, amount in enumerate(("10.00", "2.50"), 1):
         # If no answer comes, the client repeats the transfer until it knows the outcome. You can
@@ -50,12 +48,12 @@ async def move_money(client: WalletClient) -> None:
 
     try:
         await client.transfer(ALICE, SHOP, "1000.00", "USD", "refund-1")
-    except RefusedError as refusal:
+    except RejectedError as refusal:
         print(f"refused: {refusal}")
     await client.transfer(ALICE, SHOP, "12.50", "USD", "refund-2")
 
 
-async def print_changes(live: Subscription) -> None:
+async def print_changes(live: AsyncSubscription) -> None:
     """Print every change, until the last transfer has reached both accounts."""
     open_ends = {SHOP, ALICE}
     while open_ends:

@@ -10,9 +10,8 @@ import msgspec
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.requests import Wallet, asks_wallet
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
-from ewallet.client import WalletClient
-from ewallet.client.watched_accounts import AccountNews
-from proxy.answers.representations import AccountOpened
+from ewallet_client import AsyncWalletClient
+from ewallet_client.types import AccountOpened, AccountUpdate
 from proxy.requests.fields import STATUSES
 
 AMOUNT_WIDTH = 12
@@ -86,7 +85,7 @@ def watch_accounts(wallet: Wallet, *, account_ids: tuple[str, ...]) -> None:
     if not wallet.as_json:
         click.echo(watch_header(width))
 
-    def show(news: AccountNews) -> None:
+    def show(news: AccountUpdate) -> None:
         click.echo(msgspec.json.encode(news) if wallet.as_json else watch_line(news, width))
 
     with suppress(KeyboardInterrupt):
@@ -94,7 +93,7 @@ def watch_accounts(wallet: Wallet, *, account_ids: tuple[str, ...]) -> None:
 
 
 async def watch(
-    client: WalletClient, account_ids: Sequence[str], show: Callable[[AccountNews], None]
+    client: AsyncWalletClient, account_ids: Sequence[str], show: Callable[[AccountUpdate], None]
 ) -> None:
     """Show messages about accounts until cancelled, and on standard error each lost connection."""
 
@@ -112,7 +111,7 @@ def watch_header(width: int) -> str:
     return f"{'at':<24}  {'account':<{width}}{amounts}  change"
 
 
-def watch_line(news: AccountNews, width: int) -> str:
+def watch_line(news: AccountUpdate, width: int) -> str:
     """Return a line about an account whose id has at most `width` characters."""
     numbers = (news["balance"], news["held"], news["available"])
     amounts = "".join(f"{number:>{AMOUNT_WIDTH}}" for number in numbers)
@@ -120,7 +119,7 @@ def watch_line(news: AccountNews, width: int) -> str:
     return f"{line} (changes before it were left out)" if news["conflated"] else line.rstrip()
 
 
-def change_text(news: AccountNews) -> str:
+def change_text(news: AccountUpdate) -> str:
     """Return what happened, in a few words."""
     if news["type"] == "change":
         change = f"{news['direction']} {news['amount']} {news['currency']}"

@@ -7,7 +7,7 @@ import click
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.requests import Wallet, asks_wallet
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
-from proxy.answers.representations import Statement
+from ewallet_client.types import Statement
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),

@@ -4,15 +4,16 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from functools import update_wrapper
+from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
+import aiohttp
 import click
 import msgspec
 from msgspec import Struct
 
 from ewallet.cli.options import Function, setting
-from ewallet.client import WalletClient
-from ewallet.client.faults import ClientFault, UnknownOutcomeError
+from ewallet_client import AsyncWalletClient, UnknownOutcomeError, WalletError
 
 Answer = TypeVar("Answer")
 
@@ -31,33 +32,44 @@ class Wallet(Struct, frozen=True):
 
     as_json: bool
     options: Mapping[str, Any]
-    """Arguments of WalletClient."""
+    """Arguments of AsyncWalletClient."""
 
-    def ask(self, question: Callable[[WalletClient], Awaitable[Answer]]) -> Answer:
+    def ask(self, question: Callable[[AsyncWalletClient], Awaitable[Answer]]) -> Answer:
         """Return the answer. A fault ends the command with a sentence.
 
         The exit code is 1, or EXIT_UNKNOWN_OUTCOME when a change may have happened.
         """
 
         async def session() -> Answer:
-            async with WalletClient(**self.options) as client:
+            async with AsyncWalletClient(**self.options) as client:
                 return await question(client)
 
         try:
             return asyncio.run(session())
-        except ClientFault as fault:
+        except WalletError as fault:
             is_open = isinstance(fault, UnknownOutcomeError)
             kind = UnknownOutcome if is_open else click.ClickException
-            raise kind(str(fault)) from fault
+            raise kind(f"{fault}{_hint(fault)}") from fault
 
     def show(
         self,
-        question: Callable[[WalletClient], Awaitable[Answer]],
+        question: Callable[[AsyncWalletClient], Awaitable[Answer]],
         text_of: Callable[[Answer], str],
     ) -> None:
         """Ask, and print the answer: its text, or the JSON document with --json."""
         answer = self.ask(question)
         click.echo(msgspec.json.encode(answer) if self.as_json else text_of(answer))
+
+
+def _hint(error: BaseException | None) -> str:
+    """Return which option may help with an error of the client, or with its cause."""
+    if isinstance(error, WalletError) and error.status == HTTPStatus.UNAUTHORIZED:
+        return "\nName a valid API key with --key or EWALLET_KEY."
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        return "\nName that file with --ca-file or EWALLET_CA_FILE."
+    if isinstance(error, aiohttp.ClientError):
+        return "\nStart a wallet with `ewallet up`, or name another with --url or EWALLET_URL."
+    return "" if error is None else _hint(error.__cause__)
 
 
 def asks_wallet(command: Function) -> Function:

@@ -7,7 +7,7 @@ import click
 
 from ewallet.cli.requests import Wallet, asks_wallet
 from ewallet.cli.tables import render_table
-from proxy.answers.overview import CoordinatorOverview, Overview, PartitionOverview
+from ewallet_client.types import CoordinatorStatus, PartitionStatus, WalletStatus
 
 _LED: Final = ("writer", "standbys", "epoch", "sequence", "unfinished", "oldest")
 STATUS_HEADER: Final = (
@@ -28,7 +28,7 @@ def status(wallet: Wallet) -> None:
     wallet.show(lambda client: client.status(), lambda seen: status_text(seen, datetime.now(UTC)))
 
 
-def status_text(seen: Overview, now: datetime) -> str:
+def status_text(seen: WalletStatus, now: datetime) -> str:
     """Return a table of the partitions, one of the coordinators, and what is missing."""
     rows = [row for part in seen["partitions"] for row in status_rows(part, now)]
     coordinators = coordinator_rows(seen["coordinators"], now)
@@ -37,7 +37,7 @@ def status_text(seen: Overview, now: datetime) -> str:
     return "\n".join(["\n\n".join(tables), *missing])
 
 
-def status_rows(part: PartitionOverview, now: datetime) -> list[tuple[object, ...]]:
+def status_rows(part: PartitionStatus, now: datetime) -> list[tuple[object, ...]]:
     """Return a partition's rows under STATUS_HEADER: one for each reader, or one without any."""
     led = part["writer"]
     standbys = len(part["standbys"])
@@ -53,7 +53,7 @@ def status_rows(part: PartitionOverview, now: datetime) -> list[tuple[object, ..
 
 
 def coordinator_rows(
-    coordinators: list[CoordinatorOverview], now: datetime
+    coordinators: list[CoordinatorStatus], now: datetime
 ) -> list[tuple[object, ...]]:
     """Return the rows under COORDINATOR_HEADER, or one that says that there is none."""
     return [

@@ -14,9 +14,8 @@ import msgspec
 
 from contracts.money import parse_amounts
 from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, UnknownOutcome, Wallet
-from ewallet.client import WalletClient
-from ewallet.client.faults import problem_sentence
-from ewallet.client.lists import ArrowTable
+from ewallet_client import ArrowTable, AsyncWalletClient
+from ewallet_client.errors import describe_problem
 
 _FIELDS: Final = {
     "transaction_id": "transaction_id",
@@ -71,7 +70,7 @@ class Report:
 def _reason(outcome: Mapping[str, Any]) -> str:
     if outcome["status"] == "pending":
         return "The outcome is not known yet. Run the command again."
-    return problem_sentence(outcome)
+    return describe_problem(outcome)
 
 
 _Part = tuple[Collection[int], Iterable[Mapping[str, str]] | ArrowTable]
@@ -85,7 +84,7 @@ def transfer_file(wallet: Wallet, path: Path, coordination: str | None) -> None:
     size = sum(len(numbers) for numbers, _ in read(path))
     report = Report(unit, size)
 
-    async def make(client: WalletClient) -> None:
+    async def make(client: AsyncWalletClient) -> None:
         for numbers, transfers in read(path):
             rest = iter(numbers)
             async for outcome in client.transfer_many(transfers, coordination=coordination):

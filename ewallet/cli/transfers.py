@@ -10,7 +10,7 @@ from ewallet.cli.options import COORDINATION, IDENTIFIER, setting
 from ewallet.cli.requests import Wallet, asks_wallet
 from ewallet.cli.tables import page_text, render_documents
 from ewallet.cli.transfer_file import transfer_file
-from proxy.answers.recorded import UnfinishedTransfers
+from ewallet_client.types import UnfinishedTransfers
 
 STEP_FIELDS: Final = ("name", "partition", "sequence", "at", "code")
 

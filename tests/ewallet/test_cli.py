@@ -118,7 +118,8 @@ def test_a_question_without_a_wallet_exits_with_code_1(unused_tcp_port: int) -> 
     url = f"http://127.0.0.1:{unused_tcp_port}"
     result = CliRunner().invoke(main, ["balance", "a", "--url", url])
     assert result.exit_code == 1
-    assert f"No wallet answers at {url}" in result.output
+    assert f"No wallet responds at {url}" in result.output
+    assert "Start a wallet with `ewallet up`" in result.output
 
 
 def test_a_transfer_without_a_wallet_exits_with_code_75(unused_tcp_port: int) -> None:

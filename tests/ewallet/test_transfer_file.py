@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from pyarrow import parquet
 
 from ewallet.cli.main import main
-from ewallet.client import WalletClient
+from ewallet_client import AsyncWalletClient
 from tests.proxy.conftest import Wallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -155,7 +155,7 @@ async def test_the_client_takes_any_iterable_and_answers_in_its_order(wallet: Wa
     transfers = (
         payment(f"t{number}", "ann" if number % 100 else "nobody") for number in range(1_500)
     )
-    async with WalletClient(wallet.url, timeout_s=20) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=20) as client:
         outcomes = [outcome async for outcome in client.transfer_many(transfers)]
     assert [each["transaction_id"] for each in outcomes] == [f"t{n}" for n in range(1_500)]
     refused = [at for at, each in enumerate(outcomes) if each["status"] == "refused"]
@@ -178,7 +178,7 @@ def table(number: int) -> pa.Table:
 
 
 async def test_the_client_takes_tables_too(wallet: Wallet) -> None:
-    async with WalletClient(wallet.url, timeout_s=20) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=20) as client:
         outcomes = [outcome async for outcome in client.transfer_many(table(21_000))]
         alone = [outcome async for outcome in client.transfer_many([payment("t0", "nobody")])]
     assert alone == [{**outcomes[0], "replayed": True}]

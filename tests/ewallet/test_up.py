@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner
 
 from ewallet.cli.main import main
-from ewallet.client import WalletClient
+from ewallet_client import AsyncWalletClient
 from tests.certificates import Pair, make_certificate
 from tests.system.commands import environment
 
@@ -206,7 +206,7 @@ def test_a_wallet_with_a_certificate_speaks_https(
 
 async def watch_over_https(wallet: Wallet, pair: Pair) -> None:
     async with (
-        WalletClient(wallet.url, timeout_s=10, ca_file=wallet.ca_file) as client,
+        AsyncWalletClient(wallet.url, timeout_s=10, ca_file=wallet.ca_file) as client,
         client.subscribe("anna") as balances,
     ):
         assert (await anext(balances))["balance"] == "1.00"

@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from contracts.limits import ARROW_TRANSFERS_MAX
-from ewallet.client import WalletClient
+from ewallet_client import AsyncWalletClient
 from proxy.http.responses import ARROW
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.embedded_stack import Stack
@@ -31,7 +31,7 @@ async def test_a_hundred_thousand_transfers_are_made_with_one_request(stack: Sta
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
     content = aiohttp.BytesIOPayload(BytesIO(sink.getvalue()), content_type=ARROW)
-    async with WalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
+    async with AsyncWalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
         await client.open_account("payroll", "USD", "1000.00")
         for name in staff:
             await client.open_account(name, "USD")

@@ -14,7 +14,7 @@ import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.partitioning import SlotMap
-from ewallet.client import WalletClient
+from ewallet_client import AsyncWalletClient
 from tests.system.bank import WAYS
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet
 from tests.system.embedded_stack import Stack
@@ -79,7 +79,7 @@ def alike(rows: Rows, fields: Sequence[str]) -> list[list[Any]]:
     return sorted([FORMS.get(field, str)(row.get(field)) for field in fields] for row in rows)
 
 
-async def live(client: WalletClient) -> None:
+async def live(client: AsyncWalletClient) -> None:
     """Make transfers of every kind: within and between partitions, and refused ones."""
     slots = SlotMap(2)
     names = [f"sql-{number}" for number in range(40)]
@@ -107,7 +107,7 @@ async def live(client: WalletClient) -> None:
         assert {each["status"] for each in outcomes} == {"completed", "refused"}
 
 
-async def told_by_api(client: WalletClient) -> tuple[Rows, Rows, Rows]:
+async def told_by_api(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:
     """Return all accounts, entries and transfers from the API."""
     accounts = [each async for each in pages(client.accounts, "accounts")]
     entries = [
@@ -120,7 +120,7 @@ async def told_by_api(client: WalletClient) -> tuple[Rows, Rows, Rows]:
 
 async def test_sql_tells_what_the_api_tells(wallet: Stack) -> None:
     (before,) = told(wallet, "SELECT count(*) AS accounts FROM accounts")
-    async with WalletClient(wallet.url, timeout_s=COMMAND_S_MAX) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=COMMAND_S_MAX) as client:
         await live(client)
         accounts, entries, transfers = await told_by_api(client)
     assert len(accounts) > before["accounts"]

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any
 
-from ewallet.client import WalletClient
-from ewallet.client.watched_accounts import AccountNews
+from ewallet_client import AsyncWalletClient
+from ewallet_client.types import AccountUpdate
 from tests.system.bank import ACCOUNTS
 
 OUTAGE_S_MAX = 60.0
@@ -36,7 +36,7 @@ class Watcher:
     async def run(self) -> None:
         self.reads.set()
         async with (
-            WalletClient(self.url, timeout_s=OUTAGE_S_MAX) as client,
+            AsyncWalletClient(self.url, timeout_s=OUTAGE_S_MAX) as client,
             client.subscribe(*ACCOUNTS, on_loss=self.losses.append) as live,
         ):
             async for news in live:
@@ -49,7 +49,7 @@ class Watcher:
             self.more.clear()
             await self.more.wait()
 
-    def _take(self, news: AccountNews) -> None:
+    def _take(self, news: AccountUpdate) -> None:
         account_id, sequence = news["account_id"], news["sequence"]
         self.faults["conflated"] += news["conflated"]
         self.faults["out of order"] += sequence < self.places.get(account_id, 0)

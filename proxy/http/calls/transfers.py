@@ -128,7 +128,7 @@ _REFUSED_TRANSFERS: Final = (
 TRANSFERS: Final = CallGroup(
     "Transfers",
     "Send the same request again until you know the outcome: the money moves once. The Python"
-    " client does this by itself (`from ewallet.client import WalletClient`).",
+    " client does this by itself (`from ewallet_client import WalletClient`).",
     (
         Call(
             "POST",

@@ -12,8 +12,8 @@ from broker.nats.broker import NatsBroker
 from broker.port import BrokerFault
 from contracts.subjects import queue_stream
 from tests.broker.implementations import over_nats
+from tests.client.relay import Relay, run_relay
 from tests.connecting import DEADLINE_S, connected
-from tests.ewallet.client.relay import Relay, run_relay
 
 pytestmark = pytest.mark.server
 

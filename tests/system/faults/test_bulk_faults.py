@@ -9,7 +9,7 @@ from typing import Final
 import pyarrow as pa
 import pytest
 
-from ewallet.client import WalletClient
+from ewallet_client import AsyncWalletClient
 from tests.system.bank import ACCOUNTS, STALL_S_MAX, open_accounts
 from tests.system.embedded_stack import Stack
 from tests.system.journaled import Journaled, check_sides
@@ -33,7 +33,7 @@ async def test_every_transfer_ends_once_whichever_process_dies(stack: Stack) -> 
 
     async def pay(number: int) -> None:
         rest = _transfers(number)
-        async with WalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
+        async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
             while sent := list(islice(rest, SENT_AT_ONCE)):
                 outcomes = client.transfer_many(_table(sent) if number % 2 else sent)
                 for transfer in sent:

@@ -4,8 +4,8 @@ import pytest
 
 from contracts.messages.events import EpochOpened, TransferCompleted
 from contracts.subjects import journal_subject
-from ewallet.client import WalletClient
 from ewallet.nats.permissions import Role
+from ewallet_client import AsyncWalletClient
 from tests.connecting import connected
 from tests.system.bank import STALL_S_MAX, some_transfers
 from tests.system.embedded_stack import Stack
@@ -19,7 +19,7 @@ async def test_a_writer_survives_a_refused_append_and_moves_no_money_twice(stack
     (pid,) = stack.pids("writer")
     async with (
         connected(stack.nats_url(Role.WRITER)) as intruder,
-        WalletClient(stack.url, timeout_s=STALL_S_MAX) as client,
+        AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client,
     ):
         for garbage in (b"", b"garbage", b"\x01\x96"):
             await intruder.publish(journal_subject(0), garbage)

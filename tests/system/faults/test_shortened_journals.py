@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from ewallet.client import WalletClient
+from ewallet_client import AsyncWalletClient
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
@@ -39,7 +39,7 @@ async def test_a_wallet_lives_on_with_a_short_journal_and_an_archive(
     first, second = disks
     archive = {"EWALLET_ARCHIVE": f"{first}:{second}", "EWALLET_JOURNAL_KEEP": "1MB"}
     stack.configure(**archive).start()
-    async with WalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
+    async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
         for account_id in ("a", "b"):
             await client.open_account(account_id, "USD", overdraft_limit="1000000.00")
         paying = asyncio.create_task(_pay(client))
@@ -76,7 +76,7 @@ async def test_a_wallet_lives_on_with_a_short_journal_and_an_archive(
         restored.end()
 
 
-async def _pay(client: WalletClient) -> None:
+async def _pay(client: AsyncWalletClient) -> None:
     async def pay(first: int) -> None:
         for begin in range(first, TRANSFERS, CLIENTS * AT_ONCE):
             numbers = range(begin, begin + AT_ONCE)
@@ -109,6 +109,6 @@ def _await_parts(folder: Path, count: int) -> list[Path]:
 
 async def _check(stack: Stack) -> None:
     """Check that the wallet knows everything from its first transfer on."""
-    async with WalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
+    async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
         assert (await client.account("b"))["balance"] == f"{TRANSFERS}.00"
         assert (await client.recorded_transfer("a", "t0"))["status"] == "completed"

@@ -7,10 +7,9 @@ import asyncio
 import aiohttp
 import pytest
 
-from ewallet.client import WalletClient, watched_accounts
-from ewallet.client.faults import RefusedError
+from ewallet_client import AsyncWalletClient, RejectedError, _watched_accounts
 from proxy.live.requests import MESSAGE_ACCOUNTS_MAX
-from tests.ewallet.client.scripted_server import DEADLINE_S, Server, Socket, watch
+from tests.client.scripted_server import DEADLINE_S, Server, Socket, watch
 
 pytestmark = pytest.mark.server
 
@@ -23,7 +22,7 @@ async def begin(socket: Socket) -> None:
 
 @pytest.mark.parametrize("status", [429, 500, 503])
 async def test_a_proxy_that_has_no_room_is_asked_again(
-    server: Server, client: WalletClient, status: int
+    server: Server, client: AsyncWalletClient, status: int
 ) -> None:
     server.script = [status, status, begin]
     async with watch(server, client) as live:
@@ -34,17 +33,17 @@ async def test_a_proxy_that_has_no_room_is_asked_again(
 
 @pytest.mark.parametrize("status", [200, 400, 403, 404, 426])
 async def test_a_refused_connection_is_reported_at_once(
-    server: Server, client: WalletClient, status: int
+    server: Server, client: AsyncWalletClient, status: int
 ) -> None:
     server.script = [status]
     async with watch(server, client) as live:
-        with pytest.raises(RefusedError, match=str(status)):
+        with pytest.raises(RejectedError, match=str(status)):
             await anext(live)
     assert (server.connections, server.losses) == (1, [])
 
 
 async def test_after_a_close_with_a_reason_the_subscription_continues(
-    server: Server, client: WalletClient
+    server: Server, client: AsyncWalletClient
 ) -> None:
     asked = []
 
@@ -72,7 +71,7 @@ async def test_after_a_close_with_a_reason_the_subscription_continues(
     assert server.losses == [f"{server.url.rstrip('/')} closed the connection: too slow (4008)"]
 
 
-async def test_a_pong_is_no_news(server: Server, client: WalletClient) -> None:
+async def test_a_pong_is_no_news(server: Server, client: AsyncWalletClient) -> None:
     async def talk(socket: Socket) -> None:
         await socket.asked()
         await socket.state(1)
@@ -85,7 +84,7 @@ async def test_a_pong_is_no_news(server: Server, client: WalletClient) -> None:
         assert [(await anext(live))["sequence"] for _ in range(2)] == [1, 2]
 
 
-async def test_a_lagging_reader_is_asked_again(server: Server, client: WalletClient) -> None:
+async def test_a_lagging_reader_is_asked_again(server: Server, client: AsyncWalletClient) -> None:
     async def lag(socket: Socket) -> None:
         await socket.asked()
         await socket.refuse("sequence_not_reached")
@@ -105,7 +104,7 @@ async def test_a_lagging_reader_is_asked_again(server: Server, client: WalletCli
         assert [(await anext(live))["sequence"] for _ in range(2)] == [5, 6]
 
 
-async def test_it_ends_with_its_block(server: Server, client: WalletClient) -> None:
+async def test_it_ends_with_its_block(server: Server, client: AsyncWalletClient) -> None:
     ended = asyncio.Event()
 
     async def talk(socket: Socket) -> None:
@@ -122,4 +121,4 @@ async def test_it_ends_with_its_block(server: Server, client: WalletClient) -> N
 
 
 def test_a_message_names_as_many_accounts_as_the_wallet_takes() -> None:
-    assert watched_accounts.MESSAGE_ACCOUNTS_MAX == MESSAGE_ACCOUNTS_MAX
+    assert _watched_accounts.MESSAGE_ACCOUNTS_MAX == MESSAGE_ACCOUNTS_MAX

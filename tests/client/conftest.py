@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from ewallet.client import WalletClient
-from tests.ewallet.client.scripted_server import Server, run_scripted_server
+from ewallet_client import AsyncWalletClient
+from tests.client.scripted_server import Server, run_scripted_server
 
 
 @pytest.fixture
@@ -16,7 +16,7 @@ async def server() -> AsyncIterator[Server]:
 
 
 @pytest.fixture
-async def client(server: Server) -> AsyncIterator[WalletClient]:
+async def client(server: Server) -> AsyncIterator[AsyncWalletClient]:
     """A client of that server."""
-    async with WalletClient(server.url, timeout_s=10) as client:
+    async with AsyncWalletClient(server.url, timeout_s=10) as client:
         yield client

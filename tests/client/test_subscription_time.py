@@ -6,11 +6,10 @@ import asyncio
 
 import pytest
 
-from ewallet.client import WalletClient, subscription
-from ewallet.client.faults import NoAnswerError
-from ewallet.client.subscription import Subscription
-from ewallet.client.watched_accounts import AccountNews
-from tests.ewallet.client.scripted_server import DEADLINE_S, Server, Socket, watch
+from ewallet_client import AsyncSubscription, AsyncWalletClient, UnavailableError
+from ewallet_client import _subscription as subscription
+from ewallet_client.types import AccountUpdate
+from tests.client.scripted_server import DEADLINE_S, Server, Socket, watch
 
 pytestmark = pytest.mark.server
 
@@ -29,11 +28,11 @@ async def test_a_wallet_that_lost_its_newest_changes_is_given_up_in_the_end(serv
 
     server.script = [leave, back]
     async with (
-        WalletClient(server.url, timeout_s=1.0) as client,
+        AsyncWalletClient(server.url, timeout_s=1.0) as client,
         watch(server, client) as live,
     ):
         await anext(live)
-        with pytest.raises(NoAnswerError, match="sequence_not_reached"):
+        with pytest.raises(UnavailableError, match="sequence_not_reached"):
             await anext(live)
 
 
@@ -45,10 +44,10 @@ async def test_a_wallet_that_accepts_connections_and_sends_nothing_is_given_up(
 
     server.script = [leave]
     async with (
-        WalletClient(server.url, timeout_s=1.0) as client,
+        AsyncWalletClient(server.url, timeout_s=1.0) as client,
         watch(server, client) as live,
     ):
-        with pytest.raises(NoAnswerError, match="closed the connection"):
+        with pytest.raises(UnavailableError, match="closed the connection"):
             await anext(live)
     assert server.connections > 1
 
@@ -70,7 +69,7 @@ async def test_iterating_again_later_gets_the_whole_time(server: Server) -> None
     server.script = [leave, go_on]
     async with (
         asyncio.timeout(DEADLINE_S),
-        WalletClient(server.url, timeout_s=timeout_s) as client,
+        AsyncWalletClient(server.url, timeout_s=timeout_s) as client,
         client.subscribe("ann", on_loss=lambda _: is_lost.set()) as live,
     ):
         await anext(live)
@@ -84,12 +83,12 @@ async def test_iterating_again_later_gets_the_whole_time(server: Server) -> None
         assert (await anext(live))["sequence"] == 2
 
 
-async def take_one(live: Subscription) -> AccountNews:
+async def take_one(live: AsyncSubscription) -> AccountUpdate:
     return await anext(live)
 
 
 async def test_pings_keep_a_quiet_connection(
-    server: Server, client: WalletClient, monkeypatch: pytest.MonkeyPatch
+    server: Server, client: AsyncWalletClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is quiet for longer than the limit for silence."""
     monkeypatch.setattr(subscription, "SILENCE_S", 2.0)

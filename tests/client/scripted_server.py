@@ -10,8 +10,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ewallet.client import WalletClient
-from ewallet.client.subscription import Subscription
+from ewallet_client import AsyncSubscription, AsyncWalletClient
 
 DEADLINE_S = 60.0
 
@@ -77,7 +76,7 @@ async def run_scripted_server() -> AsyncIterator[Server]:
         yield server
 
 
-def watch(server: Server, client: WalletClient) -> Subscription:
+def watch(server: Server, client: AsyncWalletClient) -> AsyncSubscription:
     return client.subscribe("ann", on_loss=server.losses.append)
 
 

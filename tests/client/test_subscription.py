@@ -11,13 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.client import WalletClient, subscription
-from ewallet.client import retries as repeating
-from ewallet.client.faults import NoAnswerError, RefusedError
-from ewallet.client.subscription import Subscription
-from ewallet.client.watched_accounts import AccountNews
+from ewallet_client import (
+    AsyncSubscription,
+    AsyncWalletClient,
+    RejectedError,
+    UnavailableError,
+    _retries,
+)
+from ewallet_client import _subscription as subscription
+from ewallet_client.types import AccountUpdate
 from proxy.live import outbox, websocket
-from tests.ewallet.client.relay import Relay, run_relay
+from tests.client.relay import Relay, run_relay
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet, serve_live
 
 pytestmark = pytest.mark.server
@@ -52,11 +56,11 @@ class Losses:
 @asynccontextmanager
 async def watching(
     url: str, *account_ids: str, losses: Losses | None = None, timeout_s: float = 30.0
-) -> AsyncIterator[Subscription]:
+) -> AsyncIterator[AsyncSubscription]:
     on_loss = (losses or Losses()).take
     async with (
         asyncio.timeout(DEADLINE_S),
-        WalletClient(url, timeout_s=timeout_s) as client,
+        AsyncWalletClient(url, timeout_s=timeout_s) as client,
         client.subscribe(*account_ids, on_loss=on_loss) as live,
     ):
         yield live
@@ -66,11 +70,11 @@ async def pay_often(wallet: LiveWallet, count: int, prefix: str = "t") -> list[i
     return [await wallet.pay("ann", f"{prefix}-{number}", "0.01") for number in range(count)]
 
 
-async def take(live: Subscription, count: int) -> list[AccountNews]:
+async def take(live: AsyncSubscription, count: int) -> list[AccountUpdate]:
     return [await anext(live) for _ in range(count)]
 
 
-def sequences(news: Iterable[AccountNews]) -> list[int]:
+def sequences(news: Iterable[AccountUpdate]) -> list[int]:
     return [each["sequence"] for each in news if each["type"] == "change"]
 
 
@@ -103,7 +107,7 @@ async def test_a_state_comes_first_and_then_every_change(wallet: LiveWallet) -> 
 async def test_from_sequence_brings_later_changes_and_then_the_state(wallet: LiveWallet) -> None:
     paid = [await wallet.pay("ann", f"t{number}") for number in range(3)]
     async with (
-        WalletClient(wallet.url, timeout_s=30) as client,
+        AsyncWalletClient(wallet.url, timeout_s=30) as client,
         client.subscribe("ann", "bob", from_sequence={"ann": paid[0]}) as live,
     ):
         news = [each for each in await take(live, 4) if each["account_id"] == "ann"]
@@ -116,7 +120,7 @@ async def test_cuts_at_any_byte_lose_and_double_nothing(
     wallet: LiveWallet, relay: Relay, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cuts are also inside handshakes, messages and replays."""
-    monkeypatch.setattr(repeating, "PAUSE_S_FIRST", 0.01)
+    monkeypatch.setattr(_retries, "BACKOFF_S_FIRST", 0.01)
     chance, rounds, losses = random.Random(seed), 20, Losses()
     paid: list[int] = []
     async with watching(relay.url, "ann", "issuer", losses=losses) as live:
@@ -196,7 +200,7 @@ async def test_a_silent_connection_is_replaced(
 
 async def test_an_unknown_account_is_refused_and_the_others_go_on(wallet: LiveWallet) -> None:
     async with watching(wallet.url, "ann", "nobody") as live:
-        with pytest.raises(RefusedError) as refused:
+        with pytest.raises(RejectedError) as refused:
             await take(live, 2)
         assert str(refused.value) == (
             "nobody can't be watched: No account has this id. Check the id, or open the account"
@@ -212,7 +216,7 @@ async def test_one_account_too_many_is_refused(
 ) -> None:
     monkeypatch.setattr(websocket, "CONNECTION_ACCOUNTS_MAX", 1)
     async with watching(wallet.url, "ann", "bob") as live:
-        with pytest.raises(RefusedError, match=r"bob can't be watched: .*\(too_many_accounts\)"):
+        with pytest.raises(RejectedError, match=r"bob can't be watched: .*\(too_many_accounts\)"):
             await take(live, 2)
 
 
@@ -222,16 +226,16 @@ async def test_a_place_in_the_future_is_refused(
     """This happens after a restore from an old backup."""
     monkeypatch.setattr("proxy.live.watches.LISTEN_EVERY_MS", 50)
     async with (
-        WalletClient(wallet.url, timeout_s=30) as client,
+        AsyncWalletClient(wallet.url, timeout_s=30) as client,
         client.subscribe("ann", from_sequence={"ann": 1_000_000}) as live,
     ):
-        with pytest.raises(RefusedError, match="sequence_not_reached"):
+        with pytest.raises(RejectedError, match="sequence_not_reached"):
             await anext(live)
 
 
 async def test_an_invalid_id_is_refused_before_it_is_sent() -> None:
-    async with WalletClient("http://127.0.0.1:1", timeout_s=5) as client:
-        with pytest.raises(RefusedError, match="'a b' is not the id of an account"):
+    async with AsyncWalletClient("http://127.0.0.1:1", timeout_s=5) as client:
+        with pytest.raises(RejectedError, match="'a b' is not the id of an account"):
             client.subscribe("ann", "a b")
 
 
@@ -302,7 +306,7 @@ async def test_a_slow_reader_gets_conflated_states(
 
 async def test_a_missing_wallet_is_reported_in_the_end(unused_tcp_port: int) -> None:
     async with watching(f"http://127.0.0.1:{unused_tcp_port}", "ann", timeout_s=0.1) as live:
-        with pytest.raises(NoAnswerError, match="start one with `ewallet up`"):
+        with pytest.raises(UnavailableError, match="No wallet responds at"):
             await anext(live)
 
 
@@ -314,7 +318,7 @@ async def test_a_long_outage_raises_and_iterating_again_continues(
         await anext(live)
         relay.target = "http://127.0.0.1:1"
         relay.cut()
-        with pytest.raises(NoAnswerError):
+        with pytest.raises(UnavailableError):
             await anext(live)
         assert losses.reasons, "it tried again"
         relay.target = wallet.url

@@ -9,10 +9,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from ewallet.client import WalletClient
-from ewallet.client.client import wait_s
-from ewallet.client.faults import NoAnswerError, RefusedError, UnknownOutcomeError
-from ewallet.client.retries import is_unsettled
+from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
+from ewallet_client._retries import is_retryable
+from ewallet_client._transport import wait_s
 
 DONE = {
     "status": "completed",
@@ -76,7 +75,7 @@ async def wallet() -> AsyncIterator[Wallet]:
 
 
 async def transfer(wallet: Wallet, timeout_s: float = 10.0) -> Any:
-    async with WalletClient(wallet.url, timeout_s=timeout_s) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=timeout_s) as client:
         return await client.transfer("a", "b", "1.00", "USD", "t1")
 
 
@@ -94,7 +93,7 @@ async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
 
 async def test_choice_of_coordination_goes_with_every_repeat(wallet: Wallet) -> None:
     wallet.script = [(503, {}), (201, DONE)]
-    async with WalletClient(wallet.url, timeout_s=10) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.transfer("a", "b", "1.00", "USD", "t1", coordination="2pc")
         await client.transfer("a", "b", "1.00", "USD", "t2")
     assert wallet.choices == ["2pc", "2pc", None]
@@ -102,7 +101,7 @@ async def test_choice_of_coordination_goes_with_every_repeat(wallet: Wallet) -> 
 
 async def test_change_says_only_what_was_given(wallet: Wallet) -> None:
     wallet.script = [(200, {"account_id": "a"})]
-    async with WalletClient(wallet.url, timeout_s=10) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.change_account("a", status="frozen")
         await client.change_account("a", owner="", overdraft_limit="5")
         await client.open_account("a", "USD", owner="shop")
@@ -115,7 +114,7 @@ async def test_change_says_only_what_was_given(wallet: Wallet) -> None:
 
 async def test_refusal_is_final_and_told_in_one_sentence(wallet: Wallet) -> None:
     wallet.script = [(422, POOR)]
-    with pytest.raises(RefusedError) as refused:
+    with pytest.raises(RejectedError) as refused:
         await transfer(wallet)
     assert str(refused.value) == "amount is more than 9.00 (insufficient_funds)"
     assert len(wallet.requests) == 1
@@ -131,10 +130,10 @@ async def test_time_that_runs_out_leaves_the_outcome_unknown(wallet: Wallet) -> 
 async def test_a_key_that_ends_between_two_tries_leaves_the_outcome_unknown(wallet: Wallet) -> None:
     """The first try may have moved the money."""
     wallet.script = [(401, UNKNOWN_CLIENT)]
-    with pytest.raises(RefusedError, match="EWALLET_KEY"):
+    with pytest.raises(RejectedError, match="unauthenticated"):
         await transfer(wallet)
     wallet.script = [(202, {"status": "pending"}), (401, UNKNOWN_CLIENT)]
-    with pytest.raises(UnknownOutcomeError, match="EWALLET_KEY"):
+    with pytest.raises(UnknownOutcomeError, match="unauthenticated"):
         await transfer(wallet)
 
 
@@ -161,7 +160,7 @@ async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
     application.router.add_route("*", "/{path:.*}", answer)
     async with TestServer(application, host="127.0.0.1") as server:
         url = str(server.make_url(""))
-        async with WalletClient(url, timeout_s=5) as client, asyncio.TaskGroup() as held:
+        async with AsyncWalletClient(url, timeout_s=5) as client, asyncio.TaskGroup() as held:
             for number in range(50):
                 held.create_task(client.transfer("a", "b", "1.00", "USD", f"t{number}"))
             await asyncio.sleep(0)
@@ -169,23 +168,23 @@ async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
 
 
 async def test_question_is_not_repeated(wallet: Wallet) -> None:
-    wallet.script = [(503, {"detail": "No reader answers."})]
-    async with WalletClient(wallet.url, timeout_s=5) as client:
-        with pytest.raises(NoAnswerError, match="No reader answers"):
+    wallet.script = [(503, {"detail": "No reader answers.", "code": "unavailable"})]
+    async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
+        with pytest.raises(UnavailableError, match="No reader answers"):
             await client.account("a")
     assert len(wallet.requests) == 1
 
 
 async def test_a_strange_answer_to_a_question_is_refused(wallet: Wallet) -> None:
     wallet.script = [(200, {"hello": "world"})]
-    async with WalletClient(wallet.url, timeout_s=5) as client:
-        with pytest.raises(NoAnswerError, match="does not come from a wallet"):
+    async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
+        with pytest.raises(UnavailableError, match="does not come from a wallet"):
             await client.account("a")
 
 
 async def test_question_carries_only_what_was_given(wallet: Wallet) -> None:
     wallet.script = [(200, {})]
-    async with WalletClient(wallet.url, timeout_s=5) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         for ask in (
             lambda: client.account("a", sequence=3),
             lambda: client.account("a", at="2026-01-01T00:00:00Z"),
@@ -198,7 +197,7 @@ async def test_question_carries_only_what_was_given(wallet: Wallet) -> None:
             client.unfinished_transfers,
             lambda: client.unfinished_transfers(limit=3),
         ):
-            with pytest.raises(NoAnswerError):
+            with pytest.raises(UnavailableError):
                 await ask()
     assert [path for _, path, _ in wallet.requests] == [
         "/wallet/accounts/a?sequence=3",
@@ -214,15 +213,15 @@ async def test_question_carries_only_what_was_given(wallet: Wallet) -> None:
     ]
 
 
-async def test_without_a_wallet_the_client_says_what_to_do(unused_tcp_port: int) -> None:
-    async with WalletClient(f"http://127.0.0.1:{unused_tcp_port}", timeout_s=5) as client:
-        with pytest.raises(NoAnswerError, match="start one with `ewallet up`"):
+async def test_without_a_wallet_the_client_says_where_it_looked(unused_tcp_port: int) -> None:
+    async with AsyncWalletClient(f"http://127.0.0.1:{unused_tcp_port}", timeout_s=5) as client:
+        with pytest.raises(UnavailableError, match="No wallet responds at"):
             await client.status()
 
 
 def test_only_an_answer_about_the_change_settles_it() -> None:
-    assert [status for status in (200, 201, 400, 404, 409, 422) if is_unsettled(status)] == []
-    assert all(is_unsettled(status) for status in (202, 408, 429, 500, 503, 599))
+    assert [status for status in (200, 201, 400, 404, 409, 422) if is_retryable(status)] == []
+    assert all(is_retryable(status) for status in (202, 408, 429, 500, 503, 599))
 
 
 @pytest.mark.parametrize(("timeout_s", "wait"), [(0.2, 1), (5.0, 4), (30.0, 29), (600.0, 60)])
@@ -233,9 +232,9 @@ def test_wallet_is_asked_to_wait_less_than_we_do(timeout_s: float, wait: int) ->
 async def test_a_client_that_asks_too_often_waits_and_asks_again(wallet: Wallet) -> None:
     busy = (429, {"detail": "Retry in a second.", "code": "too_many_requests"})
     wallet.script = [busy, busy, (200, {"account_id": "a"})]
-    async with WalletClient(wallet.url, timeout_s=10) as client:
+    async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         assert (await client.account("a"))["account_id"] == "a"
     wallet.script = [busy]
-    async with WalletClient(wallet.url, timeout_s=0.2) as client:
-        with pytest.raises(NoAnswerError, match="too_many_requests"):
+    async with AsyncWalletClient(wallet.url, timeout_s=0.2) as client:
+        with pytest.raises(UnavailableError, match="too_many_requests"):
             await client.account("a")

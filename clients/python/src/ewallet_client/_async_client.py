@@ -1,0 +1,254 @@
+"""The asyncio client. The synchronous client runs this one on a background event loop."""
+# mypy: disable-error-code=no-any-return
+# Documents are returned as the wallet sent them, without validation against their types.
+
+import warnings
+import weakref
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any, Final, Self
+from urllib.parse import quote
+
+import msgspec
+
+from ewallet_client._batches import Transfers, split
+from ewallet_client._bulk import transfer_batch
+from ewallet_client._subscription import AsyncSubscription
+from ewallet_client._transport import Transport, Write, document_with
+from ewallet_client._values import Amount, amount_text
+from ewallet_client._watched_accounts import WatchedAccounts
+from ewallet_client.types import (
+    AccountOpened,
+    AccountPage,
+    AccountState,
+    RecordedCompleted,
+    RecordedPending,
+    RecordedRejected,
+    Statement,
+    TransferCompleted,
+    TransferOutcome,
+    TransferPage,
+    UnfinishedTransfers,
+    WalletStatus,
+)
+
+TIMEOUT_S: Final = 30.0
+CONNECTIONS: Final = 100
+
+
+class AsyncWalletClient:
+    """An asyncio client for one wallet. Use it in `async with`, or call `close`.
+
+    Writes are idempotent, so the client retries them with backoff until their outcome is known.
+    `timeout_s` is the deadline for a query, and for a write with all its retries. `key` is an API
+    key or a token. `ca_file` is a PEM file with the authority of the wallet's certificate, if the
+    system does not trust it.
+
+    During a failover the wallet holds requests for seconds. At most `connections` requests are in
+    flight; further ones wait, and the wait counts towards their deadline.
+
+    Every method may raise RejectedError. When the deadline passes, a write raises
+    UnknownOutcomeError and a query raises UnavailableError.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        connections: int = CONNECTIONS,
+        key: str | None = None,
+        ca_file: str | None = None,
+    ) -> None:
+        self._transport = Transport(
+            url, timeout_s=timeout_s, connections=connections, key=key, ca_file=ca_file
+        )
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close all connections. The client can't be used afterwards."""
+        await self._transport.close()
+
+    async def open_account(
+        self,
+        account_id: str,
+        currency: str,
+        overdraft_limit: Amount | None = None,
+        *,
+        owner: str | None = None,
+    ) -> AccountOpened:
+        """Open an account, or confirm that it exists as requested. By default you own it."""
+        limit = None if overdraft_limit is None else amount_text(overdraft_limit)
+        body = _json(currency=currency, overdraft_limit=limit, owner=owner)
+        request = Write("PUT", _account_path(account_id), body)
+        return await self._transport.write(request, document_with("account_id"))
+
+    async def change_account(
+        self,
+        account_id: str,
+        *,
+        owner: str | None = None,
+        overdraft_limit: Amount | None = None,
+        status: str | None = None,
+    ) -> AccountState:
+        """Change an account's settings. Arguments that are None change nothing.
+
+        The status is `open`, `frozen` (can't pay) or `closed` (can neither pay nor receive).
+        """
+        limit = None if overdraft_limit is None else amount_text(overdraft_limit)
+        body = _json(owner=owner, overdraft_limit=limit, status=status)
+        request = Write("PATCH", _account_path(account_id), body)
+        return await self._transport.write(request, document_with("account_id"))
+
+    async def transfer(
+        self,
+        from_account_id: str,
+        to_account_id: str,
+        amount: Amount,
+        currency: str,
+        transaction_id: str,
+        *,
+        reference: str | None = None,
+        coordination: str | None = None,
+    ) -> TransferCompleted:
+        """Move an amount, such as "10.50", from one account to another, exactly once.
+
+        `transaction_id` is the payer's idempotency key: calling again with the same one returns the
+        first outcome. `reference` is up to 140 characters for both statements. `coordination`
+        selects the cross-partition commit protocol; None leaves that to the wallet.
+        """
+        body = _json(
+            from_account_id=from_account_id,
+            to_account_id=to_account_id,
+            amount=amount_text(amount),
+            currency=currency,
+            transaction_id=transaction_id,
+            reference=reference,
+        )
+        request = Write("POST", "/wallet/transfer", body, coordination=coordination)
+        return await self._transport.write(request, document_with("transaction_id"))
+
+    def transfer_many(
+        self, transfers: Transfers, *, coordination: str | None = None
+    ) -> AsyncIterator[TransferOutcome]:
+        """Send any number of transfers in batches, and yield their outcomes in the same order.
+
+        Batches are sent as you iterate. A transfer is a dict with `transaction_id`,
+        `from_account_id`, `to_account_id`, `amount`, `currency` and optionally `reference`. A
+        pyarrow, pandas or Polars table (or an iterable of tables) has the same columns, and is
+        fastest with integer `amount_minor` instead of `amount`.
+
+        A `pending` outcome was not known in time: send that transfer again. A batch that is
+        rejected as a whole raises RejectedError: the outcomes yielded so far stand, and no other
+        transfer was made. After UnknownOutcomeError, send all transfers without an outcome again.
+        """
+
+        async def outcomes() -> AsyncIterator[TransferOutcome]:
+            warning.detach()
+            for batch in split(transfers):
+                for outcome in await transfer_batch(self._transport, batch, coordination):
+                    yield outcome
+
+        iterator = outcomes()
+        warning = warn_when_dropped(iterator)
+        return iterator
+
+    async def recorded_transfer(
+        self, from_account_id: str, transaction_id: str
+    ) -> RecordedCompleted | RecordedRejected | RecordedPending:
+        """Return the record of a transfer, with its outcome and its steps."""
+        path = f"{_account_path(from_account_id)}/transfers/{_segment(transaction_id)}"
+        return await self._query(path, "transaction_id")
+
+    async def transfers(
+        self, *, limit: int | None = None, page_token: str | None = None
+    ) -> TransferPage:
+        """Return a page of the transfers of all accounts, newest first."""
+        return await self._query(
+            "/wallet/transfers", "transfers", limit=limit, page_token=page_token
+        )
+
+    async def unfinished_transfers(self, *, limit: int | None = None) -> UnfinishedTransfers:
+        """Return the oldest transfers that have no outcome yet."""
+        return await self._query("/wallet/transfers/unfinished", "transfers", limit=limit)
+
+    async def account(
+        self, account_id: str, *, at: str | None = None, sequence: int | None = None
+    ) -> AccountState:
+        """Return an account now, at a timestamp (RFC 3339), or at a sequence of its partition."""
+        return await self._query(_account_path(account_id), "account_id", at=at, sequence=sequence)
+
+    async def accounts(
+        self,
+        *,
+        owner: str | None = None,
+        limit: int | None = None,
+        page_token: str | None = None,
+    ) -> AccountPage:
+        """Return a page of the accounts that you may read, ordered by id."""
+        return await self._query(
+            "/wallet/accounts", "accounts", owner=owner, limit=limit, page_token=page_token
+        )
+
+    async def entries(
+        self,
+        account_id: str,
+        *,
+        since: str | None = None,
+        until: str | None = None,
+        limit: int | None = None,
+        page_token: str | None = None,
+    ) -> Statement:
+        """Return a page of an account's statement, newest first, optionally for a time range."""
+        path = f"{_account_path(account_id)}/entries"
+        span = {"from": since, "until": until}
+        return await self._query(path, "entries", **span, limit=limit, page_token=page_token)
+
+    def subscribe(
+        self,
+        *account_ids: str,
+        from_sequence: Mapping[str, int] | None = None,
+        on_loss: Callable[[str], object] | None = None,
+    ) -> AsyncSubscription:
+        """Subscribe to live balances: the state of each account, and then every change.
+
+        `from_sequence` maps accounts to the last sequence that you have seen of them. `on_loss` is
+        called with the reason before each attempt to reconnect. The subscription occupies one of
+        the client's connections, and `timeout_s` limits each outage.
+        """
+        accounts = WatchedAccounts(account_ids, from_sequence or {})
+        return AsyncSubscription(self._transport, accounts, on_loss)
+
+    async def status(self) -> WalletStatus:
+        """Return which processes serve each partition, and what is missing."""
+        return await self._query("/wallet/status", "partitions")
+
+    async def _query(self, path: str, field: str, **parameters: str | int | None) -> Any:
+        return await self._transport.query(path, document_with(field), _given(parameters))
+
+
+def warn_when_dropped(outcomes: object) -> "weakref.finalize[..., object]":
+    """Warn about a forgotten loop, as Python does about a forgotten `await`, unless detached."""
+    message = "transfer_many() sent nothing, because its outcomes were never iterated over"
+    return weakref.finalize(outcomes, warnings.warn, message, RuntimeWarning, 2)
+
+
+def _given(fields: Mapping[str, str | int | None]) -> dict[str, str]:
+    return {name: str(value) for name, value in fields.items() if value is not None}
+
+
+def _json(**fields: str | None) -> bytes:
+    return msgspec.json.encode(_given(fields))
+
+
+def _account_path(account_id: str) -> str:
+    return f"/wallet/accounts/{_segment(account_id)}"
+
+
+def _segment(identifier: str) -> str:
+    """Escape an id as one path segment. Like an id in a body, it may be an integer or a UUID."""
+    return quote(str(identifier), safe="")

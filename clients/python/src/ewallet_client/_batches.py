@@ -1,0 +1,120 @@
+"""Transfers split into batches, each of which fits into one request."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from decimal import Decimal
+from importlib.util import find_spec
+from itertools import chain, islice
+from math import isnan
+from numbers import Integral
+from typing import Any, Final, Protocol, Self, runtime_checkable
+
+import msgspec
+
+from ewallet_client._transport import Response
+from ewallet_client._values import amount_text
+from ewallet_client.types import TransferOutcome
+
+JSON_TRANSFERS_MAX: Final = 4_000
+"""Transfers in a JSON batch. Even with the longest values, the body is within the API's limit."""
+
+
+@runtime_checkable
+class ArrowTable(Protocol):
+    """A table of pyarrow, pandas, Polars or any library with the Arrow C stream interface."""
+
+    def __arrow_c_stream__(self, requested_schema: Any = None) -> object:
+        """Export the rows."""
+
+
+Transfers = Iterable[Mapping[str, object]] | ArrowTable | Iterable[ArrowTable]
+
+
+class Batch(Protocol):
+    """The transfers of one request, in one wire format."""
+
+    content_type: str
+
+    def encode(self) -> bytes:
+        """Return the request body."""
+
+    def parse(self, response: Response) -> list[TransferOutcome] | None:
+        """Return an outcome for each transfer, or None if the response does not have them."""
+
+    def take(self, indices: Sequence[int]) -> Self:
+        """Return a batch with some of the transfers."""
+
+    def rows(self) -> Sequence[Mapping[str, Any]]:
+        """Return the transfers as dicts."""
+
+
+class JsonBatch:
+    """A batch that is sent as a JSON array."""
+
+    content_type = "application/json"
+
+    def __init__(self, transfers: Sequence[Mapping[str, object]]) -> None:
+        self._transfers = transfers
+
+    def encode(self) -> bytes:
+        return msgspec.json.encode(self._transfers)
+
+    def parse(self, response: Response) -> list[TransferOutcome] | None:
+        outcomes = response.json()
+        if not isinstance(outcomes, list) or len(outcomes) != len(self._transfers):
+            return None
+        are_outcomes = all(isinstance(each, dict) and "status" in each for each in outcomes)
+        return outcomes if are_outcomes else None
+
+    def take(self, indices: Sequence[int]) -> Self:
+        return type(self)([self._transfers[index] for index in indices])
+
+    def rows(self) -> Sequence[Mapping[str, Any]]:
+        return self._transfers
+
+
+def split(transfers: Transfers) -> Iterator[Batch]:
+    """Yield the batches for dicts, a table, or a series of tables. Input is consumed lazily."""
+    items: Iterator[Any] = iter([transfers] if isinstance(transfers, ArrowTable) else transfers)
+    head = list(islice(items, 1))
+    items = chain(head, items)
+    if not head or not isinstance(head[0], ArrowTable):
+        yield from json_batches(items)
+        return
+    if find_spec("pyarrow") is None:
+        raise ModuleNotFoundError(
+            "Tables of transfers need pyarrow. Install it with: pip install pyarrow", name="pyarrow"
+        )
+    from ewallet_client._tables import table_batches  # noqa: PLC0415 - pyarrow is optional
+
+    for table in items:
+        yield from table_batches(table)
+
+
+def json_batches(transfers: Iterator[Mapping[str, object]]) -> Iterator[JsonBatch]:
+    """Yield batches of dicts. Each is copied, because a generator may reuse its dict."""
+    while batch := [_normalised(each) for each in islice(transfers, JSON_TRANSFERS_MAX)]:
+        yield JsonBatch(batch)
+
+
+def _normalised(transfer: Mapping[str, object]) -> dict[str, object]:
+    if not hasattr(transfer, "items"):
+        raise TypeError(
+            f"Transfers must be dicts or a table, but one is of type {type(transfer).__name__}."
+        )
+    return {
+        field: value if type(value) is str else _json_value(field, value)
+        for field, value in transfer.items()
+        if type(value) is str or not _is_missing(value)
+    }
+
+
+def _is_missing(value: object) -> bool:
+    return value is None or (isinstance(value, float) and isnan(value))  # pandas writes NaN
+
+
+def _json_value(field: str, value: object) -> object:
+    """Convert what is unambiguous. The wallet rejects the rest, such as a float amount."""
+    if field == "amount" and isinstance(value, Decimal):
+        return amount_text(value)
+    is_integer = isinstance(value, Integral) and not isinstance(value, bool)
+    return str(value) if isinstance(value, str) or (is_integer and field != "amount") else value

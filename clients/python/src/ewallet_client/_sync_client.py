@@ -1,0 +1,200 @@
+"""The synchronous client: the asyncio client's methods, run on a background event loop.
+
+The caller's own code (iterables of transfers, callbacks) always runs on the caller's thread, where
+it can use thread-bound resources such as Django's database connections.
+"""
+
+import weakref
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from concurrent.futures import Future
+from functools import partial, wraps
+from queue import Empty, SimpleQueue
+from time import monotonic
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+from ewallet_client._async_client import (
+    CONNECTIONS,
+    TIMEOUT_S,
+    AsyncWalletClient,
+    warn_when_dropped,
+)
+from ewallet_client._background import background_loop, started_loop
+from ewallet_client._batches import Transfers, split
+from ewallet_client._bulk import transfer_batch
+from ewallet_client._subscription import AsyncSubscription
+from ewallet_client._transport import CLOSED
+from ewallet_client.types import AccountUpdate, TransferOutcome
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _blocking(
+    method: Callable[Concatenate[AsyncWalletClient, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate["WalletClient", P], T]:
+    """Return a blocking method with the signature and docstring of an asyncio one."""
+
+    @wraps(method, assigned=("__name__", "__doc__"))
+    def call(self: "WalletClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return background_loop().run(method(self._client(), *args, **kwargs))
+
+    return call
+
+
+class WalletClient:
+    """A synchronous client for one wallet, with the arguments and methods of AsyncWalletClient.
+
+    Use it in `with`, or keep one for the life of the process. It is thread-safe and fork-safe, and
+    works while an event loop is running, as in Jupyter. Ctrl-C stops a call and its retries; the
+    outcome of an interrupted write is unknown, so send it again with the same id.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        connections: int = CONNECTIONS,
+        key: str | None = None,
+        ca_file: str | None = None,
+    ) -> None:
+        self._new_client = partial(
+            AsyncWalletClient,
+            url,
+            timeout_s=timeout_s,
+            connections=connections,
+            key=key,
+            ca_file=ca_file,
+        )
+        self._new_client()  # validates the arguments, without connecting
+        self._token = object()
+        self._is_closed = False
+        weakref.finalize(self, _release, self._token).atexit = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close this process's connections. The client can't be used afterwards."""
+        self._is_closed = True
+        if closing := _release(self._token):
+            closing.result()
+
+    open_account = _blocking(AsyncWalletClient.open_account)
+    change_account = _blocking(AsyncWalletClient.change_account)
+    transfer = _blocking(AsyncWalletClient.transfer)
+    recorded_transfer = _blocking(AsyncWalletClient.recorded_transfer)
+    transfers = _blocking(AsyncWalletClient.transfers)
+    unfinished_transfers = _blocking(AsyncWalletClient.unfinished_transfers)
+    account = _blocking(AsyncWalletClient.account)
+    accounts = _blocking(AsyncWalletClient.accounts)
+    entries = _blocking(AsyncWalletClient.entries)
+    status = _blocking(AsyncWalletClient.status)
+
+    def transfer_many(
+        self, transfers: Transfers, *, coordination: str | None = None
+    ) -> Iterator[TransferOutcome]:
+        """Send any number of transfers in batches, and yield their outcomes in the same order.
+
+        Batches are sent as you iterate. See `AsyncWalletClient.transfer_many`.
+        """
+
+        def outcomes() -> Iterator[TransferOutcome]:
+            warning.detach()
+            for batch in split(transfers):
+                transport = self._client()._transport  # noqa: SLF001 - two faces of one client
+                yield from background_loop().run(transfer_batch(transport, batch, coordination))
+
+        iterator = outcomes()
+        warning = warn_when_dropped(iterator)
+        return iterator
+
+    def subscribe(
+        self,
+        *account_ids: str,
+        from_sequence: Mapping[str, int] | None = None,
+        on_loss: Callable[[str], object] | None = None,
+    ) -> "Subscription":
+        """Subscribe to live balances: the state of each account, and then every change.
+
+        See `AsyncWalletClient.subscribe`.
+        """
+        subscribe = partial(self._client().subscribe, *account_ids, from_sequence=from_sequence)
+        return Subscription(self, subscribe, on_loss)
+
+    def _client(self) -> AsyncWalletClient:
+        """Return the asyncio client for this process. A forked child gets a new one."""
+        if self._is_closed:
+            raise RuntimeError(CLOSED)
+        clients = background_loop().clients
+        return clients.get(self._token) or clients.setdefault(self._token, self._new_client())
+
+
+def _release(token: object) -> Future[None] | None:
+    """Start closing a client's connections. The garbage collector may call this on any thread."""
+    loop = started_loop()
+    if loop is None or (client := loop.clients.pop(token, None)) is None:
+        return None
+    return loop.submit(client.close())
+
+
+class Subscription:
+    """A blocking iterator of account updates. Use it in `with`; see AsyncSubscription.
+
+    One thread may iterate, and any thread may call `close`. Ctrl-C or a timeout loses no update.
+    """
+
+    def __init__(
+        self,
+        client: WalletClient,
+        subscribe: Callable[..., AsyncSubscription],
+        on_loss: Callable[[str], object] | None,
+    ) -> None:
+        self._client = client  # its connections close when nothing refers to it
+        self._loop = background_loop()
+        self._on_loss = on_loss
+        self._events: SimpleQueue[object] = SimpleQueue()
+        """Wakes the caller with the reason for a lost connection, or with a finished future."""
+        self._subscription = subscribe(on_loss=self._events.put)
+        self._next: Future[AccountUpdate | None] | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> AccountUpdate:
+        if (update := self.receive()) is None:
+            raise StopIteration
+        return update
+
+    def receive(self, timeout_s: float | None = None) -> AccountUpdate | None:
+        """Return the next update, or None once closed. Raise TimeoutError after `timeout_s`."""
+        if self._loop is not started_loop():
+            raise RuntimeError("A subscription can't be used after a fork. Subscribe again.")
+        if self._next is None:
+            self._next = self._loop.submit(self._subscription.receive())
+            self._next.add_done_callback(self._events.put)
+        deadline_s = None if timeout_s is None else monotonic() + timeout_s
+        while not (self._next.done() and self._events.empty()):
+            remaining_s = None if deadline_s is None else max(0.0, deadline_s - monotonic())
+            try:
+                event = self._events.get(timeout=remaining_s)
+            except Empty:
+                raise TimeoutError(f"No update arrived within {timeout_s} s") from None
+            if isinstance(event, str) and self._on_loss:
+                self._on_loss(event)
+        finished, self._next = self._next, None
+        return finished.result()
+
+    def close(self) -> None:
+        """Close the connection and end the iteration."""
+        if self._loop is started_loop():
+            self._loop.run(self._subscription.close())

@@ -1,0 +1,164 @@
+"""Tables of pyarrow, pandas and Polars, normalised to the one schema that the wallet accepts.
+
+Importing this module needs pyarrow, which is optional.
+"""
+
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from typing import Any, Final, Self
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ewallet_client._batches import JSON_TRANSFERS_MAX, ArrowTable, Batch, json_batches
+from ewallet_client._transport import Response
+from ewallet_client.errors import RejectedError, invalid_request
+from ewallet_client.types import TransferOutcome
+
+ARROW_TRANSFERS_MAX: Final = 20_000
+"""Rows in an Arrow batch. Even with the longest values, the body is within the API's limit."""
+
+_REQUIRED: Final = ("transaction_id", "from_account_id", "to_account_id", "currency")
+_AMOUNTS: Final = ("amount", "amount_minor")
+_COLUMNS: Final = (*_REQUIRED, *_AMOUNTS, "reference")
+
+_EXACT_FLOAT_MAX: Final = 2**53 - 1
+
+
+class ArrowBatch:
+    """A batch that is sent as an Arrow IPC stream."""
+
+    content_type = "application/vnd.apache.arrow.stream"
+
+    def __init__(self, table: Any) -> None:
+        self._table = table.combine_chunks()  # the wallet limits the record batches in a stream
+
+    def encode(self) -> bytes:
+        sink = pa.BufferOutputStream()
+        with pa.ipc.new_stream(sink, self._table.schema) as writer:
+            writer.write_table(self._table)
+        return bytes(sink.getvalue())
+
+    def parse(self, response: Response) -> list[TransferOutcome] | None:
+        """Return the outcomes in the form that they have in JSON."""
+        try:
+            table = pa.ipc.open_stream(response.body).read_all()
+            ids, statuses, codes = (
+                table[name].cast(pa.string()).to_pylist()
+                for name in ("transaction_id", "status", "code")
+            )
+            replays = table["replayed"].to_pylist()
+        except (pa.ArrowException, OSError, KeyError):
+            return None
+        details = msgspec.json.decode((table.schema.metadata or {}).get(b"details", b"{}"))
+        outcomes: list[TransferOutcome] = []
+        for transaction_id, status, code, is_replay in zip(
+            ids, statuses, codes, replays, strict=True
+        ):
+            outcome: TransferOutcome = {"transaction_id": transaction_id, "status": status}
+            if code:
+                outcome["code"], outcome["detail"] = code, details.get(code, "")
+            if is_replay:
+                outcome["replayed"] = True
+            outcomes.append(outcome)
+        return outcomes if len(outcomes) == len(self._table) else None
+
+    def take(self, indices: Sequence[int]) -> Self:
+        return type(self)(self._table.take(indices))
+
+    def rows(self) -> list[dict[str, Any]]:
+        return list(self._table.to_pylist())
+
+
+def table_batches(source: ArrowTable) -> Iterator[Batch]:
+    """Yield the batches of a table. Raise RejectedError, before the first, if it is unusable."""
+    try:
+        table = pa.RecordBatchReader.from_stream(source).read_all()
+    except (pa.ArrowException, ValueError, OverflowError) as error:
+        raise _rejected(f"it can't be converted to Arrow: {error}") from error
+    if not table.num_rows:
+        return
+    table = pa.table({name: _column(name, table.column(at)) for name, at in _find(table).items()})
+    if "reference" in table.column_names and table["reference"].null_count == len(table):
+        table = table.drop_columns("reference")
+    if "amount_minor" in table.column_names:
+        for start in range(0, len(table), ARROW_TRANSFERS_MAX):
+            yield ArrowBatch(table.slice(start, ARROW_TRANSFERS_MAX))
+        return
+    # Only the wallet knows each currency's decimals, so decimal amounts go as JSON.
+    chunks = table.to_batches(JSON_TRANSFERS_MAX)
+    yield from json_batches(row for chunk in chunks for row in chunk.to_pylist())
+
+
+def _find(table: Any) -> dict[str, int]:
+    """Return the index of each transfer column. Others, such as a pandas index, are ignored."""
+    names = [name.strip().lower() for name in table.column_names]
+    found = {name: index for index, name in enumerate(names) if name in _COLUMNS}
+    has = f"Its columns are {', '.join(table.column_names)}"
+    if repeated := [name for name in found if names.count(name) > 1]:
+        raise _rejected(f"it has more than one column {repeated[0]}. {has}")
+    if missing := [name for name in _REQUIRED if name not in found]:
+        raise _rejected(f"it lacks {', '.join(missing)}. {has}")
+    if sum(name in found for name in _AMOUNTS) != 1:
+        raise _rejected(f"it needs either amount or amount_minor. {has}")
+    if "reference" not in found and (typos := get_close_matches("reference", names, cutoff=0.8)):
+        raise _rejected(f"its column {typos[0]} would be ignored. Rename it reference, or drop it")
+    return found
+
+
+def _column(name: str, column: Any) -> Any:
+    """Return a column as int64 if it is `amount_minor`, else as strings or decimal amounts."""
+    target = pa.int64() if name == "amount_minor" else pa.string()
+    if column.null_count == len(column):  # such a column has any type: null, float, ...
+        return pa.nulls(len(column), target)
+    try:
+        column = pa.chunked_array([_decoded(chunk) for chunk in column.chunks])
+        if name == "amount" and pa.types.is_decimal(column.type):
+            return column
+        if name == "reference" and _are_whole_floats(column):
+            column = column.cast(pa.int64())
+        _check_type(name, column.type)
+        return column.cast(target)  # a safe cast: it neither truncates nor overflows
+    except pa.ArrowException as error:
+        raise _rejected(f"its column {name} can't be converted to {target}: {error}") from error
+
+
+def _decoded(chunk: Any) -> Any:
+    """Return plain values for categoricals, string views and UUIDs."""
+    if pa.types.is_dictionary(chunk.type):
+        return _decoded(chunk.dictionary).take(chunk.indices)
+    if pa.types.is_string_view(chunk.type):
+        return chunk.cast(pa.large_string())
+    if chunk.type == pa.uuid():
+        return pa.array([each and str(each) for each in chunk.to_pylist()], pa.string())
+    return chunk
+
+
+def _are_whole_floats(column: Any) -> bool:
+    """Return whether a column holds exact integers. pandas makes floats of integers with gaps."""
+    if column.type != pa.float64():
+        return False
+    is_exact = pc.less_equal(pc.abs(column), float(_EXACT_FLOAT_MAX))
+    return bool(pc.all(pc.and_(is_exact, pc.equal(pc.floor(column), column))).as_py())
+
+
+def _check_type(name: str, kind: Any) -> None:
+    is_text = pa.types.is_string(kind) or pa.types.is_large_string(kind)
+    is_integer = pa.types.is_integer(kind)
+    if name == "amount":
+        # Integers are ambiguous: mistaking cents for dollars would pay a hundred times too much.
+        is_valid = is_text
+        advice = 'Use decimals or strings such as "10.50", or integer cents in amount_minor'
+    elif name == "amount_minor":
+        is_valid = is_text or is_integer or pa.types.is_decimal(kind)
+        advice = "Use integers: floats can't represent money exactly"
+    else:
+        is_valid = is_text or is_integer or (pa.types.is_decimal(kind) and kind.scale == 0)
+        advice = "Use strings or integers"
+    if not is_valid:
+        raise _rejected(f"its column {name} is of type {kind}. {advice}")
+
+
+def _rejected(reason: str) -> RejectedError:
+    return invalid_request(f"No transfer of this table was sent, because {reason}.")

@@ -1,0 +1,208 @@
+"""HTTP requests to one wallet: the connection pool, retries, and errors for failed responses."""
+
+import ssl
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from io import BytesIO
+from typing import Any, Final, cast
+
+import aiohttp
+import msgspec
+from msgspec import Struct
+
+from ewallet_client._retries import Backoff, is_retryable
+from ewallet_client.errors import (
+    RejectedError,
+    UnavailableError,
+    UnknownOutcomeError,
+    describe_problem,
+    invalid_request,
+)
+from ewallet_client.types import Problem
+
+WAIT_S_MAX: Final = 60
+"""The longest `Prefer: wait` that the API accepts."""
+
+CLOSED: Final = "This client is closed. Create a new one."
+
+_ACCESS_DENIED: Final = frozenset({"unauthenticated", "not_allowed", "host_not_allowed"})
+"""Rejections that come before the idempotency check, and so say nothing about earlier attempts."""
+
+
+class Write(Struct, frozen=True):
+    """An idempotent request that changes the wallet."""
+
+    method: str
+    path: str
+    body: bytes
+    content_type: str = "application/json"
+    coordination: str | None = None
+
+
+class Response(Struct, frozen=True):
+    """An HTTP response, read in full."""
+
+    status: int
+    content_type: str
+    body: bytes
+    retry_after_s: float | None
+
+    def json(self) -> Any:
+        """Return the body's JSON document, or None if it has none."""
+        try:
+            return msgspec.json.decode(self.body)
+        except ValueError:
+            return None
+
+
+Parser = Callable[[Response], Any]
+"""Returns the document in a successful response, or None if a wallet would not have sent it."""
+
+
+def document_with(field: str) -> Parser:
+    """Return a parser that checks one field only, so that client and wallet versions may differ."""
+
+    def parse(response: Response) -> Any:
+        document = response.json()
+        return document if isinstance(document, dict) and field in document else None
+
+    return parse
+
+
+class Transport:
+    """A pool of connections to one wallet. It binds to the event loop of its first request."""
+
+    def __init__(
+        self, url: str, *, timeout_s: float, connections: int, key: str | None, ca_file: str | None
+    ) -> None:
+        self.url = url.rstrip("/")
+        self.timeout_s = timeout_s
+        self._connections = connections
+        self._headers = {"Authorization": f"Bearer {key}"} if key else {}
+        self._ssl = _ssl_context(ca_file) if ca_file else True
+        self._session: aiohttp.ClientSession | None = None
+        self.is_closed = False
+
+    @property
+    def session(self) -> aiohttp.ClientSession:
+        """The pool, opened on first use."""
+        if self.is_closed:
+            raise RuntimeError(CLOSED)
+        if self._session is None:
+            connector = aiohttp.TCPConnector(limit=self._connections, ssl=self._ssl)
+            self._session = aiohttp.ClientSession(connector=connector, headers=self._headers)
+        return self._session
+
+    async def close(self) -> None:
+        """Close all connections. Writes in flight end with UnknownOutcomeError."""
+        self.is_closed = True
+        if self._session is not None:
+            await self._session.close()
+
+    async def query(self, path: str, parse: Parser, parameters: Mapping[str, str]) -> Any:
+        """Return the result of a GET request, which is retried only while it is rate-limited."""
+        backoff = Backoff(self.timeout_s)
+        response = await self._send("GET", path, self.timeout_s, params=parameters)
+        while response.status == HTTPStatus.TOO_MANY_REQUESTS:
+            await backoff.wait(response.retry_after_s)
+            if not (remaining_s := backoff.remaining_s):
+                break
+            response = await self._send("GET", path, remaining_s, params=parameters)
+        return _result(response, parse)
+
+    async def write(self, request: Write, parse: Parser) -> Any:
+        """Retry a write until its outcome is known. Raise RejectedError or UnknownOutcomeError."""
+        backoff = Backoff(self.timeout_s)
+        failure: UnavailableError | None = None
+        is_in_doubt = False
+        while remaining_s := backoff.remaining_s:
+            retry_after_s = None
+            try:
+                response = await self._attempt(request, remaining_s)
+                retry_after_s = response.retry_after_s
+                return _result(response, parse)
+            except RejectedError as error:
+                if is_in_doubt and (error.code is None or error.code in _ACCESS_DENIED):
+                    raise _unknown_outcome("", error) from error
+                raise
+            except UnavailableError as error:
+                is_in_doubt = is_in_doubt or error.status != HTTPStatus.TOO_MANY_REQUESTS
+                # A timeout at the deadline says less than the failure before it.
+                if backoff.remaining_s or failure is None:
+                    failure = error
+            await backoff.wait(retry_after_s)
+            if self.is_closed:
+                raise _unknown_outcome(", and the client was closed", failure) from failure
+        failure = failure or UnavailableError("no response arrived")
+        raise _unknown_outcome(f" after {self.timeout_s:g} s", failure) from failure
+
+    async def _attempt(self, request: Write, timeout_s: float) -> Response:
+        headers = {"Content-Type": request.content_type, "Prefer": f"wait={wait_s(timeout_s)}"}
+        if request.coordination is not None:
+            headers["Wallet-Coordination"] = request.coordination
+        body = BytesIO(request.body)  # aiohttp warns about large bodies of plain bytes
+        return await self._send(request.method, request.path, timeout_s, data=body, headers=headers)
+
+    async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
+        timeout = aiohttp.ClientTimeout(total=timeout_s)
+        try:
+            async with self.session.request(
+                method, self.url + path, timeout=timeout, **options
+            ) as response:
+                retry_after = response.headers.get("Retry-After", "")
+                return Response(
+                    status=response.status,
+                    content_type=response.content_type,
+                    body=await response.read(),
+                    retry_after_s=float(retry_after) if retry_after.isdecimal() else None,
+                )
+        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+            raise self.unreachable(error) from error
+
+    def unreachable(self, cause: Exception) -> UnavailableError:
+        """Return the error for a connection that failed."""
+        if isinstance(cause, TimeoutError):
+            return UnavailableError(f"{self.url} did not respond in time")
+        if isinstance(cause, aiohttp.ClientConnectorCertificateError):
+            return UnavailableError(
+                f"The certificate of {self.url} is not trusted ({cause.certificate_error}). Give"
+                " the client a CA file with its authority"
+            )
+        return UnavailableError(f"No wallet responds at {self.url} ({cause})")
+
+
+def wait_s(timeout_s: float) -> int:
+    """Return how many seconds the wallet may hold a write: fewer than the client waits."""
+    return max(1, min(int(timeout_s) - 1, WAIT_S_MAX))
+
+
+def _ssl_context(ca_file: str) -> ssl.SSLContext | bool:
+    try:
+        return ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        raise invalid_request(
+            f"{ca_file} can't be used as a PEM file of certificate authorities: {error}"
+        ) from error
+
+
+def _result(response: Response, parse: Parser) -> Any:
+    """Return the document of a successful response. Raise RejectedError or UnavailableError."""
+    status = response.status
+    if status == HTTPStatus.ACCEPTED:
+        raise UnavailableError("the wallet does not know the outcome yet", status=status)
+    if status >= HTTPStatus.BAD_REQUEST:
+        kind = UnavailableError if is_retryable(status) else RejectedError
+        if problem := document_with("code")(response):
+            raise kind(describe_problem(problem), status=status, problem=cast("Problem", problem))
+        raise kind(f"HTTP status {status}, without a problem document", status=status)
+    if (document := parse(response)) is None:
+        raise UnavailableError(
+            "The response does not come from a wallet. Check the URL", status=status
+        )
+    return document
+
+
+def _unknown_outcome(when: str, last: RejectedError | UnavailableError) -> UnknownOutcomeError:
+    return UnknownOutcomeError(
+        f"The outcome is not known{when}: {last}", status=last.status, problem=last.problem
+    )

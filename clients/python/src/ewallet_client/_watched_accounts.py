@@ -1,0 +1,81 @@
+"""The accounts of a subscription, and where each resumes after a lost connection."""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from ewallet_client.errors import (
+    RejectedError,
+    UnavailableError,
+    describe_problem,
+    invalid_request,
+)
+from ewallet_client.types import AccountUpdate
+
+MESSAGE_ACCOUNTS_MAX: Final = 200
+"""Accounts in one message, a limit of the API."""
+
+ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
+"""Checked here because one malformed id makes the wallet reject a whole message."""
+
+AT_CAPACITY: Final = "no_room_to_watch"
+NOT_REACHED: Final = "sequence_not_reached"
+
+
+class WatchedAccounts:
+    """The accounts of a subscription, and the sequence of the latest update about each."""
+
+    def __init__(self, account_ids: Iterable[str], sequences: Mapping[str, int]) -> None:
+        """Resume accounts after their `sequences`. Raise RejectedError for a malformed id."""
+        self._sequences = {each: sequences.get(each) for each in account_ids}
+        """Sequence of the latest update about each account. None: no history is wanted."""
+        self._started: set[str] = set()
+        """Accounts with an update on any connection."""
+        self._unconfirmed: set[str] = set()
+        """Accounts without an update on this connection."""
+        for account_id in self._sequences:
+            if not re.fullmatch(ID_PATTERN, account_id):
+                raise invalid_request(f"{account_id!r} is not the id of an account")
+
+    @property
+    def are_all_confirmed(self) -> bool:
+        """Whether this connection has delivered an update about every account."""
+        return not self._unconfirmed
+
+    def subscribe_messages(self) -> Iterator[str]:
+        """Yield the messages that subscribe to all accounts, each after its sequence."""
+        self._unconfirmed = set(self._sequences)
+        account_ids = list(self._sequences)
+        for start in range(0, len(account_ids), MESSAGE_ACCOUNTS_MAX):
+            some = account_ids[start : start + MESSAGE_ACCOUNTS_MAX]
+            known = {each: last for each in some if (last := self._sequences[each]) is not None}
+            message = {"op": "subscribe", "accounts": some, "from_sequence": known}
+            yield msgspec.json.encode(message).decode()
+
+    def receive(self, message: Any) -> AccountUpdate | None:
+        """Return a message if it is an update. Raise RejectedError or UnavailableError."""
+        if message["type"] in {"state", "change"}:
+            update: AccountUpdate = message
+            account_id = update["account_id"]
+            self._sequences[account_id] = update["sequence"]
+            self._started.add(account_id)
+            self._unconfirmed.discard(account_id)
+            return update
+        if message["type"] == "error":
+            self._raise(message)
+        return None
+
+    def _raise(self, problem: Any) -> None:
+        account_id = problem.get("account_id")
+        if account_id is None:
+            raise RejectedError(describe_problem(problem), problem=problem)
+        text = f"{account_id} can't be watched: {describe_problem(problem)}"
+        # This reader may lag behind the one that sent the latest update.
+        is_lagging = problem["code"] == NOT_REACHED and account_id in self._started
+        if is_lagging or problem["code"] == AT_CAPACITY:
+            raise UnavailableError(text, problem=problem)
+        del self._sequences[account_id]
+        self._unconfirmed.discard(account_id)
+        raise RejectedError(text, problem=problem)

@@ -1,0 +1,282 @@
+"""The JSON documents that the clients return. `/openapi.json` describes every field.
+
+Amounts are decimal strings with all of the currency's decimals, such as "10.50". Timestamps are
+RFC 3339 strings in UTC. A `sequence` numbers the events of one partition.
+"""
+
+from typing import Literal, NotRequired, TypedDict
+
+
+class FieldProblem(TypedDict):
+    """An invalid field of a request, or a missing part of the wallet."""
+
+    field: str
+    code: str
+    detail: str
+
+
+class Problem(TypedDict):
+    """Why a request failed (RFC 9457). Only HTTP responses have `type` and `status`."""
+
+    type: NotRequired[str]
+    status: NotRequired[int]
+    code: str
+    title: str
+    detail: str
+    errors: NotRequired[list[FieldProblem]]
+
+
+class AccountOpened(TypedDict):
+    """An account as it was opened."""
+
+    account_id: str
+    currency: str
+    overdraft_limit: str
+    owner: str
+    partition: int
+    sequence: int
+    opened_at: str
+
+
+class AccountState(TypedDict):
+    """An account at one sequence. `available` is `balance` - `held` + `overdraft_limit`."""
+
+    account_id: str
+    currency: str
+    balance: str
+    held: str
+    available: str
+    overdraft_limit: str
+    owner: str
+    status: str
+    partition: int
+    sequence: int
+    as_of: str
+
+
+class AccountPage(TypedDict):
+    """A page of accounts, ordered by id."""
+
+    accounts: list[AccountState]
+    next_page_token: str | None
+
+
+class StatementEntry(TypedDict):
+    """One change of an account's posted balance."""
+
+    sequence: int
+    at: str
+    transaction_id: str
+    counterparty_id: str
+    direction: Literal["debit", "credit"]
+    amount: str
+    balance: str
+    reference: str
+
+
+class Statement(TypedDict):
+    """A page of an account's statement, newest entry first."""
+
+    account_id: str
+    currency: str
+    partition: int
+    sequence: int
+    entries: list[StatementEntry]
+    next_page_token: str | None
+
+
+class _Transfer(TypedDict):
+    transaction_id: str
+    from_account_id: str
+    to_account_id: str
+    amount: str
+    currency: str
+    reference: str
+    partition: int
+    sequence: int
+
+
+class TransferCompleted(_Transfer):
+    """A transfer that has moved its amount, durably. `balance` is the payer's, just after it."""
+
+    status: Literal["completed"]
+    balance: str
+    coordination: str
+    to_partition: int
+    to_sequence: int | None
+    completed_at: str
+
+
+class TransferOutcome(TypedDict):
+    """The outcome of one transfer in a batch. Send a `pending` transfer again to learn it.
+
+    `replayed` is true if an earlier request with the same transaction id decided the outcome. That
+    may be a retry by this client, after a lost response.
+    """
+
+    transaction_id: str | None
+    status: Literal["completed", "refused", "pending"]
+    replayed: NotRequired[bool]
+    code: NotRequired[str]
+    detail: NotRequired[str]
+    errors: NotRequired[list[FieldProblem]]
+
+
+class TransferStep(TypedDict):
+    """A step of a cross-partition transfer."""
+
+    name: str
+    partition: int
+    sequence: int
+    at: str
+    code: NotRequired[str]
+
+
+class RecordedCompleted(TransferCompleted):
+    """The record of a completed transfer."""
+
+    steps: list[TransferStep]
+
+
+class _Recorded(_Transfer):
+    coordination: str
+    to_partition: int
+    steps: list[TransferStep]
+
+
+class RecordedRejected(_Recorded):
+    """The record of a transfer that was rejected or rolled back. No money moved."""
+
+    status: Literal["rejected"]
+    code: str
+    detail: str
+    rejected_at: str
+
+
+class RecordedPending(_Recorded):
+    """The record of a cross-partition transfer that is still in flight."""
+
+    status: Literal["pending"]
+    started_at: str
+
+
+class TransferSummary(_Transfer):
+    """A transfer that has its outcome."""
+
+    status: Literal["completed", "rejected"]
+    code: str | None
+    at: str
+
+
+class TransferPage(TypedDict):
+    """A page of transfers, newest first."""
+
+    transfers: list[TransferSummary]
+    next_page_token: str | None
+
+
+class UnfinishedTransfer(_Transfer):
+    """A transfer that has started and has no outcome yet."""
+
+    coordination: str
+    started_at: str
+    age_ms: int
+    last_step: str
+
+
+class UnfinishedTransfers(TypedDict):
+    """The oldest unfinished transfers, and how many there are in all."""
+
+    count: int
+    as_of: str
+    transfers: list[UnfinishedTransfer]
+
+
+class _AccountMessage(TypedDict):
+    account_id: str
+    currency: str
+    balance: str
+    held: str
+    available: str
+    partition: int
+    sequence: int
+    at: str
+    conflated: bool
+
+
+class StateMessage(_AccountMessage):
+    """An account's current state. If `conflated`, it replaces changes that were skipped."""
+
+    type: Literal["state"]
+    overdraft_limit: str
+    owner: str
+    status: str
+
+
+class ChangeMessage(_AccountMessage):
+    """One change of an account, with its balances just after it."""
+
+    type: Literal["change"]
+    transaction_id: str
+    direction: str
+    amount: str
+    reference: str
+
+
+AccountUpdate = StateMessage | ChangeMessage
+"""What a subscription yields."""
+
+
+class WriterStatus(TypedDict):
+    """The writer that leads a partition."""
+
+    id: str
+    epoch: int
+    sequence: int
+    accounts: int
+    tip_hash: str
+
+
+class ReaderStatus(TypedDict):
+    """A reader that consumes a partition's journal."""
+
+    id: str
+    sequence: int
+    stored_sequence: int
+    lag_frames: int
+    accounts: int
+    tip_hash: str
+    unchained_frames: int
+
+
+class PartitionStatus(TypedDict):
+    """The processes that serve a partition."""
+
+    partition: int
+    writer: WriterStatus | None
+    standbys: list[str]
+    unfinished: int | None
+    oldest_unfinished_at: str | None
+    readers: list[ReaderStatus]
+
+
+class CoordinatorStatus(TypedDict):
+    """A coordinator of cross-partition transfers."""
+
+    name: str
+    writer: str
+    standbys: list[str]
+    epoch: int
+    sequence: int
+    unfinished: int
+    oldest_unfinished_at: str | None
+
+
+class WalletStatus(TypedDict):
+    """The health of the wallet, as one proxy sees it."""
+
+    missing: list[FieldProblem]
+    is_connected: bool
+    memory_percent: dict[str, int]
+    partitions: list[PartitionStatus]
+    coordinators: list[CoordinatorStatus]
