@@ -16,7 +16,7 @@ from contracts.messages.lists import COMPLETED, REPEATED, Numbers, TransferList
 from contracts.messages.results import ListResult, Result
 from contracts.partitioning import SlotMap
 from proxy.answers.outcomes import PENDING, Codes, code_of
-from proxy.answers.problems import BY_REJECTION
+from proxy.problems import BY_REJECTION
 from proxy.requests.columns import Transfers
 
 Part = tuple[Numbers, TransferList | CommandFrame]
