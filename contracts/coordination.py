@@ -69,8 +69,5 @@ COORDINATED: Final = frozenset(
 )
 """Ways that need the coordinator."""
 
-PAYING_STEPS: Final = frozenset({Step.CREDIT, Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT})
-"""The steps by which the payee gets the amount."""
-
 CREDIT_STEPS: Final = frozenset(step for step in Step if step.name.endswith("CREDIT"))
 """Steps of the payee's side."""

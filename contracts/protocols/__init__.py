@@ -1,7 +1,7 @@
 """The ways to make a transfer between partitions all-or-nothing, each a table.
 
 `WAYS` has one table for each way. `MOVES` holds everything that their steps do to accounts.
-Partitions, the coordinator, backups and tests read the same tables.
+Postings, partitions, the coordinator, backups and tests read the same tables.
 """
 
 from typing import Final

@@ -22,11 +22,11 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import EventFrame
 from contracts.money import format_amount
+from contracts.postings import posted_by
 from contracts.rejections import NOT_REMEMBERED
 from proxy.answers.representations import TransferTerms
 from proxy.problems import BY_REJECTION
 from proxy.requests.instants import format_instant
-from reader.core.coordinated import POSTED_BY_STEP
 
 Fields = dict[str, object]
 
@@ -109,7 +109,7 @@ def _step_taken(event: StepTaken) -> Fields | None:
     In two of the ways the amount leaves the payer with the start (choreography) or the outcome
     (2PC) instead.
     """
-    posted = POSTED_BY_STEP.get(event.step, 0)
+    posted = posted_by(event.step)
     if not posted:
         return None
     kind = "transfer_completed" if posted > 0 else "transfer_debited"

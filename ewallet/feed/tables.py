@@ -2,9 +2,14 @@
 
 `events` has a column for each field of the lines that docs/guide/events.md describes. Everything
 else is a view of it, so storing an event costs one row, and a view can change at any time.
+The view `entries` takes its rules from `contracts.postings`.
 """
 
+from collections.abc import Iterator
 from typing import Final
+
+from contracts.postings import IN_TRANSIT, PAYER, unit_postings
+from ewallet.feed.lines import FIELDS
 
 EVENTS: Final = """
 CREATE TABLE IF NOT EXISTS events (
@@ -18,7 +23,20 @@ CREATE TABLE IF NOT EXISTS events (
 
 LAST_EVENTS: Final = """SELECT partition, max(sequence), max("at") FROM events GROUP BY partition"""
 
-VIEWS: Final = """
+
+def _posting_rules() -> Iterator[str]:
+    """Yield an SQL row for each kind of line and each account whose posted balance it changes."""
+    for event, postings in unit_postings("USD"):
+        for posting in postings:
+            if posting.posted_minor and posting.account_id is not IN_TRANSIT:
+                line = FIELDS[type(event)](event)
+                if line is None:
+                    raise NotImplementedError(f"{event} posts, so it needs a line in the feed")
+                kind = (line.get(field, "") for field in ("type", "coordination", "step", "status"))
+                yield repr((*kind, posting.account_id == PAYER, posting.posted_minor))
+
+
+VIEWS: Final = f"""
 CREATE OR REPLACE VIEW transfers AS
 SELECT
     transaction_id, from_account_id, to_account_id, amount, currency, reference,
@@ -39,28 +57,28 @@ LEFT JOIN (FROM events WHERE type = 'transfer_finished') AS outcome
 WHERE start.type = 'transfer_started';
 
 CREATE OR REPLACE VIEW entries AS
-WITH moves AS (
+WITH rules (type, coordination, step, status, is_payer, factor) AS (
+    VALUES {", ".join(dict.fromkeys(_posting_rules()))}
+), postings AS (
+    -- The line of an outcome lacks the transfer's details, so they come from its start.
     SELECT
-        to_account_id AS account_id, amount, currency, from_account_id AS counterparty_id,
-        transaction_id, reference, "at" AS time, partition, sequence
-    FROM events
-    WHERE type = 'transfer_completed'
-    UNION ALL
+        from_account_id, coalesce(line.to_account_id, start.to_account_id) AS to_account_id,
+        is_payer, factor * coalesce(line.amount, start.amount) AS amount,
+        coalesce(line.currency, start.currency) AS currency,
+        transaction_id, coalesce(line.reference, start.reference) AS reference,
+        line."at" AS time, line.partition, line.sequence
+    FROM events AS line
+    JOIN rules ON rules.type = line.type
+        AND rules.coordination = coalesce(line.coordination, '')
+        AND rules.step = coalesce(line.step, '')
+        AND rules.status = coalesce(line.status, '')
+    LEFT JOIN (FROM events WHERE type = 'transfer_started') AS start
+        USING (from_account_id, transaction_id)
+), moves AS (
     SELECT
-        from_account_id, -amount, currency, to_account_id,
-        transaction_id, reference, "at", partition, sequence
-    FROM events
-    WHERE type = 'transfer_completed' AND step IS NULL
-        OR type = 'transfer_debited'
-        OR type = 'transfer_started' AND coordination = 'choreography'
-    UNION ALL
-    SELECT
-        from_account_id, if(outcome.step = 'refund', start.amount, -start.amount),
-        start.currency, start.to_account_id,
-        transaction_id, start.reference, outcome."at", outcome.partition, outcome.sequence
-    FROM events AS outcome
-    JOIN events AS start USING (from_account_id, transaction_id)
-    WHERE outcome.step IN ('refund', 'commit_debit') AND start.type = 'transfer_started'
+        *, if(is_payer, from_account_id, to_account_id) AS account_id,
+        if(is_payer, to_account_id, from_account_id) AS counterparty_id
+    FROM postings
 )
 SELECT
     account_id, amount,
@@ -89,4 +107,4 @@ LEFT JOIN (
     SELECT account_id, sum(amount) AS balance FROM entries GROUP BY account_id
 ) AS posted USING (account_id)
 WHERE opening.type = 'account_opened';
-"""
+"""  # noqa: S608  # no text from users

@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from contracts.coordination import COORDINATION_NAMES, PAYING_STEPS, Coordination, Step
+from contracts.coordination import COORDINATION_NAMES, Coordination, Step
 from contracts.messages.queries import (
     StepRecord,
     TransferAnswer,
@@ -18,6 +18,7 @@ from contracts.messages.queries import (
     UnfinishedTransfer,
 )
 from contracts.money import format_amount
+from contracts.postings import PAYING_STEPS
 from proxy.answers.representations import (
     CoordinationName,
     Moment,

@@ -11,7 +11,6 @@ from contextlib import suppress
 from typing import Final, assert_never
 
 from broker.port import BrokerFault
-from contracts.coordination import PAYING_STEPS
 from contracts.limits import REPLAY_CHANGES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.queries import (
     AccountQuery,
@@ -32,6 +31,7 @@ from contracts.messages.queries import (
     decode_query,
     encode_answer,
 )
+from contracts.postings import PAYING_STEPS
 from history.checked_file import Damaged
 from reader.core.projection import Projection
 from reader.queries.accounts import AccountAnswers

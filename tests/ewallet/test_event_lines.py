@@ -102,6 +102,7 @@ TABLE: Final[list[tuple[Event, dict[str, Any] | None]]] = [
             else None,
         )
         for step in Step
+        if step not in {Step.REFUND, Step.COMMIT_DEBIT}  # only `TransferFinished` records these
     ),
     (EpochOpened("writer", b"key"), None),
     (PastClosed(), None),

@@ -15,21 +15,24 @@ from click.testing import CliRunner
 from broker.memory.broker import MemoryBroker, MemoryServer
 from contracts.chain import genesis
 from contracts.messages.events import AccountOpened
+from contracts.money import DECIMALS
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
 from ewallet.feed.database import MEMORY_MAX, DatabaseFault, answer, catch_up
 from runtime.process import Unfit
 from tests.ewallet.test_feed import journal, next_frame
+from tests.journals.recorded import FOLDER, read
 
 COPIED: Final = "SELECT sequence FROM events ORDER BY sequence"
 HOLD: Final = "import duckdb, sys; held = duckdb.connect(sys.argv[1]); print(flush=True); input()"
 
 
-def new_broker() -> MemoryBroker:
+def new_broker(partitions: int = 1) -> MemoryBroker:
     times = count(1)
     server = MemoryServer(lambda: next(times))
-    server.add_stream(journal_stream(0), journal_subject(0))
+    for partition in range(partitions):
+        server.add_stream(journal_stream(partition), journal_subject(partition))
     return server.connect()
 
 
@@ -85,6 +88,19 @@ async def test_a_copy_of_another_or_a_later_wallet_is_refused(
         await catch_up(file, await wallet(*frames), 1)
     await catch_up(file, await wallet(1, 1, 1, 1, 1, 2), 1)
     assert sequences(file) == [1, 2, 3, 4, 5, 6, 7]
+
+
+async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> None:
+    """The recording takes every step of every protocol, and leaves some transfers unfinished."""
+    recording = read(max(FOLDER.glob("format-*.jsonl")))
+    broker = new_broker(partitions=2)
+    for partition in (0, 1):
+        for data in recording.journal(partition):
+            await broker.publish(journal_subject(partition), data)
+    await catch_up(tmp_path / "copy", broker, 2)
+    _, *rows = answer(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
+    shown = {name: balance.scaleb(DECIMALS[currency]) for name, balance, currency in rows}
+    assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
 
 
 async def test_questions_change_nothing(tmp_path: Path) -> None:

@@ -163,7 +163,7 @@ class World:
         """Assert that no money was made or lost, and that no account is below its limit."""
         for partition in self.partitions():
             accounts = partition.accounts
-            sums = dict(partition.sides.net_sent_minor)
+            sums = dict(partition.accounts.in_transit_minor)
             for number, currency in enumerate(map(accounts.currency, range(len(accounts)))):
                 sums[currency] = sums.get(currency, 0) + accounts.posted_minor[number]
                 assert accounts.available_minor(number) >= 0
@@ -178,7 +178,7 @@ class World:
             assert not partition.sides.locked
             assert not any(partition.accounts.held_minor)
             assert not any(partition.accounts.incoming_minor)
-            for currency, sent in partition.sides.net_sent_minor.items():
+            for currency, sent in partition.accounts.in_transit_minor.items():
                 in_flight[currency] = in_flight.get(currency, 0) + sent
         assert not any(in_flight.values()), in_flight
 

@@ -27,6 +27,7 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
 from contracts.parties import COORDINATOR
 from contracts.partitioning import SlotMap
+from contracts.postings import account_of
 from contracts.protocols import WAYS
 from contracts.protocols.lifecycle import Phase
 from contracts.rejections import Rejection
@@ -34,7 +35,6 @@ from writer.core.idempotency import Contents, KnownOutcomes
 from writer.core.rules import Message, Outgoing
 from writer.core.sides import (
     LANE_TRANSFERS_MAX,
-    account_of,
     content_of,
     count_tick,
     name_of,

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from contracts.accounts import Accounts
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferCompleted, TransferRejected, TransferRepeated
@@ -28,8 +29,8 @@ from contracts.messages.lists import (
     commands_of,
     numbers_of,
 )
+from contracts.postings import batch_postings, net_changes, transfer_postings
 from contracts.rejections import NOT_REMEMBERED
-from writer.core.accounts import Accounts
 from writer.core.fingerprints import Words
 from writer.core.idempotency import Records
 from writer.core.partition import Partition
@@ -77,10 +78,10 @@ def _numbers(partition: Partition, account_ids: Texts, prints: Words) -> Numbers
     """Return the number of each account, -1 for an unknown one."""
     accounts, fingerprints = partition.accounts, partition.outcomes.fingerprints
     assert fingerprints is not None, "a journal begins with an epoch"
-    known = len(accounts.quick_numbers)
+    known = len(partition.quick_numbers)
     if new := accounts.account_ids[known : known + _LEARNT]:
-        accounts.quick_numbers.add(fingerprints.accounts(new))
-    numbers = accounts.quick_numbers.find(prints)
+        partition.quick_numbers.add(fingerprints.accounts(new))
+    numbers = partition.quick_numbers.find(prints)
     for place in (numbers < 0).nonzero()[0].tolist():
         numbers[place] = accounts.numbers.get(account_ids[place].decode(), -1)
     return numbers
@@ -181,7 +182,8 @@ def _are_ample(accounts: Accounts, batch: Batch) -> Mask:
     if int(amounts.max()) > AMOUNT_MINOR_MAX // len(amounts):
         return np.zeros(len(amounts), np.bool_)  # their sums may leave 64 bits
     known = (numbers >= 0).nonzero()[0]
-    paid, received = _sums(payers, amounts, len(numbers)), _sums(payees, amounts, len(numbers))
+    debits, credits_ = batch_postings(payers, payees, amounts)
+    paid, received = -net_changes([debits], len(numbers)), net_changes([credits_], len(numbers))
     are_ample = np.zeros(len(numbers), np.bool_)
     are_ample[known] = accounts.are_ample(
         numbers[known], batch.transfers.currency, paid[known], received[known]
@@ -192,20 +194,15 @@ def _are_ample(accounts: Accounts, batch: Batch) -> Mask:
 
 def _post(accounts: Accounts, batch: Batch, done: Mask) -> None:
     numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
-    moved = np.where(done, amounts, 0)
-    changes = _sums(payees, moved, len(numbers)) - _sums(payers, moved, len(numbers))
-    known = numbers >= 0
-    accounts.post(numbers[known], changes[known])
+    postings = batch_postings(payers, payees, np.where(done, amounts, 0))
+    accounts.post_net(numbers, net_changes(postings, len(numbers)))
 
 
 def _decide_new(accounts: Accounts, command: Transfer) -> int:
     """Decide a transfer whose name is new and whose caller may debit the payer. Return its code."""
     reason = rejection_within(accounts, command)
     if reason is None:
-        numbers = accounts.numbers
-        accounts.move(
-            numbers[command.from_account_id], numbers[command.to_account_id], command.amount_minor
-        )
+        accounts.post(transfer_postings(command))
     return reason or COMPLETED
 
 
@@ -223,10 +220,3 @@ def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
     for payer in set(batch.columns.payers.tolist()):
         may_be[payer] = partition.may_debit(caller, ids[payer].decode())
     return may_be
-
-
-def _sums(places: Numbers, amounts: Numbers, count: int) -> Numbers:
-    """Return the sum of the amounts for each of `count` places. Overflows on the way cancel out."""
-    sums = np.zeros(count, np.int64)
-    np.add.at(sums, places, amounts)
-    return sums

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import assert_never
 
+from contracts.accounts import Accounts
 from contracts.coordination import COORDINATED
 from contracts.messages.commands import (
     Caller,
@@ -42,10 +43,11 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
 from contracts.parties import COORDINATOR
 from contracts.partitioning import SlotMap
+from contracts.postings import transfer_postings
 from contracts.protocols import WAYS
 from contracts.protocols.lifecycle import SideState
 from contracts.rejections import NOT_REMEMBERED, Rejection
-from writer.core.accounts import Accounts, Terms
+from history.fingerprint_numbers import FingerprintNumbers
 from writer.core.idempotency import KnownOutcomes
 from writer.core.rejections import rejection_of_move, rejection_within
 from writer.core.rules import Blocked, Message, Outgoing
@@ -67,6 +69,8 @@ class Partition:
         self._number = number
         self._slots = slots
         self.accounts = Accounts()
+        self.quick_numbers = FingerprintNumbers()
+        """Finds the account numbers for a batch. It may lack the newest accounts."""
         self.outcomes = KnownOutcomes()
         """Outcomes of transfers whose payer is here, and of credits to payees here. Their names
         always differ."""
@@ -137,10 +141,7 @@ class Partition:
         """Apply an event to the state. This never refuses."""
         match event:
             case TransferCompleted():
-                numbers = self.accounts.numbers
-                self.accounts.move(
-                    numbers[event.from_account_id], numbers[event.to_account_id], event.amount_minor
-                )
+                self.accounts.post(transfer_postings(event))
                 self.outcomes.remember(event, sequence, None)
             case StepTaken():
                 self.sides.apply_step(event, sequence, at_ms)
@@ -154,17 +155,9 @@ class Partition:
                 if event.reason not in NOT_REMEMBERED:
                     self.outcomes.remember(event, sequence, event.reason)
             case AccountOpened():
-                self.accounts.open(
-                    event.account_id,
-                    event.currency,
-                    event.overdraft_limit_minor,
-                    event.owner,
-                    sequence,
-                )
+                self.accounts.open(event, sequence, at_ms)
             case AccountChanged():
-                self.accounts.changed[self.accounts.numbers[event.account_id]] = Terms(
-                    event.owner, event.overdraft_limit_minor, event.status, sequence
-                )
+                self.accounts.change(event, sequence)
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
             case (
@@ -202,9 +195,7 @@ class Partition:
 
     def check(self) -> None:
         """Assert that posted balances and the amounts sent to other partitions sum to 0."""
-        sums, sent = self.accounts.sums(), self.sides.net_sent_minor
-        lost = {currency: sums.get(currency, 0) + sent.get(currency, 0) for currency in sums | sent}
-        assert not any(lost.values()), f"money was made or lost: {lost}"
+        self.accounts.check()
 
     def freeze(self) -> Iterator[bytes]:
         """Check the present state, and return it as chunks, which are made while they are read.

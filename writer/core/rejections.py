@@ -5,10 +5,10 @@ The checks run in the order of the Rejection enum, and the first one that fails 
 
 from typing import Final
 
+from contracts.accounts import Accounts
 from contracts.messages.commands import AccountStatus, Transfer
 from contracts.protocols.lifecycle import Move
 from contracts.rejections import Rejection
-from writer.core.accounts import Accounts
 
 _OPEN: Final = AccountStatus.OPEN  # an enum's members cost more to look up
 _CLOSED: Final = AccountStatus.CLOSED

@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
+from contracts.accounts import Accounts
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.identifiers import Name
 from contracts.limits import DUE_EVENTS_MAX, HOLD_MS, RESEND_TICKS, RESEND_TICKS_MAX
@@ -22,10 +23,10 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.steps import StepAnswered, TakeStep
+from contracts.postings import LegEvent, account_of, leg_postings, move_of
 from contracts.protocols import GIVING_UP, MOVES, TAKEN_BEFORE, WAYS
-from contracts.protocols.lifecycle import FINAL, Move, SideState
+from contracts.protocols.lifecycle import FINAL, SideState
 from contracts.rejections import Rejection
-from writer.core.accounts import Accounts
 from writer.core.idempotency import Contents, KnownOutcomes, Naming
 from writer.core.rejections import rejection_of_move
 from writer.core.rules import Blocked
@@ -68,8 +69,6 @@ class _Frozen(Struct, frozen=True, array_like=True):
     payers: list[Side]
     payees: list[Side]
     locked: list[int]
-    net_sent_minor: dict[str, str]
-    """Currency → decimal digits, because a sum of amounts may leave 64 bits."""
     hold_ends_ms: list[tuple[Name, int]]
 
 
@@ -93,9 +92,6 @@ class Sides:
         """Numbers of the accounts that are locked."""
         self.released: list[int] = []
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
-        self.net_sent_minor: dict[str, int] = {}
-        """Currency → amounts sent to other partitions minus amounts received. Together with all
-        posted balances it sums to 0."""
         self._hold_ends_ms: dict[Name, int] = {}
         """When holds expire, Unix ms. Sorted, because all holds last equally long."""
 
@@ -189,67 +185,53 @@ class Sides:
 
     def start(self, event: TransferStarted, at_ms: int) -> None:
         """Begin the payer's side."""
-        move = WAYS[event.coordination].start
-        side = Side(*content_of(event), event.reference, event.coordination, at_ms, move.to)
+        state = self._post(event, None)
+        side = Side(*content_of(event), event.reference, event.coordination, at_ms, state)
         self.payers[name_of(event)] = side
-        self._change_account(side, event.from_account_id, SideState.ABSENT, move)
 
     def apply_step(self, event: StepTaken, sequence: int, at_ms: int) -> None:
         """Apply a step to either side. The payee's side may begin or end with it."""
         name = name_of(event)
         side = self._find(name)
-        state = SideState.ABSENT if side is None else side.state
-        move = MOVES[state, event.step]
-        self._change_account(event, account_of(event), state, move)
+        state = self._post(event, side)
         self._hold_ends_ms.pop(name, None)
-        if move.to in FINAL:
+        if state in FINAL:
             assert name not in self.payers, "a payer's side ends with the transfer"
             self.payees.pop(name, None)
-            gave_up = move.to is SideState.UNDONE
+            gave_up = state is SideState.UNDONE
             self._outcomes.remember(event, sequence, Rejection.CANCELLED if gave_up else None)
             return
         if side is None:
-            side = Side(*content_of(event), event.reference, Coordination.NONE, at_ms, move.to)
+            side = Side(*content_of(event), event.reference, Coordination.NONE, at_ms, state)
             self.payees[name] = side
-        side.state = move.to
+        side.state = state
         side.ticks = 0
-        if move.to is SideState.HELD:
+        if state is SideState.HELD:
             self._hold_ends_ms[name] = at_ms + HOLD_MS
 
     def finish(self, event: TransferFinished, sequence: int) -> Side:
         """End the payer's side and with it the transfer. Return the side."""
         name = name_of(event)
         side = self.payers.pop(name)
-        move = MOVES[side.state, event.step]
-        if not (move.may_be_refused and event.reason is not None):
-            assert move.to in FINAL, "a transfer ends with a last step"
-            self._change_account(side, event.from_account_id, side.state, move)
+        state = self._post(event, side)
+        assert state in FINAL, "a transfer ends with a last step"
         self._hold_ends_ms.pop(name, None)
         self._outcomes.remember(side, sequence, event.reason)
         return side
 
-    def _change_account(self, of: Contents, account_id: str, state: SideState, move: Move) -> None:
-        """Apply a move to a side's account. `state` is the side's state before the move."""
-        numbers = self._accounts.numbers
-        if state is _LOCKED or move.to is _LOCKED:
-            self._lock_or_release(numbers[account_id], move)
-        posted, held, incoming = move.posted, move.held, move.incoming
-        if posted or held or incoming:  # otherwise the account may not exist
-            amount = of.amount_minor
-            self._accounts.change(
-                numbers[account_id], posted * amount, held * amount, incoming * amount
-            )
-            if posted:
-                sent = self.net_sent_minor.get(of.currency, 0)
-                self.net_sent_minor[of.currency] = sent - posted * amount
-
-    def _lock_or_release(self, number: int, move: Move) -> None:
-        if move.to is _LOCKED:
+    def _post(self, event: LegEvent, side: Side | None) -> SideState:
+        """Apply an event's postings, lock or unlock its account, and return the leg's new state."""
+        self._accounts.post(leg_postings(event, side))
+        state = move_of(event, side).to
+        if state is _LOCKED:
+            number = self._accounts.numbers[account_of(event)]
             assert number not in self.locked, "one vote at a time"
             self.locked.add(number)
-        else:
+        elif side is not None and side.state is _LOCKED:
+            number = self._accounts.numbers[account_of(event)]
             self.locked.remove(number)
             self.released.append(number)
+        return state
 
     # --- snapshots ---
 
@@ -259,7 +241,6 @@ class Sides:
             payers=[replace(each, ticks=0) for each in self.payers.values()],
             payees=[replace(each, ticks=0) for each in self.payees.values()],
             locked=sorted(self.locked),
-            net_sent_minor={name: str(sent) for name, sent in self.net_sent_minor.items()},
             hold_ends_ms=[*self._hold_ends_ms.items()],
         )
         return map(msgpack.encode, [frozen])
@@ -270,8 +251,6 @@ class Sides:
         self.payers.update((name_of(side), side) for side in frozen.payers)
         self.payees.update((name_of(side), side) for side in frozen.payees)
         self.locked.update(frozen.locked)
-        for currency, sent in frozen.net_sent_minor.items():
-            self.net_sent_minor[currency] = int(sent)
         self._hold_ends_ms.update(frozen.hold_ends_ms)
 
 
@@ -289,11 +268,6 @@ def content_of(of: Contents) -> Content:
         of.currency,
         of.transaction_id,
     )
-
-
-def account_of(of: TakeStep | StepTaken) -> str:
-    """Return the id of the account that a step changes."""
-    return of.to_account_id if of.step in CREDIT_STEPS else of.from_account_id
 
 
 def count_tick(asker: Ticking) -> bool:

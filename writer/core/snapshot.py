@@ -13,7 +13,7 @@ from contracts.chain import Tip
 from writer.core.machine import Machine, Position
 
 
-class Head(Struct, frozen=True, array_like=True, tag=5):
+class Head(Struct, frozen=True, array_like=True, tag=6):
     """The first chunk: the place that the snapshot has in its journal.
 
     Increase the tag when any chunk changes: older snapshots are skipped then.

@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from contracts.coordination import CREDIT_STEPS, PAYING_STEPS, Coordination, Step
+from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.messages.queries import (
     StepRecord,
     TransferAnswer,
     UnfinishedAnswer,
     UnfinishedTransfer,
 )
+from contracts.postings import PAYING_STEPS
 from contracts.rejections import Rejection
 from proxy.answers.recorded import RecordedPending, transfer_record, unfinished_list
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec import structs
 
 from broker.witness import Witness, witness_path
-from contracts.coordination import CREDIT_STEPS, PAYING_STEPS, Coordination
+from contracts.coordination import CREDIT_STEPS, Coordination
 from contracts.limits import RESEND_AFTER_MS
 from contracts.messages.commands import Transfer
 from contracts.messages.frames import HASH_BYTES
@@ -21,6 +21,7 @@ from contracts.messages.queries import (
     UnfinishedAnswer,
     UnfinishedQuery,
 )
+from contracts.postings import PAYING_STEPS
 from contracts.rejections import Rejection
 from proxy.gateway.gateway import Gateway
 from proxy.problems import NO_ROOM, Problem

@@ -68,7 +68,7 @@ async def test_a_snapshot_that_lacks_money_stops_its_own_partition_only(wallet: 
         await wallet.until(lambda: led(wallet) == {*ALL})
         (writer,) = (each for each in a.parties if each.party == 1)
         assert writer.leader is not None
-        writer.leader.machine.partition.sides.net_sent_minor["USD"] = 5
+        writer.leader.machine.partition.accounts.in_transit_minor["USD"] = 5
         await wallet.open_account(1)
         await wallet.until(lambda: led(wallet) == {*ALL} - {1} and a.refusals.reasons != {})
         assert "money was made or lost" in a.refusals.reasons[1]

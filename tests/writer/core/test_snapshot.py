@@ -12,6 +12,7 @@ from contracts.chain import Chained
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, OpenAccount
+from contracts.messages.events import AccountOpened
 from contracts.parties import COORDINATOR
 from contracts.partitioning import SlotMap
 from history.ids import by_name
@@ -83,7 +84,7 @@ def test_every_kind_of_state_is_in_a_snapshot() -> None:
     assert any(each.expired(2**62) for each in sides)
     assert any(each.payers for each in sides)
     assert any(each.payees for each in sides)
-    assert any(each.net_sent_minor for each in sides)
+    assert any(rules.accounts.in_transit_minor for world in worlds for rules in world.partitions())
     assert any(rules.accounts.changed for world in worlds for rules in world.partitions())
     running = [each for world in worlds for each in world.coordinator().running.values()]
     assert any(each.reason for each in running)
@@ -136,7 +137,7 @@ def test_balances_and_sums_beyond_64_bits_are_kept() -> None:
         world.command(OpenAccount(payee, "USD", 0))
         world.command(transfer(payer, payee, top, f"t{number}"))
     world.deliver_all()
-    assert world.partitions()[0].sides.net_sent_minor == {"USD": 3 * top}
+    assert world.partitions()[0].accounts.in_transit_minor == {"USD": 3 * top}
     for party in (0, 1):
         machine = restored(list(frozen(world, party)), party, world.slots)
         assert state_of(machine) == state_of(world.machines[party])
@@ -157,7 +158,8 @@ def test_accounts_of_many_blocks_and_currencies_come_back_in_their_rows() -> Non
     slots = SlotMap(1)
     machine = Machine(0, slots)
     for number in range(5_000):
-        machine.partition.accounts.open(f"a{number}", f"C{number % 300}", number, "ann", number + 1)
+        event = AccountOpened(f"a{number}", f"C{number % 300}", number, "ann")
+        machine.partition.accounts.open(event, number + 1, at_ms=number + 7)
     again = restored(list(freeze(machine, STREAM_SEQUENCE)), 0, slots)
     assert state_of(again) == state_of(machine)
 

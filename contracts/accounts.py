@@ -2,12 +2,13 @@
 
 Accounts are numbered from 0 in the order of their opening.
 
-Owns balances, terms, and how amounts are posted. Knows nothing of commands, events or time.
+Writers and readers both keep their balances here, and change them only by applying postings
+(`contracts.postings`).
 """
 
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import count
+from itertools import chain, count
 from typing import Final
 
 import numpy as np
@@ -16,8 +17,9 @@ from numpy.typing import NDArray
 
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus
+from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.messages.lists import Numbers
-from history.fingerprint_numbers import FingerprintNumbers
+from contracts.postings import IN_TRANSIT, Postings
 
 _CHUNK_ACCOUNTS: Final = 1_024
 
@@ -34,7 +36,10 @@ class Terms(Struct, frozen=True, array_like=True):
 
 
 class _Columns(Struct, frozen=True, array_like=True):
-    """Some accounts in the order of their numbers. Most columns are the bytes of arrays."""
+    """Some accounts in the order of their numbers. Most columns are the bytes of arrays.
+
+    When this changes, increase the tags of both the writer's and the reader's snapshots.
+    """
 
     account_ids: list[str]
     currencies: list[str]
@@ -45,6 +50,7 @@ class _Columns(Struct, frozen=True, array_like=True):
     incoming_minor: bytes
     overdraft_limit_minor: bytes
     opened_sequence: bytes
+    opened_at_ms: bytes
     owners: list[str]
     changed: dict[int, Terms]
     """Present terms of the accounts that were changed since their opening."""
@@ -53,11 +59,13 @@ class _Columns(Struct, frozen=True, array_like=True):
 class Accounts:
     """Columns that an account's number indexes. `numbers` has the number of each id."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, checks_limits: bool = True) -> None:
+        """With `checks_limits`, assert after each posting that its account is within its limits."""
+        self._checks_limits = checks_limits
         self.numbers: dict[str, int] = {}
         self.account_ids: list[str] = []
-        """Values of this column, currency, owner, limit and opened sequence never change. They say
-        how the account was opened."""
+        """Values of this column, currency, owner, limit, opened sequence and time never change.
+        They say how the account was opened."""
         self.currencies: list[str] = []
         """All currencies, in the order in which they occur."""
         self.currency_numbers = array("H")
@@ -71,28 +79,33 @@ class Accounts:
         """Amounts that may still be posted, for which room is kept below the largest balance."""
         self.overdraft_limit_minor = array("q")
         self.opened_sequence = array("q")
+        self.opened_at_ms = array("q")
         self.changed: dict[int, Terms] = {}
         """Present terms of the accounts that were changed since their opening."""
-        self.quick_numbers = FingerprintNumbers()
-        """Finds the numbers for lists of transfers. It may lack the newest accounts."""
+        self.in_transit_minor: dict[str, int] = {}
+        """Balance of the clearing account by currency. With all posted balances it sums to 0."""
 
     def __len__(self) -> int:
         return len(self.account_ids)
 
-    def open(
-        self, account_id: str, currency: str, overdraft_limit_minor: int, owner: str, sequence: int
-    ) -> None:
+    def open(self, opened: AccountOpened, sequence: int, at_ms: int) -> None:
         """Add an account with a balance of 0."""
-        assert account_id not in self.numbers, "an account is opened once"
-        self.numbers[account_id] = len(self)
-        self.account_ids.append(account_id)
-        self.currency_numbers.append(self._currency_number(currency))
-        self.owner.append(owner)
+        assert opened.account_id not in self.numbers, "an account is opened once"
+        self.numbers[opened.account_id] = len(self)
+        self.account_ids.append(opened.account_id)
+        self.currency_numbers.append(self._currency_number(opened.currency))
+        self.owner.append(opened.owner)
         self.posted_minor.append(0)
         self.held_minor.append(0)
         self.incoming_minor.append(0)
-        self.overdraft_limit_minor.append(overdraft_limit_minor)
+        self.overdraft_limit_minor.append(opened.overdraft_limit_minor)
         self.opened_sequence.append(sequence)
+        self.opened_at_ms.append(at_ms)
+
+    def change(self, changed: AccountChanged, sequence: int) -> None:
+        """Give an account new terms."""
+        terms = Terms(changed.owner, changed.overdraft_limit_minor, changed.status, sequence)
+        self.changed[self.numbers[changed.account_id]] = terms
 
     def currency(self, number: int) -> str:
         """Return the currency of an account."""
@@ -105,7 +118,11 @@ class Accounts:
 
     def terms(self, number: int) -> Terms:
         """Return the present terms of an account."""
-        return self.changed.get(number) or Terms(
+        return self.changed.get(number) or self.opening_terms(number)
+
+    def opening_terms(self, number: int) -> Terms:
+        """Return the terms with which an account was opened."""
+        return Terms(
             self.owner[number],
             self.overdraft_limit_minor[number],
             AccountStatus.OPEN,
@@ -156,21 +173,29 @@ class Accounts:
             and self.incoming_minor[number] + incoming * amount_minor <= AMOUNT_MINOR_MAX
         )
 
-    def move(self, payer: int, payee: int, amount_minor: int) -> None:
-        """Post an amount from one account to another."""
-        assert payer != payee, "a transfer has two accounts"
-        assert 0 < amount_minor <= self.available_minor(payer), "no account passes its limit"
-        self.posted_minor[payer] -= amount_minor
-        self.posted_minor[payee] += amount_minor
+    def post(self, postings: Postings) -> None:
+        """Apply the postings of one event. The writer has checked that they fit."""
+        for posting in postings:
+            account_id, change = posting.account_id, posting.posted_minor
+            if account_id is IN_TRANSIT:
+                in_transit = self.in_transit_minor
+                in_transit[posting.currency] = in_transit.get(posting.currency, 0) + change
+                continue
+            number = self.numbers[account_id]
+            self.posted_minor[number] += change
+            if posting.held_minor or posting.incoming_minor:
+                self._reserve(number, posting.held_minor, posting.incoming_minor)
+            elif self._checks_limits:
+                left = self.available_minor(number) if change < 0 else self.room_minor(number)
+                assert left >= 0, "no account passes a limit"
 
-    def change(self, number: int, posted_minor: int, held_minor: int, incoming_minor: int) -> None:
-        """Add signed amounts to an account's columns. The caller has checked that they fit."""
-        self.posted_minor[number] = posted = self.posted_minor[number] + posted_minor
+    def _reserve(self, number: int, held_minor: int, incoming_minor: int) -> None:
         self.held_minor[number] = held = self.held_minor[number] + held_minor
         self.incoming_minor[number] = incoming = self.incoming_minor[number] + incoming_minor
         assert held >= 0 <= incoming, "only amounts that were set aside are released"
-        room = AMOUNT_MINOR_MAX - posted - incoming
-        assert self.available_minor(number) >= 0 <= room, "no account passes a limit"
+        if self._checks_limits:
+            available, room = self.available_minor(number), self.room_minor(number)
+            assert available >= 0 <= room, "no account passes a limit"
 
     # --- many accounts at once ---
 
@@ -187,11 +212,20 @@ class Accounts:
             is_usable[place] &= self.status(int(numbers[place])) is AccountStatus.OPEN
         return self._have(numbers, paid_minor, received_minor) & is_usable
 
-    def post(self, numbers: Numbers, changes_minor: Numbers) -> None:
-        """Add signed amounts to the posted balances."""
+    def post_net(self, numbers: Numbers, changes_minor: Numbers) -> None:
+        """Apply the net changes of a batch. An account that was never opened has the number -1."""
+        is_known = numbers >= 0
         assert changes_minor.sum() == 0, "no money is made or lost"
-        np.frombuffer(self.posted_minor, np.int64)[numbers] += changes_minor
-        assert self._have(numbers, 0, 0).all(), "no account passes a limit"
+        assert not changes_minor[~is_known].any(), "only accounts that were opened have money"
+        known = numbers[is_known]
+        np.frombuffer(self.posted_minor, np.int64)[known] += changes_minor[is_known]
+        assert not self._checks_limits or self._have(known, 0, 0).all(), "no account passes a limit"
+
+    def check(self) -> None:
+        """Assert that the books balance: posted balances and money in transit sum to 0."""
+        sums, sent = self.sums(), self.in_transit_minor
+        lost = {currency: sums.get(currency, 0) + sent.get(currency, 0) for currency in sums | sent}
+        assert not any(lost.values()), f"money was made or lost: {lost}"
 
     def sums(self) -> dict[str, int]:
         """Return the sum of all posted balances in each currency."""
@@ -234,9 +268,12 @@ class Accounts:
     # --- snapshots ---
 
     def freeze(self) -> Iterator[bytes]:
-        """See Partition."""
+        """Return the present state as chunks, which another thread may encode later."""
         columns = self.posted_minor[:], self.held_minor[:], self.incoming_minor[:]
-        return self._chunks(columns, [*self.currencies], {**self.changed})
+        # As decimal digits, because a sum of amounts may leave 64 bits.
+        in_transit = {currency: str(sent) for currency, sent in self.in_transit_minor.items()}
+        chunks = self._chunks(columns, [*self.currencies], {**self.changed})
+        return chain([msgpack.encode(in_transit)], chunks)
 
     def _chunks(
         self,
@@ -258,13 +295,16 @@ class Accounts:
                     incoming_minor=incoming[some].tobytes(),
                     overdraft_limit_minor=self.overdraft_limit_minor[some].tobytes(),
                     opened_sequence=self.opened_sequence[some].tobytes(),
+                    opened_at_ms=self.opened_at_ms[some].tobytes(),
                     owners=self.owner[some],
                     changed={each: changed[each] for each in range(at, end) if each in changed},
                 )
             )
 
     def thaw(self, chunks: Iterator[bytes]) -> None:
-        """See Partition."""
+        """Restore a frozen state into an empty instance."""
+        for currency, sent in msgpack.decode(next(chunks), type=dict[str, str]).items():
+            self.in_transit_minor[currency] = int(sent)
         for chunk in chunks:
             columns = msgpack.decode(chunk, type=_Columns)
             self.numbers.update(zip(columns.account_ids, count(len(self)), strict=False))
@@ -278,6 +318,7 @@ class Accounts:
             self.incoming_minor.frombytes(columns.incoming_minor)
             self.overdraft_limit_minor.frombytes(columns.overdraft_limit_minor)
             self.opened_sequence.frombytes(columns.opened_sequence)
+            self.opened_at_ms.frombytes(columns.opened_at_ms)
             self.owner += columns.owners
             self.changed.update(columns.changed)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"

@@ -1,0 +1,190 @@
+"""Postings: what each event does to account balances, stated once for every consumer.
+
+    event or batch ──▶ postings (account, Δposted, Δheld, Δincoming) ──▶ `Accounts`, feed, SQL
+
+The books are double-entry: the posted amounts of one event sum to zero. A cross-partition transfer
+has a leg in each partition, so each leg balances against that partition's clearing account,
+IN_TRANSIT. The tables in `contracts.protocols` say what each step of a leg posts.
+
+Single events yield rows (`Posting`), and batches yield columns (`PostingColumn`). Amounts are minor
+units. Only the simulation's auditor has rules of its own, so that it can check these.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple, Protocol
+
+import numpy as np
+from msgspec import Struct
+from numpy.typing import NDArray
+
+from contracts.coordination import CREDIT_STEPS, Step
+from contracts.messages.commands import Transfer
+from contracts.messages.events import (
+    Event,
+    StepRefused,
+    StepTaken,
+    TransferCompleted,
+    TransferFinished,
+    TransferStarted,
+)
+from contracts.messages.lists import Numbers
+from contracts.messages.steps import TakeStep
+from contracts.protocols import MOVES, WAYS
+from contracts.protocols.lifecycle import FINAL, Move, SideState
+from contracts.rejections import Rejection
+
+IN_TRANSIT: Final = None
+"""A partition's clearing account: what it sent to other partitions minus what it received."""
+
+
+class Posting(Struct, frozen=True, gc=False):
+    """Signed changes to the balances of one account."""
+
+    account_id: str | None
+    """An account of the event's partition, or IN_TRANSIT."""
+    currency: str
+    posted_minor: int
+    held_minor: int = 0
+    incoming_minor: int = 0
+    """Change of the headroom that is reserved for amounts which may still arrive."""
+
+
+Postings = tuple[Posting, ...]
+
+
+class PostingColumn(NamedTuple):
+    """One posting for each transfer of a batch. Batches neither hold funds nor reserve headroom."""
+
+    accounts: NDArray[np.integer]
+    """Indexes into the batch's accounts."""
+    posted_minor: Numbers
+
+
+# --- transfers within a partition ---
+
+
+def transfer_postings(transfer: TransferCompleted | Transfer) -> Postings:
+    """Return the debit and the credit of a completed transfer."""
+    payer, payee, amount = transfer.from_account_id, transfer.to_account_id, transfer.amount_minor
+    assert payer != payee, "a transfer has two accounts"
+    assert amount > 0, "a transfer has a positive amount"
+    return Posting(payer, transfer.currency, -amount), Posting(payee, transfer.currency, amount)
+
+
+def batch_postings(
+    payers: NDArray[np.integer], payees: NDArray[np.integer], amounts_minor: Numbers
+) -> tuple[PostingColumn, PostingColumn]:
+    """Return `transfer_postings` as columns. Pass an amount of 0 for what was not completed."""
+    return PostingColumn(payers, -amounts_minor), PostingColumn(payees, amounts_minor)
+
+
+def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers:
+    """Return the sum of the postings for each account of a batch. Interim overflows cancel out."""
+    sums = np.zeros(account_count, np.int64)
+    for accounts, posted_minor in columns:
+        np.add.at(sums, accounts, posted_minor)
+    return sums
+
+
+# --- legs of cross-partition transfers ---
+
+LegEvent = TransferStarted | StepTaken | StepRefused | TransferFinished
+
+
+class Leg(Protocol):
+    """What postings need to know of an unfinished leg, because its events don't repeat it."""
+
+    amount_minor: int
+    currency: str
+    state: SideState
+
+
+class OpenLeg(Struct, array_like=True):
+    """The smallest `Leg`, for consumers that keep nothing else about it."""
+
+    amount_minor: int
+    currency: str
+    state: SideState
+
+
+_REJECTED: Final = Move(SideState.UNDONE)
+
+
+def move_of(event: LegEvent, leg: Leg | None) -> Move:
+    """Return the transition that an event records. `leg` is None if the event is its first."""
+    if isinstance(event, TransferStarted):
+        return WAYS[event.coordination].start
+    move = MOVES[SideState.ABSENT if leg is None else leg.state, event.step]
+    if move.may_be_refused and not isinstance(event, StepTaken) and event.reason is not None:
+        return _REJECTED
+    return move
+
+
+def account_of(of: LegEvent | TakeStep) -> str:
+    """Return the id of the leg's account. It may not exist if the step posts nothing."""
+    if isinstance(of, (TransferStarted, TransferFinished)):
+        return of.from_account_id
+    return of.to_account_id if of.step in CREDIT_STEPS else of.from_account_id
+
+
+def leg_postings(event: LegEvent, leg: Leg | None) -> Postings:
+    """Return the postings of a leg's event, given the leg as it was before the event."""
+    move = move_of(event, leg)
+    if not (move.posted or move.held or move.incoming):
+        return ()
+    amount, currency = _amount_of(event, leg)
+    posted = move.posted * amount
+    own = Posting(account_of(event), currency, posted, move.held * amount, move.incoming * amount)
+    return (own, Posting(IN_TRANSIT, currency, -posted)) if posted else (own,)
+
+
+def leg_after(event: LegEvent, leg: Leg | None) -> OpenLeg | None:
+    """Return the leg after an event, or None if the event ends it."""
+    state = move_of(event, leg).to
+    return None if state in FINAL else OpenLeg(*_amount_of(event, leg), state)
+
+
+def _amount_of(event: LegEvent, leg: Leg | None) -> tuple[int, str]:
+    if not isinstance(event, TransferFinished):
+        return event.amount_minor, event.currency
+    assert leg is not None, "only a started transfer finishes"
+    return leg.amount_minor, leg.currency
+
+
+# --- for consumers that start in the middle of a journal, and so know no legs ---
+
+_POSTED: Final = {step: move.posted for (_, step), move in MOVES.items()}
+assert all(_POSTED[step] == move.posted for (_, step), move in MOVES.items()), (
+    "what a step posts does not depend on the state of its leg"
+)
+
+
+def posted_by(step: Step) -> int:
+    """Return what a step that was taken posts to its leg's account, in units of the amount."""
+    return _POSTED[step]
+
+
+PAYING_STEPS: Final = frozenset(step for step in CREDIT_STEPS if posted_by(step) > 0)
+"""The steps by which the payee receives the amount."""
+
+PAYER: Final = "payer"
+PAYEE: Final = "payee"
+
+
+def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
+    """Yield each kind of event that can post, for one minor unit from PAYER to PAYEE.
+
+    This is the whole rule as a table, for consumers that can't call Python, such as SQL views.
+    """
+    content = (PAYER, PAYEE, 1, currency, "unit")
+    completed = TransferCompleted(*content)
+    yield completed, transfer_postings(completed)
+    for coordination in WAYS:
+        started = TransferStarted(*content, coordination)
+        yield started, leg_postings(started, None)
+    for (state, step), move in MOVES.items():
+        event: LegEvent = StepTaken(step, *content)
+        if move.to in FINAL and step not in CREDIT_STEPS:
+            reason = Rejection.TO_ACCOUNT_CLOSED if move.to is SideState.UNDONE else None
+            event = TransferFinished(PAYER, "unit", step, reason)
+        yield event, leg_postings(event, OpenLeg(1, currency, state))

@@ -1,0 +1,185 @@
+"""Every event posts what the table says, rows and columns agree, and the books always balance."""
+
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from contracts.accounts import Accounts
+from contracts.coordination import Coordination, Step
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.events import (
+    AccountOpened,
+    StepRefused,
+    StepTaken,
+    TransferCompleted,
+    TransferFinished,
+    TransferStarted,
+)
+from contracts.postings import (
+    IN_TRANSIT,
+    PAYING_STEPS,
+    LegEvent,
+    OpenLeg,
+    Posting,
+    batch_postings,
+    leg_after,
+    leg_postings,
+    net_changes,
+    transfer_postings,
+    unit_postings,
+)
+from contracts.protocols import MOVES
+from contracts.rejections import Rejection
+
+CONTENT: Final = ("ann", "ben", 7, "USD", "t")
+WHY: Final = Rejection.TO_ACCOUNT_CLOSED
+NOTHING: Final = (0, 0, 0)
+
+Steps = Sequence[tuple[LegEvent, tuple[int, int, int]]]
+"""The events of one leg, each with its Δposted, Δheld and Δincoming."""
+
+
+def taken(step: Step) -> StepTaken:
+    return StepTaken(step, *CONTENT)
+
+
+def finished(step: Step, reason: Rejection | None = None) -> TransferFinished:
+    return TransferFinished("ann", "t", step, reason)
+
+
+CHOREOGRAPHY: Final = (TransferStarted(*CONTENT, Coordination.CHOREOGRAPHY), (-7, 0, 7))
+ORCHESTRATION: Final = (TransferStarted(*CONTENT, Coordination.ORCHESTRATION), NOTHING)
+TCC: Final = (TransferStarted(*CONTENT, Coordination.TCC), NOTHING)
+TWO_PHASES: Final = (TransferStarted(*CONTENT, Coordination.TWO_PHASE_COMMIT), NOTHING)
+DEBIT: Final = (taken(Step.DEBIT), (-7, 0, 7))
+HOLD: Final = (taken(Step.TRY_DEBIT), (0, 7, 0))
+RESERVE: Final = (taken(Step.TRY_CREDIT), (0, 0, 7))
+PAYER_VOTES: Final = (taken(Step.PREPARE_DEBIT), NOTHING)
+PAYEE_VOTES: Final = (taken(Step.PREPARE_CREDIT), NOTHING)
+
+PAYER_LEGS: Final[list[Steps]] = [
+    [CHOREOGRAPHY, (finished(Step.COMPLETE), (0, 0, -7))],
+    [CHOREOGRAPHY, (finished(Step.REFUND, WHY), (7, 0, -7))],
+    [ORCHESTRATION, DEBIT, (finished(Step.COMPLETE), (0, 0, -7))],
+    [ORCHESTRATION, DEBIT, (finished(Step.REFUND, WHY), (7, 0, -7))],
+    [ORCHESTRATION, (finished(Step.DEBIT, WHY), NOTHING)],
+    [TCC, HOLD, (taken(Step.CONFIRM_DEBIT), (-7, -7, 0)), (finished(Step.COMPLETE), NOTHING)],
+    [TCC, HOLD, (finished(Step.CANCEL_DEBIT, WHY), (0, -7, 0))],
+    [TCC, HOLD, (finished(Step.EXPIRE_DEBIT, WHY), (0, -7, 0))],
+    [TCC, (finished(Step.TRY_DEBIT, WHY), NOTHING)],
+    [TCC, (finished(Step.CANCEL_DEBIT, WHY), NOTHING)],
+    [TWO_PHASES, PAYER_VOTES, (finished(Step.COMMIT_DEBIT), (-7, 0, 0))],
+    [TWO_PHASES, PAYER_VOTES, (finished(Step.ABORT_DEBIT, WHY), NOTHING)],
+    [TWO_PHASES, (finished(Step.PREPARE_DEBIT, WHY), NOTHING)],
+    [TWO_PHASES, (finished(Step.ABORT_DEBIT, WHY), NOTHING)],
+]
+PAYEE_LEGS: Final[list[Steps]] = [
+    [(taken(Step.CREDIT), (7, 0, 0))],
+    [(StepRefused(Step.CREDIT, *CONTENT, WHY), NOTHING)],
+    [RESERVE, (taken(Step.CONFIRM_CREDIT), (7, 0, -7))],
+    [RESERVE, (taken(Step.CANCEL_CREDIT), (0, 0, -7))],
+    [(StepRefused(Step.TRY_CREDIT, *CONTENT, WHY), NOTHING)],
+    [(taken(Step.CANCEL_CREDIT), NOTHING)],
+    [PAYEE_VOTES, (taken(Step.COMMIT_CREDIT), (7, 0, 0))],
+    [PAYEE_VOTES, (taken(Step.ABORT_CREDIT), NOTHING)],
+    [(StepRefused(Step.PREPARE_CREDIT, *CONTENT, WHY), NOTHING)],
+    [(taken(Step.ABORT_CREDIT), NOTHING)],
+]
+LEGS: Final = [*(("ann", each) for each in PAYER_LEGS), *(("ben", each) for each in PAYEE_LEGS)]
+
+
+def opened(*account_ids: str, limit_minor: int = AMOUNT_MINOR_MAX) -> Accounts:
+    accounts = Accounts()
+    for sequence, account_id in enumerate(account_ids, 1):
+        accounts.open(AccountOpened(account_id, "USD", limit_minor), sequence, 0)
+    return accounts
+
+
+def test_a_transfer_debits_the_payer_and_credits_the_payee() -> None:
+    postings = transfer_postings(TransferCompleted(*CONTENT))
+    assert postings == (Posting("ann", "USD", -7), Posting("ben", "USD", 7))
+
+
+@pytest.mark.parametrize(("account_id", "steps"), LEGS)
+def test_a_leg_posts_to_its_account_and_balances_against_money_in_transit(
+    account_id: str, steps: Steps
+) -> None:
+    leg = None
+    for event, changes in steps:
+        own = [Posting(account_id, "USD", *changes)] if any(changes) else []
+        cleared = [Posting(IN_TRANSIT, "USD", -changes[0])] if changes[0] else []
+        assert [*leg_postings(event, leg)] == own + cleared
+        leg = leg_after(event, leg)
+        assert (leg is None) == (event is steps[-1][0])
+
+
+def test_the_table_above_takes_every_step_of_every_protocol() -> None:
+    events = [event for _, steps in LEGS for event, _ in steps]
+    tested = {event.step for event in events if not isinstance(event, TransferStarted)}
+    assert tested == {step for _, step in MOVES} == {*Step}
+    assert {Step.CREDIT, Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT} == PAYING_STEPS
+
+
+def test_the_postings_of_every_kind_of_event_sum_to_zero() -> None:
+    for event, postings in unit_postings("USD"):
+        assert sum(posting.posted_minor for posting in postings) == 0, event
+
+
+@given(st.lists(st.sampled_from(LEGS), max_size=8), st.data())
+def test_the_books_balance_after_every_event_however_legs_interleave(
+    legs: list[tuple[str, Steps]], data: st.DataObject
+) -> None:
+    accounts, states = opened("ann", "ben"), dict[int, OpenLeg | None]()
+    events = [iter(steps) for _, steps in legs]
+    turns = [number for number, (_, steps) in enumerate(legs) for _ in steps]
+    for number in data.draw(st.permutations(turns)):
+        event, _ = next(events[number])
+        accounts.post(leg_postings(event, states.get(number)))
+        states[number] = leg_after(event, states.get(number))
+        assert sum(accounts.posted_minor) + accounts.in_transit_minor.get("USD", 0) == 0
+    assert not any([*accounts.held_minor, *accounts.incoming_minor])
+
+
+@given(
+    st.lists(
+        st.tuples(st.permutations(range(4)), st.integers(1, 2**58), st.booleans()),
+        min_size=1,
+        max_size=30,
+    )
+)
+def test_a_batch_posts_what_its_completed_transfers_post_one_by_one(
+    drawn: list[tuple[list[int], int, bool]],
+) -> None:
+    ids = "abcd"
+    transfers = [(order[0], order[1], amount * done) for order, amount, done in drawn]
+    columns = batch_postings(*np.array(transfers, np.int64).T)
+    by_rows, by_columns = opened(*ids), opened(*ids)
+    for at, (payer, payee, amount) in enumerate(transfers):
+        rows = [Posting(ids[each[at]], "USD", int(posted[at])) for each, posted in columns]
+        if amount:
+            event = TransferCompleted(ids[payer], ids[payee], amount, "USD", "t")
+            assert rows == [*transfer_postings(event)]
+            by_rows.post(transfer_postings(event))
+    by_columns.post_net(np.arange(len(ids)), net_changes(columns, len(ids)))
+    assert by_columns.posted_minor == by_rows.posted_minor
+    assert sum(by_columns.posted_minor) == 0
+
+
+@pytest.mark.parametrize(
+    "postings",
+    [
+        (Posting("ann", "USD", -8),),
+        (Posting("ann", "USD", 0, held_minor=8),),
+        (Posting("ann", "USD", 0, held_minor=-1),),
+        (Posting("ann", "USD", 0, incoming_minor=-1),),
+        (Posting("ann", "USD", 1, incoming_minor=AMOUNT_MINOR_MAX),),
+        (Posting("ann", "USD", 0, incoming_minor=AMOUNT_MINOR_MAX), Posting("ann", "USD", 1)),
+    ],
+)
+def test_a_posting_that_breaks_a_limit_is_a_bug(postings: tuple[Posting, ...]) -> None:
+    with pytest.raises(AssertionError):
+        opened("ann", limit_minor=7).post(postings)
