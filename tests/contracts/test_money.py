@@ -90,3 +90,24 @@ def test_many_amounts_are_the_same_as_each_alone(amounts: list[tuple[str, str]])
 )
 def test_balances_below_zero_keep_their_decimals(minor: int, currency: str, text: str) -> None:
     assert format_amount(minor, currency) == text
+
+
+@pytest.mark.parametrize(
+    ("texts", "currency", "expected"),
+    [
+        (["10.50", "0.01"], "USD", [1050, 1]),
+        (["10.5", "10"], "USD", [1050, 1000]),
+        (["10.50"], "BHD", [10500]),
+        (["10.50"], "JPY", None),
+        (["10.50"], "XXX", None),
+        (["10.50", "1.005"], "USD", None),
+        (["10.50", "-1.00"], "USD", None),
+        (["1.00\n2.00"], "USD", None),
+        (["92233720368547758.07"], "USD", [AMOUNT_MINOR_MAX]),
+        (["92233720368547758.08"], "USD", None),
+    ],
+)
+def test_the_amounts_of_a_batch_follow_the_rules_for_single_ones(
+    texts: list[str], currency: str, expected: list[int] | None
+) -> None:
+    assert parse_amounts(texts, [currency] * len(texts)) == expected

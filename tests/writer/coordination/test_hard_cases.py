@@ -8,6 +8,7 @@ from contracts.limits import (
     DUE_EVENTS_MAX,
     HOLD_MS,
     PARTY_ANSWER_TICKS_MAX,
+    RESEND_TICKS,
     WAIT_MS_DEFAULT,
     WAITING_COMMANDS_MAX,
 )
@@ -382,3 +383,80 @@ def test_a_repeat_is_answered_while_its_account_is_locked() -> None:
     assert world.step(credit.party, credit.message) == []
     assert len(world.bag) == before + 1, "the credit is answered again"
     world.settle()
+
+
+def test_a_saga_cannot_spend_the_funds_that_a_2pc_vote_relied_on() -> None:
+    world = World(2)
+    ids = opened(world, alice=0, bob=1)
+    world.command(transfer(ids["alice"], ids["bob"], 70, "voted", Coordination.TWO_PHASE_COMMIT))
+    world.deliver()  # to the coordinator
+    world.deliver(Step.PREPARE_DEBIT)
+    assert world.command(transfer(ids["alice"], ids["bob"], 70, "late")) == []
+    events = world.deliver_all()
+    (rejected,) = (each for each in events if isinstance(each, TransferRejected))
+    assert (rejected.transaction_id, rejected.reason) == ("late", Rejection.INSUFFICIENT_FUNDS)
+    assert world.columns(ids["alice"]) == (-70, 0, 0)
+
+
+@pytest.mark.parametrize("silent", [Step.PREPARE_DEBIT, Step.PREPARE_CREDIT])
+@pytest.mark.parametrize(("payer", "payee"), [("alice", "bob"), ("bob", "alice")])
+def test_2pc_aborts_if_either_vote_is_missing_in_either_lock_order(
+    silent: Step, payer: str, payee: str
+) -> None:
+    world = World(2)
+    ids = opened(world, alice=0, bob=1)
+    world.command(transfer(ids[payer], ids[payee], 30, way=Coordination.TWO_PHASE_COMMIT))
+    while getattr(world.bag[0].message, "step", None) is not silent:
+        world.deliver()
+    world.give_up()
+    world.lose_all()
+    world.settle()
+    assert outcomes(world, ids[payer]) == [Rejection.COORDINATION_TIMED_OUT]
+    world.check_settled()
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_rejected_transfer_is_undone_without_waiting_for_a_resend(way: Coordination) -> None:
+    world = World(2)
+    ids = opened(world, alice=0)
+    world.command(transfer(ids["alice"], world.account("nobody", 1), 30, way=way))
+    world.deliver_all()
+    assert world.is_settled()
+    world.check_settled()
+
+
+def test_a_lost_step_is_resent_at_the_first_resend_interval() -> None:
+    world = World(2)
+    ids = opened(world, alice=0, bob=1)
+    world.command(transfer(ids["alice"], ids["bob"], 30))
+    world.lose_all()
+    for _ in range(RESEND_TICKS):
+        assert not world.bag
+        world.tick(0)
+    world.deliver_all()
+    assert outcomes(world, ids["alice"]) == [None]
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("reason", [None, Rejection.TO_ACCOUNT_CLOSED])
+def test_a_response_to_a_step_that_the_payer_did_not_request_is_ignored(
+    way: Coordination, reason: Rejection | None
+) -> None:
+    world = World(2)
+    ids = opened(world, alice=0, bob=1)
+    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+    assert world.step(0, StepAnswered(Step.TRY_CREDIT, ids["alice"], "t1", reason)) == []
+    world.settle()
+    assert outcomes(world, ids["alice"]) == [None]
+
+
+def test_a_commit_cannot_be_rejected() -> None:
+    world = World(2)
+    ids = opened(world, alice=0, bob=1)
+    world.command(transfer(ids["alice"], ids["bob"], 30, way=Coordination.TWO_PHASE_COMMIT))
+    while getattr(world.bag[0].message, "step", None) is not Step.COMMIT_CREDIT:
+        world.deliver()
+    rejection = StepAnswered(Step.COMMIT_CREDIT, ids["alice"], "t1", Rejection.CANCELLED)
+    assert world.step(COORDINATOR, rejection) == []
+    world.settle()
+    assert outcomes(world, ids["alice"]) == [None]

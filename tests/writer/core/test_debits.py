@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.chain import Chained
-from contracts.messages.commands import Caller, Command, OpenAccount, Transfer
+from contracts.messages.commands import Caller, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.frames import EVENT_FRAME, CommandFrame
 from contracts.partitioning import SlotMap
 from tests.writer.stories import check
@@ -124,7 +124,15 @@ def test_a_repeat_must_have_the_same_reference() -> None:
     )
 
 
-def test_a_journal_with_a_forbidden_debit_is_not_replayed() -> None:
+@pytest.mark.parametrize(
+    "debit",
+    [
+        Transfer("alice", "bob", 10, "USD", "t1", caller=ANN),
+        ChangeAccount("alice", 2, BEN.name, None, None, ANN),
+    ],
+    ids=["transfer", "change of owner"],
+)
+def test_a_journal_with_a_forbidden_debit_is_not_replayed(debit: Command) -> None:
     def machine() -> Machine:
         return Machine(0, SlotMap(1))
 
@@ -132,7 +140,7 @@ def test_a_journal_with_a_forbidden_debit_is_not_replayed() -> None:
     commands: list[Command] = [
         OpenAccount("alice", "USD", 100, ANN.name),
         OpenAccount("bob", "USD", 0, BEN.name),
-        Transfer("alice", "bob", 10, "USD", "t1", caller=ANN),
+        debit,
     ]
     opened = leader.open_epoch("writer", b"k" * FINGERPRINT_KEY_BYTES, 1_000)
     decided = [
