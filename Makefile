@@ -1,6 +1,7 @@
 # Everything a developer, the commit hook and CI call. Needs Python >= 3.11, pip and make.
 PYTHON ?= python3
 TESTS ?= server or not server
+PATHS ?= tests
 SEEDS ?= 200
 SEED_START ?= 1
 MINUTES ?= 15
@@ -18,7 +19,7 @@ IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 
 # Tests with servers wait a third of their time, so more of them run at a time than there are cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 
-.PHONY: up test pytest unit browser docs screenshots e2e chaos lint format sim bench requirements wheels clean
+.PHONY: up test pytest unit coverage browser docs screenshots e2e chaos lint format sim bench requirements wheels clean
 
 PINNED  = requirements.txt
 # pip would compile all modules, one after the other. Python compiles those that are imported.
@@ -54,6 +55,14 @@ pytest: $(DEV)        ## the same without `make lint`, or a part: make pytest TE
 
 unit: $(DEV)          ## the inner loop: no server is started, and properties get few examples
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
+
+# A process that is killed with SIGKILL, as in the fault tests, saves nothing.
+coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included: make coverage PATHS=tests/writer
+	$(BIN)/coverage erase
+	$(BIN)/coverage run -m pytest -m "not e2e and ($(TESTS))" --ignore tests/browser --numprocesses auto --dist loadgroup $(PATHS)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
+	$(BIN)/coverage html
 
 browser: $(DEV)       ## the console in a real browser, which is installed if it is not there
 	tests/browser/provide-chromium
@@ -100,4 +109,4 @@ wheels:                 ## for `docker compose build` where a build reaches no p
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements.txt --requirement requirements-arrow.txt
 
 clean:                  ## everything that was installed or cached; never the data
-	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .wheels
+	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -69,6 +70,10 @@ class Stack:
     def end(self) -> None:
         """End every process, whatever happened before."""
         if self._process is not None:
+            if "COVERAGE_PROCESS_CONFIG" in os.environ:  # a killed process saves no coverage data
+                self._process.terminate()
+                with suppress(subprocess.TimeoutExpired):
+                    self._process.wait(STOP_S_MAX)
             self._process.kill()
             self._wait()
 
