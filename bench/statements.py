@@ -94,7 +94,7 @@ def made_up_lists() -> Iterator[ListRows]:
         )
         decided = DecidedList(1, 1 + number * LIST, b"", 1, LIST_MS * number, transfers, Outcomes())
         group = ListRows(decided, np.arange(ACCOUNTS), posted_minor, fingerprints)
-        posted_minor = group.posted_minor
+        posted_minor = posted_minor + group.changes_minor
         yield group
 
 

@@ -128,7 +128,10 @@ def account_of(of: LegEvent | TakeStep) -> str:
 
 
 def leg_postings(event: LegEvent, leg: Leg | None) -> Postings:
-    """Return the postings of a leg's event, given the leg as it was before the event."""
+    """Return the postings of a leg's event, given the leg as it was before the event.
+
+    The posting to the leg's own account comes first.
+    """
     move = move_of(event, leg)
     if not (move.posted or move.held or move.incoming):
         return ()

@@ -1,7 +1,7 @@
 """Remembers rows for ever: files ("segments") with the rows of consecutive events.
 
-A row is a tuple that begins with its sequence and its time. It can also be found under keys, such
-as the numbers of its accounts. A segment consists of
+A row is found by its sequence or its time. It can also be found under keys, such as
+the numbers of its accounts. A segment consists of
 
     head      magic, level, and the sizes of the other parts
     rows      in their order, in groups (`history.rows`)
@@ -25,12 +25,12 @@ import numpy as np
 
 from contracts.messages.lists import Numbers
 from history.checked_file import CheckedFile, Damaged, write_file
-from history.rows import Row, RowGroup, rows_in
+from history.rows import RowGroup, StoredRow, rows_in
 
 KEYS_MAX: Final = 1 << 30
 """Keys are below this number."""
 
-_MAGIC: Final = b"rows\0\0\0\2"
+_MAGIC: Final = b"rows\0\0\0\3"
 _HEAD: Final = struct.Struct("<8s6q")
 _NUMBER_BYTES: Final = 8
 _MARK_DISTANCE: Final = 512
@@ -48,8 +48,8 @@ _PART_BYTES: Final = 1 << 20
 NO_KEYS: Final = np.empty((2, 0), np.int64)
 """Index of rows that are found by their sequence alone."""
 
-_sequence: Final = itemgetter(0)
-_time: Final = itemgetter(1)
+_sequence: Final = itemgetter(1)
+_time: Final = itemgetter(2)
 
 
 class _Head(NamedTuple):
@@ -79,14 +79,14 @@ class Segment:
         numbers = self._numbers(index_count, 3 * groups + marks)
         self.groups = numbers[: 3 * groups].reshape(3, groups)
         self.marks = numbers[3 * groups :]
-        self._newest_group: tuple[int, Sequence[Row]] = (-1, ())
+        self._newest_group: tuple[int, Sequence[StoredRow]] = (-1, ())
 
     @property
     def memory_bytes(self) -> int:
         """Size of the index."""
         return self.groups.nbytes + self.marks.nbytes
 
-    def until(self, sequence: int) -> Row | None:
+    def until(self, sequence: int) -> StoredRow | None:
         """Return the newest row up to a sequence, None if all are later. Raise Damaged."""
         if sequence < self.first_sequence:
             return None
@@ -100,7 +100,7 @@ class Segment:
             rows = self._group(group - 1)
             at = bisect_right(rows, at_ms, key=_time)
             if at < len(rows):
-                return int(rows[at][0])
+                return int(_sequence(rows[at]))
         return int(self.groups[0][group]) if group < self.head.group_count else None
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
@@ -135,7 +135,7 @@ class Segment:
         for at in range(_HEAD.size, self._index_at, _PART_BYTES):
             yield self.file.read(at, min(_PART_BYTES, self._index_at - at))
 
-    def _group(self, number: int) -> Sequence[Row]:
+    def _group(self, number: int) -> Sequence[StoredRow]:
         known, rows = self._newest_group
         if known != number:
             rows = rows_in(self.file.read(*self._byte_range(number)))

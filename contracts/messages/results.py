@@ -6,7 +6,7 @@ from contracts.coordination import Coordination
 from contracts.rejections import Rejection
 
 
-class Result(Struct, frozen=True, array_like=True):
+class Result(Struct, frozen=True, array_like=True, gc=False):
     """The outcome of one request. The proxy still knows what was asked for."""
 
     request_number: int

@@ -3,35 +3,24 @@
 A change is the same whether it is pushed when its event is projected or asked for later.
 """
 
-from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
-from contracts.coordination import Step
+from contracts.accounts import Accounts
 from contracts.messages.changes import Change, Direction
-from reader.core.accounts import Accounts
 from reader.core.rows import EntryRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT
 
 
-def changes_of(transfer: Sequence[Any], accounts: Accounts) -> tuple[Change, Change]:
-    """Return what a transfer has just done to its accounts, given its row's fields."""
-    (
-        sequence,
-        at_ms,
-        payer,
-        payee,
-        transaction_id,
-        reference,
-        amount_minor,
-        payer_balance,
-        payee_balance,
-    ) = transfer
-    ids, held, end = accounts.ids, accounts.held, (transaction_id, amount_minor)
+def changes_of(row: TransferRow, accounts: Accounts) -> tuple[Change, Change]:
+    """Return what a transfer has just done to its accounts."""
+    ids, held, payer, payee = accounts.account_ids, accounts.held_minor, row.payer, row.payee
+    when, what = (row.sequence, row.at_ms), (row.transaction_id, row.amount_minor)
+    debited, credited = row.payer_balance_minor, row.payee_balance_minor
     return (
-        Change(ids[payer], sequence, at_ms, payer_balance, held[payer], *end, _DEBIT, reference),
-        Change(ids[payee], sequence, at_ms, payee_balance, held[payee], *end, _CREDIT, reference),
+        Change(ids[payer], *when, debited, held[payer], *what, _DEBIT, row.reference),
+        Change(ids[payee], *when, credited, held[payee], *what, _CREDIT, row.reference),
     )
 
 
@@ -46,7 +35,8 @@ def change_of(row: EntryRow, account: int, account_id: str, held_minor: int) -> 
         if row.moved_minor < 0:
             direction = Direction.DEBIT
     else:
-        direction = Direction.HOLD if row.step == Step.TRY_DEBIT else Direction.RELEASE
+        amount_minor = abs(row.held_change_minor)
+        direction = Direction.HOLD if row.held_change_minor > 0 else Direction.RELEASE
     return Change(
         account_id,
         row.sequence,

@@ -1,16 +1,17 @@
 """Transfers between partitions: the side of each that belongs to this partition.
 
-Owns which transfers are unfinished, what each step did to the account of this side, and which
-requests wait for an outcome. Knows neither the other side nor the driver.
+Owns which transfers are unfinished, the row of each step, and which requests wait for an outcome.
+Knows no commit protocol: `contracts.postings` says what each step does to its account.
 """
 
-from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
-from contracts.coordination import CREDIT_STEPS, Coordination, Step
+from msgspec.structs import replace
+
+from contracts.accounts import Accounts
+from contracts.coordination import CREDIT_STEPS, Coordination
 from contracts.identifiers import Name
-from contracts.messages.changes import Change
 from contracts.messages.events import (
     StepRefused,
     StepTaken,
@@ -19,12 +20,15 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.results import Result, repeated_transfer
+from contracts.postings import LegEvent, leg_after, leg_postings
 from contracts.rejections import Rejection
-from reader.core.accounts import Accounts
 from reader.core.changes import change_of
+from reader.core.context import Applier, Context
 from reader.core.rows import (
+    HOLDS,
     NO_ACCOUNT,
     OUTCOMES,
+    State,
     StepKind,
     StepRow,
     UnfinishedRow,
@@ -38,27 +42,11 @@ forgotten request repeats it after a second."""
 
 PAYMENTS_MAX: Final = 16_384
 
-POSTED_BY_STEP: Final[Mapping[Step, int]] = {
-    Step.DEBIT: -1,
-    Step.CREDIT: 1,
-    Step.CONFIRM_DEBIT: -1,
-    Step.CONFIRM_CREDIT: 1,
-    Step.COMMIT_CREDIT: 1,
-}
-"""Change of the posted balance by a `StepTaken`, in units of the amount; 0 for all other steps."""
-
-POSTED_BY_OUTCOME: Final[Mapping[Step, int]] = {
-    Step.REFUND: 1,
-    Step.COMMIT_DEBIT: -1,
-}
-"""Change of the payer's posted balance by a `TransferFinished`, likewise."""
-
 # Plain numbers, because looking up an enum's member is slow.
 _START: Final = int(StepKind.START)
 _DEBIT: Final = int(StepKind.DEBIT)
 _OUTCOME: Final = int(StepKind.OUTCOME)
 _CREDIT: Final = int(StepKind.CREDIT)
-_CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY
 _COORDINATIONS: Final = {int(way): way for way in Coordination}
 
 
@@ -73,11 +61,6 @@ class StartedTransfer:
         """Requests that wait for the outcome: (proxy id, request number, whether it is a repeat).
         Not stored: after a restart the proxies send them again."""
 
-    @property
-    def is_held(self) -> bool:
-        """Whether the amount is on hold at the payer now."""
-        return self.newest.step == Step.TRY_DEBIT
-
     def add_request(self, proxy_id: str, request_number: int, *, repeated: bool) -> None:
         """Remember one more request that waits for the outcome."""
         self.requests.append((proxy_id, request_number, repeated))
@@ -89,44 +72,33 @@ class CoordinatedTransfers:
     """This partition's sides of transfers between partitions."""
 
     def __init__(
-        self,
-        accounts: Accounts,
-        unstored: Unstored,
-        unfinished: Iterable[UnfinishedRow],
-        payments: dict[Name, int],
+        self, state: State, accounts: Accounts, unstored: Unstored, payments: dict[Name, int]
     ) -> None:
-        """Continue from the transfers that were unfinished, the oldest first.
+        """Continue from the transfers that are unfinished in a state.
 
         `payments` maps those without an outcome to the sequences at which their payees were paid.
         All partitions of a reader share it. If a sequence is missing there, the result lacks it,
         too, and the proxy asks a reader of the payee's partition.
         """
-        self.sender_id = ""
-        """Sender of the events that are applied now. The projection sets it for each source."""
-        self.results: dict[str, list[Result]] = {}
-        """Results of the present frame, by proxy."""
-        self.changes: list[Change] | None = None
-        """Changes of the present frame; None if they are not wanted."""
+        self.legs = dict(state.legs)
+        """The unfinished legs of both payers and payees."""
         self._accounts = accounts
         self._unstored = unstored
         self._payments = payments
         self._unfinished: dict[Name, StartedTransfer] = {}
-        for row in unfinished:
-            transfer = StartedTransfer(row)
-            name = (accounts.ids[row.start.account], row.start.transaction_id)
-            self._unfinished[name] = transfer
-            if transfer.is_held:
-                accounts.held[row.start.account] += row.start.amount_minor
+        for row in state.unfinished:
+            name = (accounts.account_ids[row.start.account], row.start.transaction_id)
+            self._unfinished[name] = StartedTransfer(row)
 
     @property
-    def appliers(self) -> dict[type, Callable[[Any, int, int, int], None]]:
+    def appliers(self) -> dict[type, Applier]:
         """Methods that apply events, by the event's type. None of them returns a result."""
         return {
             TransferStarted: self._transfer_started,
             TransferAwaited: self._transfer_awaited,
             TransferFinished: self._transfer_finished,
             StepTaken: self._step_taken,
-            StepRefused: self._step_refused,
+            StepRefused: self._add_credit_step,
         }
 
     @property
@@ -147,167 +119,137 @@ class CoordinatedTransfers:
         """Return at most `limit` unfinished transfers in the order of their starts."""
         return list(islice(self._unfinished.values(), limit))
 
-    # --- one event each: (event, sequence, at_ms, request_number) ---
+    # --- one event each: see `Applier` ---
 
     def _transfer_started(
-        self, event: TransferStarted, sequence: int, at_ms: int, request_number: int
+        self, event: TransferStarted, sequence: int, request_number: int, context: Context
     ) -> None:
-        accounts = self._accounts
-        payer = accounts.numbers[event.from_account_id]
-        assert accounts.currencies[payer] == event.currency, "it was checked at the start"
+        payer = self._accounts.numbers[event.from_account_id]
+        assert self._accounts.currency(payer) == event.currency, "it was checked at the start"
         row = StepRow(
-            sequence,
-            at_ms,
-            _START,
-            0,  # no step
-            0,  # no reason
-            int(event.coordination),
-            payer,
-            "",  # the account is open
-            event.to_account_id,
-            event.transaction_id,
-            event.reference,
-            event.amount_minor,
-            -event.amount_minor if event.coordination is _CHOREOGRAPHY else 0,
-            0,  # `_add` fills in the balances
-            0,
-            0,  # no step before
+            sequence=sequence,
+            at_ms=context.at_ms,
+            kind=_START,
+            step=0,
+            reason=0,
+            coordination=int(event.coordination),
+            account=payer,
+            unopened_id="",
+            counterparty_id=event.to_account_id,
+            transaction_id=event.transaction_id,
+            reference=event.reference,
+            amount_minor=event.amount_minor,
         )
-        start = self._add(row)
+        start = self._add(event, row, context)
         name = (event.from_account_id, event.transaction_id)
         assert name not in self._unfinished, "a name is taken once"
         self._unfinished[name] = transfer = StartedTransfer(UnfinishedRow(start, start))
-        transfer.add_request(self.sender_id, request_number, repeated=False)
+        transfer.add_request(context.sender_id, request_number, repeated=False)
 
     def _transfer_awaited(
-        self, event: TransferAwaited, _sequence: int, _at_ms: int, request_number: int
+        self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
     ) -> None:
         transfer = self._unfinished[event.from_account_id, event.transaction_id]
-        transfer.add_request(self.sender_id, request_number, repeated=True)
+        transfer.add_request(context.sender_id, request_number, repeated=True)
 
     def _transfer_finished(
-        self, event: TransferFinished, sequence: int, at_ms: int, _request_number: int
+        self, event: TransferFinished, sequence: int, _number: int, context: Context
     ) -> None:
         name = (event.from_account_id, event.transaction_id)
-        transfer = self._unfinished.pop(name)
-        start = transfer.start
-        moved_minor = start.amount_minor * POSTED_BY_OUTCOME.get(event.step, 0)
-        reason = 0 if event.reason is None else int(event.reason)
-        outcome = self._add_debit_step(
-            transfer, sequence, at_ms, _OUTCOME, event.step, reason=reason, moved_minor=moved_minor
-        )
+        outcome = self._add_debit_step(event, sequence, context)
         to_sequence = self._payments.pop(name, 0)
         pending = self._unstored.pending
         pending.names[name] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
-        for proxy_id, request_number, repeated in transfer.requests:
+        for proxy_id, request_number, repeated in self._unfinished.pop(name).requests:
             if repeated:
                 result = repeated_transfer(request_number, sequence)
             else:
                 result = _outcome_result(outcome, request_number, to_sequence)
-            self.results.setdefault(proxy_id, []).append(result)
+            context.results.setdefault(proxy_id, []).append(result)
 
-    def _step_taken(
-        self, event: StepTaken, sequence: int, at_ms: int, _request_number: int
-    ) -> None:
-        moved_minor = event.amount_minor * POSTED_BY_STEP.get(event.step, 0)
+    def _step_taken(self, event: StepTaken, sequence: int, number: int, context: Context) -> None:
         if event.step in CREDIT_STEPS:
-            self._add_credit_step(event, sequence, at_ms, 0, moved_minor)
-            return
-        transfer = self._unfinished[event.from_account_id, event.transaction_id]
-        self._add_debit_step(
-            transfer, sequence, at_ms, _DEBIT, event.step, reason=0, moved_minor=moved_minor
-        )
+            self._add_credit_step(event, sequence, number, context)
+        else:
+            self._add_debit_step(event, sequence, context)
 
-    def _step_refused(
-        self, event: StepRefused, sequence: int, at_ms: int, _request_number: int
+    def _add_credit_step(
+        self, event: StepTaken | StepRefused, sequence: int, _number: int, context: Context
     ) -> None:
-        self._add_credit_step(event, sequence, at_ms, int(event.reason), 0)
+        """Add the row of a step that the payee's side took or refused."""
+        payer_id, payee_id = event.from_account_id, event.to_account_id
+        payee = self._accounts.numbers.get(payee_id, NO_ACCOUNT)
+        row = StepRow(
+            sequence=sequence,
+            at_ms=context.at_ms,
+            kind=_CREDIT,
+            step=int(event.step),
+            reason=int(event.reason) if isinstance(event, StepRefused) else 0,
+            coordination=0,
+            account=payee,
+            unopened_id=payee_id if payee == NO_ACCOUNT else "",
+            counterparty_id=payer_id,
+            transaction_id=event.transaction_id,
+            reference=event.reference,
+            amount_minor=event.amount_minor,
+        )
+        if self._add(event, row, context).moved_minor:
+            assert self._accounts.currency(payee) == event.currency, "it was checked before"
+            self._payments[payer_id, event.transaction_id] = sequence
+            if len(self._payments) > PAYMENTS_MAX:
+                del self._payments[next(iter(self._payments))]  # the oldest one
+        name = credit_name(payer_id, event.transaction_id, event.step)
+        self._unstored.pending.names[name] = sequence
 
     # --- rows ---
 
     def _add_debit_step(
-        self,
-        transfer: StartedTransfer,
-        sequence: int,
-        at_ms: int,
-        kind: int,
-        step: Step,
-        *,
-        reason: int,
-        moved_minor: int,
+        self, event: StepTaken | TransferFinished, sequence: int, context: Context
     ) -> StepRow:
-        """Add the row of a step on the payer's side, and post, hold or release the amount."""
-        start, held_minor = transfer.start, 0
-        if transfer.is_held:  # every step after a hold ends it: capture, cancellation or expiry
-            held_minor = -start.amount_minor
-        elif step is Step.TRY_DEBIT and kind == _DEBIT:
-            held_minor = start.amount_minor
-        row = start._replace(
+        """Add the row of a step on the payer's side, and return it."""
+        transfer = self._unfinished[event.from_account_id, event.transaction_id]
+        kind, reason = _DEBIT, 0
+        if isinstance(event, TransferFinished):
+            kind, reason = _OUTCOME, int(event.reason or 0)
+        row = replace(
+            transfer.start,
             sequence=sequence,
-            at_ms=at_ms,
+            at_ms=context.at_ms,
             kind=kind,
-            step=int(step),
+            step=int(event.step),
             reason=reason,
-            moved_minor=moved_minor,
             previous_step=transfer.newest.sequence,
         )
-        transfer.newest = row = self._add(row, held_minor)
-        return row
+        transfer.newest = self._add(event, row, context)
+        return transfer.newest
 
-    def _add_credit_step(
-        self,
-        event: StepTaken | StepRefused,
-        sequence: int,
-        at_ms: int,
-        reason: int,
-        moved_minor: int,
-    ) -> None:
-        """Add the row of a step that the payee's side took or refused, and post the amount."""
-        accounts = self._accounts
-        payer_id, payee_id = event.from_account_id, event.to_account_id
-        payee = accounts.numbers.get(payee_id, NO_ACCOUNT)
-        if moved_minor:
-            self._payments[payer_id, event.transaction_id] = sequence
-            if len(self._payments) > PAYMENTS_MAX:
-                del self._payments[next(iter(self._payments))]  # the oldest one
-            assert accounts.currencies[payee] == event.currency, "it was checked before"
-        row = StepRow(
-            sequence,
-            at_ms,
-            _CREDIT,
-            int(event.step),
-            reason,
-            0,  # the payee's side does not know the coordination
-            payee,
-            payee_id if payee == NO_ACCOUNT else "",
-            payer_id,
-            event.transaction_id,
-            event.reference,
-            event.amount_minor,
-            moved_minor,
-            0,  # `_add` fills in the balances
-            0,
-            0,  # steps of the payee's side are not linked
-        )
-        self._add(row)
-        name = credit_name(payer_id, event.transaction_id, event.step)
-        self._unstored.pending.names[name] = sequence
-
-    def _add(self, row: StepRow, held_minor: int = 0) -> StepRow:
-        """Post and hold what a step moved. Add its row with the new balances, and return it."""
-        account, accounts = row.account, self._accounts
-        if held_minor:
-            accounts.hold(account, held_minor, row.sequence)
-        if row.moved_minor:
-            accounts.post(account, row.moved_minor, row.sequence)
+    def _add(self, event: LegEvent, row: StepRow, context: Context) -> StepRow:
+        """Apply an event's postings. Add its row with their effect, and return that row."""
+        accounts, account = self._accounts, row.account
+        name = (event.from_account_id, event.transaction_id)
+        leg = self.legs.pop(name, None)
+        postings = leg_postings(event, leg)
+        accounts.post(postings)
+        if (leg := leg_after(event, leg)) is not None:
+            self.legs[name] = leg
         if account != NO_ACCOUNT:
-            posted_minor, now_held_minor = accounts.posted[account], accounts.held[account]
-            row = row._replace(balance_minor=posted_minor, held_minor=now_held_minor)
-        self._unstored.pending.rows.append(row)
-        if self.changes is not None and (row.moved_minor or held_minor):
-            change = change_of(row, account, accounts.ids[account], row.held_minor)
-            self.changes.append(change)
+            row = replace(
+                row,
+                moved_minor=postings[0].posted_minor if postings else 0,
+                held_change_minor=postings[0].held_minor if postings else 0,
+                balance_minor=accounts.posted_minor[account],
+                held_minor=accounts.held_minor[account],
+            )
+        pending = self._unstored.pending
+        pending.rows.append(row)
+        if row.moved_minor:
+            pending.sequences_of[account].append(row.sequence)
+        if row.held_change_minor:
+            pending.sequences_of[HOLDS + account].append(row.sequence)
+        if context.changes is not None and (row.moved_minor or row.held_change_minor):
+            account_id = accounts.account_ids[account]
+            context.changes.append(change_of(row, account, account_id, row.held_minor))
         return row
 
 

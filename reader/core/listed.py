@@ -17,10 +17,11 @@ from contracts.messages.lists import (
     accounts_of,
     texts_in,
 )
+from contracts.postings import PostingColumn, batch_postings, net_changes
 from contracts.rejections import NOT_REMEMBERED
-from history.rows import GROUP_ROWS, Row, RowGroup, Table, in_groups
+from history.rows import GROUP_ROWS, RowGroup, Table, in_groups
 from reader.core.fingerprints import NameFingerprints, Records, Sums, fingerprints_of, records_of
-from reader.core.rows import OUTCOMES, RejectionRow, TransferRow
+from reader.core.rows import OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [REPEATED, *NOT_REMEMBERED])
 """Whether an outcome leaves a row, by its code."""
@@ -52,7 +53,8 @@ class ListRows:
         codes = np.frombuffer(decided.outcomes.codes or bytes(asked.count), np.uint8)
         self._codes = codes
         self._is_completed = codes == COMPLETED
-        self._moved = np.where(self._is_completed, self._amounts, 0)
+        self.changes_minor = net_changes(self._postings, len(accounts))
+        """What the batch adds to the posted balance of each of its accounts."""
 
     @property
     def slim_count(self) -> int:
@@ -61,30 +63,28 @@ class ListRows:
 
     # --- balances ---
 
-    @cached_property
-    def posted_minor(self) -> Numbers:
-        """Posted balances of the list's accounts after it."""
-        posted = self._before.copy()
-        np.subtract.at(posted, self._payers, self._moved)
-        np.add.at(posted, self._payees, self._moved)
-        return posted
+    @property
+    def _postings(self) -> tuple[PostingColumn, ...]:
+        moved = np.where(self._is_completed, self._amounts, 0)
+        return batch_postings(self._payers, self._payees, moved)
 
     @property
     def _balances(self) -> Numbers:
         """Posted balances of the payers after each transfer, and those of the payees."""
+        postings = self._postings
         # 16 bits are enough for the accounts of a list, and are sorted most quickly.
-        accounts = np.stack([self._payers, self._payees], axis=1).astype(np.uint16).ravel()
-        moved = np.stack([-self._moved, self._moved], axis=1).ravel()
+        accounts = np.stack([each.accounts for each in postings], axis=1).astype(np.uint16).ravel()
+        moved = np.stack([each.posted_minor for each in postings], axis=1).ravel()
         order = accounts.argsort(kind="stable")
         # The running sum does not start again at each account. So subtract the accounts before.
-        starts = self.posted_minor - np.cumsum(self.posted_minor - self._before)
+        starts = self._before + self.changes_minor - np.cumsum(self.changes_minor)
         balances = np.empty_like(moved)
         balances[order] = np.cumsum(moved[order]) + starts[accounts[order]]
-        return balances.reshape(-1, 2).T.copy()
+        return balances.reshape(-1, len(postings)).T.copy()
 
     # --- look-ups ---
 
-    def until(self, sequence: int) -> Row | None:
+    def until(self, sequence: int) -> TransferRow | RejectionRow | None:
         """Return the newest row up to a sequence, None if all are later."""
         place = min(sequence - self.first_sequence, self._asked.count - 1)
         while place >= 0 and not _HAS_ROW[self._codes[place]]:
@@ -157,27 +157,28 @@ class ListRows:
     # --- rows ---
 
     @property
-    def transfers(self) -> Iterator[Row]:
+    def transfers(self) -> Iterator[TransferRow]:
         """Yield the rows of the completed transfers."""
-        return compress(self._table, self._is_completed.tolist())
+        return compress(self._table.rows(TransferRow), self._is_completed.tolist())
 
-    def _row(self, place: int) -> Row:
+    def _row(self, place: int) -> TransferRow | RejectionRow:
         """Return the row of a transfer that has one."""
-        row, code = self._table[place], int(self._codes[place])
+        _, *fields = self._table[place]
+        row, code = TransferRow(*fields), int(self._codes[place])
         if code == COMPLETED:
             return row
-        refused, ids = TransferRow._make(row), self._account_ids
+        ids = self._account_ids
         return RejectionRow(
-            refused.sequence,
-            refused.at_ms,
+            row.sequence,
+            row.at_ms,
             ids[self._payers[place]].decode(),
             ids[self._payees[place]].decode(),
-            refused.transaction_id,
-            refused.reference,
-            refused.amount_minor,
+            row.transaction_id,
+            row.reference,
+            row.amount_minor,
             self._asked.currency,
             code,
-            refused.payer_balance_minor,
+            row.payer_balance_minor,
         )
 
     @cached_property
@@ -191,7 +192,7 @@ class ListRows:
             self._amounts,
             *self._balances,
         )
-        return Table.of(self.first_sequence, self._at_ms, columns)
+        return Table.of(TRANSFER_TAG, self.first_sequence, self._at_ms, columns)
 
     @cached_property
     def _account_ids(self) -> Texts:

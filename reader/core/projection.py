@@ -4,10 +4,12 @@ Frames of the journal's chain come in (see contracts.chain). Results for the pro
 rows for the history collect in `unstored`. It knows neither a broker nor files.
 """
 
-from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
+import numpy as np
+
+from contracts.accounts import Accounts
 from contracts.identifiers import Name
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
@@ -23,20 +25,25 @@ from contracts.messages.events import (
     TransferRepeated,
 )
 from contracts.messages.frames import DecidedList, EventFrame
+from contracts.messages.lists import numbers_of
 from contracts.messages.results import Result, repeated_transfer
+from contracts.postings import transfer_postings
 from contracts.rejections import NOT_REMEMBERED
-from reader.core.accounts import Accounts
 from reader.core.changes import changes_of
+from reader.core.context import Applier, Context
 from reader.core.coordinated import CoordinatedTransfers
+from reader.core.directory import Directory
+from reader.core.listed import ListRows
 from reader.core.rows import (
+    NO_ACCOUNT,
     OUTCOMES,
     TERMS,
-    AccountRow,
     Cursor,
     MomentRow,
     RejectionRow,
     State,
     TermsRow,
+    TransferRow,
 )
 from reader.core.unstored import Unstored
 
@@ -55,16 +62,14 @@ class Projection:
         """Time of the newest event. The tip's can be later, because a source may have no events."""
         self.unstored = unstored
         unstored.fingerprints.use(state.fingerprint_key)
-        self.accounts = accounts = Accounts(state.accounts, state.terms, unstored)
-        """The accounts, to be read only."""
-        self.coordinated = CoordinatedTransfers(accounts, unstored, state.unfinished, payments)
-        self._changes: list[Change] | None = None
-        # Shortcuts for the hot path.
-        self._numbers = accounts.numbers
-        self._ids = accounts.ids
-        self._posted = accounts.posted
+        self.accounts = accounts = Accounts(checks_limits=False)
+        """The accounts, to be read only. Their limits were enforced by the writer."""
+        if state.accounts:
+            accounts.thaw(iter(state.accounts))
+        self.directory = Directory(accounts)
+        self.coordinated = CoordinatedTransfers(state, accounts, unstored, payments)
         # A dict is the quickest way from an event to its method.
-        self._appliers: dict[type, Callable[[Any, int, int, int], Result | None]] = {
+        self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
             AccountOpened: self._account_opened,
             AccountOpenRepeated: self._account_open_repeated,
@@ -94,8 +99,6 @@ class Projection:
                 self.cursor = cursor
             return {}
         results: dict[str, list[Result]] = {}
-        self.coordinated.results = results
-        self._changes = self.coordinated.changes = changes
         appliers = self._appliers
         sequence = frame.first_sequence
         events = iter(frame.events)
@@ -105,11 +108,11 @@ class Projection:
             at_ms = source.at_ms
             if at_ms != self.at_ms:
                 self._note_time(sequence, at_ms)
-            self.coordinated.sender_id = source.sender_id
+            context = Context(at_ms, source.sender_id, results, changes)
             answers = results.setdefault(source.sender_id, [])
             request_number = source.first_number
             for event in islice(events, source.count):
-                result = appliers[type(event)](event, sequence, at_ms, request_number)
+                result = appliers[type(event)](event, sequence, request_number, context)
                 if result is not None:
                     answers.append(result)
                 sequence += 1
@@ -123,7 +126,13 @@ class Projection:
         """Apply a list as if its events had come one by one."""
         if decided.at_ms != self.at_ms:
             self._note_time(decided.first_sequence, decided.at_ms)
-        group = self.accounts.post_list(decided)
+        numbers = numbers_of(decided.transfers, self.accounts.numbers, decided.outcomes)
+        is_known = numbers != NO_ACCOUNT
+        before = np.zeros(len(numbers), np.int64)
+        before[is_known] = np.frombuffer(self.accounts.posted_minor, np.int64)[numbers[is_known]]
+        group = ListRows(decided, numbers, before, self.unstored.fingerprints)
+        self.accounts.post_net(numbers, group.changes_minor)
+        self.unstored.add(group)
         if changes is not None:
             for transfer in group.transfers:
                 changes += changes_of(transfer, self.accounts)
@@ -132,62 +141,58 @@ class Projection:
         self.at_ms = at_ms
         self.unstored.pending.rows.append(MomentRow(sequence, at_ms))
 
-    # --- one event each: (event, sequence, at_ms, request_number) → its result ---
+    # --- one event each: see `Applier` ---
 
-    def _epoch_opened(self, event: EpochOpened, _sequence: int, _at_ms: int, _number: int) -> None:
+    def _epoch_opened(
+        self, event: EpochOpened, _sequence: int, _number: int, _context: Context
+    ) -> None:
         self.unstored.fingerprints.use(event.fingerprint_key)
 
     def _account_opened(
-        self, event: AccountOpened, sequence: int, at_ms: int, request_number: int
+        self, event: AccountOpened, sequence: int, request_number: int, context: Context
     ) -> Result:
-        row = AccountRow(
-            number=len(self._numbers),
-            account_id=event.account_id,
-            currency=event.currency,
-            overdraft_limit_minor=event.overdraft_limit_minor,
-            owner=event.owner,
-            opened_sequence=sequence,
-            opened_at_ms=at_ms,
-        )
-        self.accounts.add(row)
-        return Result(request_number, None, 0, sequence, at_ms, False)  # noqa: FBT003  # hot path
+        self.directory.open(event, sequence, context.at_ms)
+        return Result(request_number, None, 0, sequence, context.at_ms, repeated=False)
 
     def _account_open_repeated(
-        self, event: AccountOpenRepeated, _sequence: int, _at_ms: int, request_number: int
+        self, event: AccountOpenRepeated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
-        number = self._numbers[event.account_id]
+        number = self.accounts.numbers[event.account_id]
         return Result(
             request_number=request_number,
             rejection=None,
             balance_minor=0,
-            sequence=self.accounts.opened_sequences[number],
+            sequence=self.accounts.opened_sequence[number],
             at_ms=self.accounts.opened_at_ms[number],
             repeated=True,
         )
 
     def _account_changed(
-        self, event: AccountChanged, sequence: int, at_ms: int, request_number: int
+        self, event: AccountChanged, sequence: int, request_number: int, context: Context
     ) -> Result:
-        number = self._numbers[event.account_id]
+        number = self.accounts.numbers[event.account_id]
         terms = TermsRow(
             sequence=sequence,
-            at_ms=at_ms,
+            at_ms=context.at_ms,
             account=number,
             owner=event.owner,
             overdraft_limit_minor=event.overdraft_limit_minor,
             status=int(event.status),
         )
-        self.accounts.change(terms)
+        self.directory.change(event, sequence)
         pending = self.unstored.pending
         pending.rows.append(terms)
         pending.sequences_of[TERMS + number].append(sequence)
-        posted_minor, held_minor = self._posted[number], self.accounts.held[number]
-        if self._changes is not None:
-            self._changes.append(
+        posted_minor, held_minor = (
+            self.accounts.posted_minor[number],
+            self.accounts.held_minor[number],
+        )
+        if context.changes is not None:
+            context.changes.append(
                 Change(
                     account_id=event.account_id,
                     sequence=sequence,
-                    at_ms=at_ms,
+                    at_ms=context.at_ms,
                     posted_minor=posted_minor,
                     held_minor=held_minor,
                     transaction_id="",
@@ -195,71 +200,68 @@ class Projection:
                     direction=Direction.TERMS,
                 )
             )
-        return Result(request_number, None, posted_minor, sequence, at_ms, repeated=False)
+        return Result(request_number, None, posted_minor, sequence, context.at_ms, repeated=False)
 
     def _account_rejected(
         self,
         event: AccountOpenRejected | AccountChangeRejected,
         sequence: int,
-        at_ms: int,
         request_number: int,
+        context: Context,
     ) -> Result:
         return Result(
             request_number=request_number,
             rejection=event.reason,
-            balance_minor=self.accounts.posted_minor(event.account_id),
+            balance_minor=self.directory.posted_minor(event.account_id),
             sequence=sequence,
-            at_ms=at_ms,
+            at_ms=context.at_ms,
             repeated=False,
         )
 
     def _past_closed(
-        self, _event: PastClosed, sequence: int, at_ms: int, request_number: int
+        self, _event: PastClosed, sequence: int, request_number: int, context: Context
     ) -> Result:
-        return Result(request_number, None, 0, sequence, at_ms, repeated=False)
+        return Result(request_number, None, 0, sequence, context.at_ms, repeated=False)
 
     def _transfer_completed(
-        self, event: TransferCompleted, sequence: int, at_ms: int, request_number: int
+        self, event: TransferCompleted, sequence: int, request_number: int, context: Context
     ) -> Result:
         # The hot path: every transfer pays for every line here.
-        payer = self._numbers[event.from_account_id]
-        payee = self._numbers[event.to_account_id]
-        transaction_id = event.transaction_id
-        reference = event.reference
-        amount_minor = event.amount_minor
-        posted = self._posted
-        posted[payer] = payer_balance = posted[payer] - amount_minor
-        posted[payee] = payee_balance = posted[payee] + amount_minor
-        pending = self.unstored.pending
-        row = (
+        accounts, at_ms, transaction_id = self.accounts, context.at_ms, event.transaction_id
+        accounts.post(transfer_postings(event))
+        payer = accounts.numbers[event.from_account_id]
+        payee = accounts.numbers[event.to_account_id]
+        payer_balance = accounts.posted_minor[payer]
+        row = TransferRow(
             sequence,
             at_ms,
             payer,
             payee,
             transaction_id,
-            reference,
-            amount_minor,
+            event.reference,
+            event.amount_minor,
             payer_balance,
-            payee_balance,
+            accounts.posted_minor[payee],
         )
+        pending = self.unstored.pending
         pending.rows.append(row)
-        pending.names[self._ids[payer], transaction_id] = sequence
+        pending.names[accounts.account_ids[payer], transaction_id] = sequence
         sequences_of = pending.sequences_of
         sequences_of[payer].append(sequence)
         sequences_of[payee].append(sequence)
         sequences_of[OUTCOMES].append(sequence)
-        if self._changes is not None:
-            self._changes += changes_of(row, self.accounts)
+        if context.changes is not None:
+            context.changes.extend(changes_of(row, accounts))
         return Result(request_number, None, payer_balance, sequence, at_ms, False)  # noqa: FBT003  # positional is quicker
 
     def _transfer_rejected(
-        self, event: TransferRejected, sequence: int, at_ms: int, request_number: int
+        self, event: TransferRejected, sequence: int, request_number: int, context: Context
     ) -> Result:
-        balance_minor = self.accounts.posted_minor(event.from_account_id)
+        balance_minor = self.directory.posted_minor(event.from_account_id)
         if event.reason not in NOT_REMEMBERED:
             row = RejectionRow(
                 sequence=sequence,
-                at_ms=at_ms,
+                at_ms=context.at_ms,
                 payer_id=event.from_account_id,
                 payee_id=event.to_account_id,
                 transaction_id=event.transaction_id,
@@ -278,11 +280,11 @@ class Projection:
             rejection=event.reason,
             balance_minor=balance_minor,
             sequence=sequence,
-            at_ms=at_ms,
+            at_ms=context.at_ms,
             repeated=False,
         )
 
     def _transfer_repeated(
-        self, event: TransferRepeated, _sequence: int, _at_ms: int, request_number: int
+        self, event: TransferRepeated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
         return repeated_transfer(request_number, event.first_sequence)

@@ -1,17 +1,18 @@
 """Rows in which the projection records events, and the keys under which look-ups find them.
 
-Every row begins with its sequence and its time, and each kind has another number of fields. The
-projection makes a transfer's row as a plain tuple, because that is quicker.
+Each kind of row is a type, and files tell the kinds apart by their tags.
 """
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, get_args
 
 from msgspec import Struct
 
 from contracts.chain import Tip
 from contracts.identifiers import Name
+from contracts.postings import OpenLeg
+from history.rows import Row, StoredRow
 
 BEFORE_ANY_TIME: Final = -1
 """Time of the newest event, Unix ms, while there is no event."""
@@ -33,18 +34,13 @@ class Cursor(NamedTuple):
     """0 before the first frame."""
 
 
-class MomentRow(NamedTuple):
+class MomentRow(Row, frozen=True, tag=1):
     """The first event of a new time. Every event has the time of the newest row up to it."""
 
-    sequence: int
-    at_ms: int
 
-
-class TermsRow(NamedTuple):
+class TermsRow(Row, frozen=True, tag=2):
     """The new owner, limit and status of an account, which count from a sequence on."""
 
-    sequence: int
-    at_ms: int
     account: int
     owner: str
     overdraft_limit_minor: int
@@ -52,11 +48,12 @@ class TermsRow(NamedTuple):
     """contracts.messages.commands.AccountStatus"""
 
 
-class TransferRow(NamedTuple):
+TRANSFER_TAG: Final = 3
+
+
+class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
     """A completed transfer inside this partition. Payer and payee are account numbers."""
 
-    sequence: int
-    at_ms: int
     payer: int
     payee: int
     transaction_id: str
@@ -70,11 +67,9 @@ class TransferRow(NamedTuple):
         return self.payer_balance_minor if account == self.payer else self.payee_balance_minor
 
 
-class RejectionRow(NamedTuple):
+class RejectionRow(Row, frozen=True, tag=4):
     """A refused transfer that used up its transaction id. Its accounts need not exist."""
 
-    sequence: int
-    at_ms: int
     payer_id: str
     payee_id: str
     transaction_id: str
@@ -103,14 +98,12 @@ NO_ACCOUNT: Final = -1
 """Number of a payee's account that was never opened."""
 
 
-class StepRow(NamedTuple):
+class StepRow(Row, frozen=True, tag=5):
     """A step of one side of a transfer between partitions.
 
     It is an entry of that side's account if moved_minor is not 0.
     """
 
-    sequence: int
-    at_ms: int
     kind: int
     step: int
     """contracts.coordination.Step; 0 for a start."""
@@ -127,14 +120,16 @@ class StepRow(NamedTuple):
     transaction_id: str
     reference: str
     amount_minor: int
-    moved_minor: int
-    """Signed change of the account's posted balance: the amount, its negative, or 0."""
-    balance_minor: int
-    """Posted balance of the account after the event."""
-    held_minor: int
-    """Amount on hold at the account after the event."""
-    previous_step: int
+    previous_step: int = 0
     """Sequence of the step before this one on the payer's side; 0 for a start and for the payee."""
+    moved_minor: int = 0
+    """Signed change of the account's posted balance."""
+    held_change_minor: int = 0
+    """Signed change of the amount on hold."""
+    balance_minor: int = 0
+    """Posted balance of the account after the event."""
+    held_minor: int = 0
+    """Amount on hold at the account after the event."""
 
     @property
     def is_outcome(self) -> bool:
@@ -154,34 +149,19 @@ OutcomeRow = TransferRow | RejectionRow | StepRow
 
 AnyRow = MomentRow | TermsRow | TransferRow | RejectionRow | StepRow
 
-_KINDS: Final = {
-    len(kind._fields): kind for kind in (MomentRow, TermsRow, TransferRow, RejectionRow, StepRow)
+_KINDS: Final[dict[int, type[AnyRow]]] = {
+    kind.__struct_config__.tag: kind for kind in get_args(AnyRow)
 }
 
 
-def row_of(fields: Sequence[Any]) -> AnyRow:
-    """Return the row that has these fields."""
-    return _KINDS[len(fields)]._make(fields)
+def row_of(stored: StoredRow) -> AnyRow:
+    """Return a stored row as an instance of its kind."""
+    return _KINDS[stored[0]](*stored[1:])
 
 
 def credit_name(payer_id: str, transaction_id: str, step: int) -> Name:
     """Return the name under which a step of the payee's side is found. Ids have no spaces."""
     return payer_id, f"{transaction_id} {step:d}"
-
-
-class AccountRow(NamedTuple):
-    """An account at some sequence."""
-
-    number: int
-    """From 0, in the order in which the partition's accounts were opened."""
-    account_id: str
-    currency: str
-    overdraft_limit_minor: int
-    """Limit and owner are those of the opening."""
-    owner: str
-    opened_sequence: int
-    opened_at_ms: int
-    posted_minor: int = 0
 
 
 class UnfinishedRow(NamedTuple):
@@ -192,7 +172,7 @@ class UnfinishedRow(NamedTuple):
     """The newest step of the payer's side; the start itself if there is none."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=2):
+class State(Struct, frozen=True, array_like=True, tag=3):
     """The state of a projection, without the past.
 
     Increase the tag when a field or a row changes: older snapshots are skipped then.
@@ -203,9 +183,9 @@ class State(Struct, frozen=True, array_like=True, tag=2):
     """Time of the newest event, Unix ms; BEFORE_ANY_TIME before the first."""
     fingerprint_key: bytes = b""
     """See `EpochOpened`. Empty before the first."""
-    terms: Sequence[TermsRow] = ()
-    """Present terms of the accounts that were changed since their opening."""
     unfinished: Sequence[UnfinishedRow] = ()
     """In the order of their starts."""
-    accounts: Sequence[AccountRow] = ()
-    """In the order of their numbers."""
+    legs: Sequence[tuple[Name, OpenLeg]] = ()
+    """The unfinished legs of both payers and payees."""
+    accounts: Sequence[bytes] = ()
+    """The chunks of `Accounts.freeze`. Empty before the first snapshot."""

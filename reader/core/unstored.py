@@ -9,8 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
-from operator import itemgetter
-from typing import Any
+from operator import attrgetter
 
 import numpy as np
 
@@ -19,9 +18,10 @@ from contracts.messages.lists import Numbers
 from history.rows import RowGroup, in_groups
 from reader.core.fingerprints import NameFingerprints, Records, records_of
 from reader.core.listed import ListRows
+from reader.core.rows import AnyRow
 
-_sequence = itemgetter(0)
-_time = itemgetter(1)
+_sequence = attrgetter("sequence")
+_time = attrgetter("at_ms")
 
 
 class EventRows:
@@ -31,7 +31,7 @@ class EventRows:
 
     def __init__(self, fingerprints: NameFingerprints) -> None:
         self._fingerprints = fingerprints
-        self.rows: list[Sequence[Any]] = []
+        self.rows: list[AnyRow] = []
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
         """Key → sequences of its rows, rising."""
         self.names: dict[Name, int] = {}
@@ -40,10 +40,9 @@ class EventRows:
     @property
     def first_sequence(self) -> int:
         """Sequence of the first row."""
-        first: int = self.rows[0][0]
-        return first
+        return self.rows[0].sequence
 
-    def until(self, sequence: int) -> Sequence[Any] | None:
+    def until(self, sequence: int) -> AnyRow | None:
         """Return the newest row up to a sequence, None if all are later."""
         at = bisect_right(self.rows, sequence, key=_sequence)
         return self.rows[at - 1] if at else None
@@ -51,7 +50,7 @@ class EventRows:
     def first_after(self, at_ms: int) -> int | None:
         """Return the sequence of the first row after a time, None if there is none."""
         at = bisect_right(self.rows, at_ms, key=_time)
-        return self.rows[at][0] if at < len(self.rows) else None
+        return self.rows[at].sequence if at < len(self.rows) else None
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return the newest sequences under a key between two others, the newest first."""

@@ -6,7 +6,6 @@ The present comes from the projection in memory, at once. Look-ups in the past r
 from itertools import islice
 
 from contracts.limits import PAGE_ENTRIES_MAX
-from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import (
     AccountAnswer,
     AccountQuery,
@@ -19,7 +18,7 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
 )
-from reader.core.accounts import Account
+from reader.core.directory import Account
 from reader.core.projection import Projection
 from reader.core.rows import EntryRow, StepRow
 from reader.queries.history import History
@@ -39,6 +38,7 @@ class AccountAnswers:
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
+        self._directory = projection.directory
         self._past = past
         self._look_ups = look_ups
 
@@ -49,7 +49,7 @@ class AccountAnswers:
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         if query.at_ms is not None and query.at_ms >= at_ms:
             return NotFound(self._partition, tip, Missing.LATER_EVENT)
-        account = self._accounts.account(query.account_id, query.owner)
+        account = self._directory.account(query.account_id, query.owner)
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
@@ -64,8 +64,8 @@ class AccountAnswers:
 
     def _list(self, query: AccountsQuery) -> AccountsAnswer:
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        ids = islice(self._accounts.ids_after(query.after_account_id, query.owner), limit)
-        accounts = ((each, self._accounts.account(each)) for each in ids)
+        ids = islice(self._directory.ids_after(query.after_account_id, query.owner), limit)
+        accounts = ((each, self._directory.account(each)) for each in ids)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         return AccountsAnswer(
             {
@@ -104,7 +104,7 @@ class AccountAnswers:
             posted_minor=account.posted_minor,
             held_minor=account.held_minor,
             owner=terms.owner,
-            status=AccountStatus(terms.status),
+            status=terms.status,
             terms_sequence=terms.sequence,
         )
 
@@ -130,10 +130,10 @@ class AccountAnswers:
         if isinstance(row, StepRow):
             counterparty_id, amount_minor = row.counterparty_id, row.moved_minor
         elif account == row.payer:
-            counterparty_id = self._accounts.ids[row.payee]
+            counterparty_id = self._accounts.account_ids[row.payee]
             amount_minor = -row.amount_minor
         else:
-            counterparty_id = self._accounts.ids[row.payer]
+            counterparty_id = self._accounts.account_ids[row.payer]
             amount_minor = row.amount_minor
         return Entry(
             sequence=row.sequence,

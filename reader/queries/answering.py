@@ -71,7 +71,7 @@ class Answering:
         """`projected` counts sequences. `position` and `journal_end` count stream sequences."""
         self._partition = partition
         self._projection = projection
-        self._accounts = projection.accounts
+        self._directory = projection.directory
         self._about_accounts = AccountAnswers(partition, projection, past, look_ups)
         self.transfers = TransferAnswers(partition, projection, past, look_ups)
         self._projected = projected
@@ -136,7 +136,7 @@ class Answering:
         """Return whether a query asks for something that may be in the rest of the journal."""
         match query:
             case ChangesQuery():
-                found = (self._accounts.account(gap.account_id, gap.owner) for gap in query.gaps)
+                found = (self._directory.account(gap.account_id, gap.owner) for gap in query.gaps)
                 return None in found
             case CreditStepsQuery(is_paid=True):
                 steps = self.transfers.credit_steps(query).steps
@@ -166,7 +166,7 @@ class Answering:
                 assert_never(query)
 
     async def _answer_changes(self, query: ChangesQuery, *, is_up_to_date: bool) -> Answer:
-        gaps = [(gap, self._accounts.account(gap.account_id, gap.owner)) for gap in query.gaps]
+        gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         limit = min(max(query.limit, 1), REPLAY_CHANGES_MAX)
         if all(gap.after_sequence is None or gap.after_sequence >= tip for gap in query.gaps):

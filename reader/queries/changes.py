@@ -4,10 +4,9 @@ from collections.abc import Sequence
 
 from contracts.limits import CHANGES_ANSWER_CHANGES_MAX
 from contracts.messages.changes import Change
-from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import AccountChanges, Gap
-from reader.core.accounts import Account
 from reader.core.changes import change_of
+from reader.core.directory import Account
 from reader.core.rows import StepRow
 from reader.queries.history import History
 
@@ -56,5 +55,5 @@ def _changed_account(
         complete_after=tip if rows is None or after is None else min(after, tip),
         changes=changes,
         owner=account.terms.owner,
-        status=AccountStatus(account.terms.status),
+        status=account.terms.status,
     )

@@ -9,8 +9,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from contracts.accounts import Terms
 from contracts.coordination import CREDIT_STEPS
 from contracts.identifiers import Name
+from contracts.messages.commands import AccountStatus
 from history.checked_file import Damaged
 from history.ids import NAME_BYTES
 from history.party import PartyHistory
@@ -72,12 +74,14 @@ class History:
         newest = self._sequences(HOLDS + account, sequence + 1, 1)
         return self._step(newest[0]).held_minor if newest else 0
 
-    def terms_at(self, account: int, sequence: int) -> TermsRow | None:
+    def terms_at(self, account: int, sequence: int) -> Terms | None:
         """Return an account's terms after a sequence, None if they are those of its opening."""
         newest = self._sequences(TERMS + account, sequence + 1, 1)
-        row = self._row(newest[0]) if newest else None
-        assert row is None or isinstance(row, TermsRow)
-        return row
+        if not newest:
+            return None
+        row = self._row(newest[0])
+        assert isinstance(row, TermsRow)
+        return Terms(row.owner, row.overdraft_limit_minor, AccountStatus(row.status), row.sequence)
 
     def changes(self, account: int, after: int, tip: int, limit: int) -> list[EntryRow] | None:
         """Return the rows that changed what an account has or holds, the oldest first.
@@ -166,10 +170,12 @@ class History:
 
     def _row(self, sequence: int) -> AnyRow:
         """Return the newest row up to a sequence."""
-        for part in self._parts():
-            row = part.until(sequence)
-            if row is not None:
-                return row_of(row)
+        for part in self._unstored.parts:
+            if (row := part.until(sequence)) is not None:
+                return row
+        for segment in reversed(self._files.segments):
+            if (stored := segment.until(sequence)) is not None:
+                return row_of(stored)
         raise Damaged(f"no row up to sequence {sequence} is known")
 
     def _entry(self, sequence: int) -> EntryRow:

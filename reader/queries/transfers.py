@@ -4,6 +4,7 @@ The newest transfers are looked up in a thread. A single one is looked up on the
 that is quicker than a thread.
 """
 
+from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Step
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
@@ -24,7 +25,6 @@ from contracts.messages.queries import (
     UnfinishedTransfer,
 )
 from contracts.rejections import Rejection
-from reader.core.accounts import Accounts
 from reader.core.projection import Projection
 from reader.core.rows import OutcomeRow, RejectionRow, StepRow, TransferRow
 from reader.queries.history import History
@@ -48,7 +48,7 @@ class TransferAnswers:
     def transfer(self, query: TransferQuery) -> Answer:
         """Return a transfer by its name."""
         name = (query.account_id, query.transaction_id)
-        if query.owner is not None and not self._accounts.account(name[0], query.owner):
+        if query.owner is not None and not self._projection.directory.account(name[0], query.owner):
             return self._no_transfer(query)
         transfer = self._projection.coordinated.unfinished(name)
         if transfer is not None:
@@ -152,14 +152,14 @@ def _step_answer(
         at_ms=row.at_ms,
         to_account_id=row.counterparty_id,
         amount_minor=row.amount_minor,
-        currency=accounts.currencies[row.account],
+        currency=accounts.currency(row.account),
         rejection=Rejection(row.reason) if row.reason else None,
         balance_minor=row.balance_minor,
         coordination=Coordination(row.coordination),
         is_finished=row.is_outcome,
         steps=[_step_record(step, partition) for step in steps],
         reference=row.reference,
-        from_account_id=accounts.ids[row.account],
+        from_account_id=accounts.account_ids[row.account],
         transaction_id=row.transaction_id,
     )
 
@@ -176,10 +176,10 @@ def _step_record(row: StepRow, partition: int) -> StepRecord:
 
 def _unfinished_transfer(start: StepRow, newest: StepRow, accounts: Accounts) -> UnfinishedTransfer:
     return UnfinishedTransfer(
-        from_account_id=accounts.ids[start.account],
+        from_account_id=accounts.account_ids[start.account],
         to_account_id=start.counterparty_id,
         amount_minor=start.amount_minor,
-        currency=accounts.currencies[start.account],
+        currency=accounts.currency(start.account),
         transaction_id=start.transaction_id,
         coordination=Coordination(start.coordination),
         started_sequence=start.sequence,
@@ -194,16 +194,16 @@ def _completed(row: TransferRow, partition: int, accounts: Accounts) -> Transfer
         partition=partition,
         sequence=row.sequence,
         at_ms=row.at_ms,
-        to_account_id=accounts.ids[row.payee],
+        to_account_id=accounts.account_ids[row.payee],
         amount_minor=row.amount_minor,
-        currency=accounts.currencies[row.payer],
+        currency=accounts.currency(row.payer),
         rejection=None,
         balance_minor=row.payer_balance_minor,
         coordination=Coordination.NONE,
         is_finished=True,
         steps=[],
         reference=row.reference,
-        from_account_id=accounts.ids[row.payer],
+        from_account_id=accounts.account_ids[row.payer],
         transaction_id=row.transaction_id,
     )
 

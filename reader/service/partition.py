@@ -102,7 +102,7 @@ class Partition:
             sequence=tip.sequence,
             stored_sequence=self.storing.stored_sequence,
             lag_frames=0 if self._following is None else self._following.backlog,
-            accounts=len(self._projection.accounts.ids),
+            accounts=len(self._projection.accounts),
             tip_hash=tip.hash.hex(),
             unchained_frames=self._unchained,
         )

@@ -9,6 +9,7 @@ a successor builds all files again. Until it answers, further rows are dropped h
 
 import asyncio
 import logging
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +20,7 @@ from history.checked_file import Damaged
 from history.party import Interrupted, PartyHistory
 from reader.core.projection import Projection
 from reader.core.rows import Cursor, State
-from reader.core.snapshot import Snapshot, state_in
+from reader.core.snapshot import freeze, state_in
 from reader.queries.history import store
 from runtime.process import Unfit
 
@@ -100,7 +101,7 @@ class Storing:
     async def added(self) -> None:
         """Let the new rows be written if there are many. Wait until those before are written."""
         sequence = self._projection.cursor.tip.sequence
-        accounts = len(self._projection.accounts.ids)
+        accounts = len(self._projection.accounts)
         due_events = max(self._due_events, accounts // _ACCOUNTS_OF_EVENT)
         slim = self._unstored.slim_count
         if sequence - self._taken_sequence - slim + slim // _SLIM_OF_EVENT < due_events:
@@ -113,7 +114,7 @@ class Storing:
             await self.is_lost.wait()  # before that, look-ups would miss the dropped rows
             self._unstored.end_writing()
             return
-        self._writing = self._tasks.create_task(self._write(Snapshot(self._projection)))
+        self._writing = self._tasks.create_task(self._write(freeze(self._projection), sequence))
 
     def give_up(self, why: Damaged | Interrupted) -> None:
         """Stop using the files, because one is damaged."""
@@ -127,11 +128,11 @@ class Storing:
             why,
         )
 
-    async def _write(self, taken: Snapshot) -> None:
+    async def _write(self, chunks: Iterator[bytes], sequence: int) -> None:
         """Write a batch. If that fails, its rows stay in memory until the next batch is written."""
         parts = self._unstored.writing
         try:
-            await asyncio.to_thread(store, self._files, parts, taken.chunks())
+            await asyncio.to_thread(store, self._files, parts, chunks)
         except (Damaged, Interrupted) as why:
             self.give_up(why)
             self._unstored.fail_writing()
@@ -139,7 +140,7 @@ class Storing:
             _log.error("partition %s: not stored, tried again later: %s", self._partition, fault)
             self._unstored.fail_writing()
         else:
-            self.stored_sequence = taken.sequence
+            self.stored_sequence = sequence
             self._unstored.end_writing()
             if not self._merging.locked():  # otherwise after a later batch
                 self._tasks.create_task(self._merge())

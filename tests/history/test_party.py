@@ -15,6 +15,7 @@ from history.checked_file import Damaged
 from history.ids import NAME_BYTES, Records
 from history.party import Interrupted, PartyHistory
 from history.rows import in_groups
+from tests.history.notes import Note
 
 REST = b"thirteenbytes"
 
@@ -40,7 +41,7 @@ def stored(folder: Path, groups: int, size: int = 5) -> PartyHistory:
 
 def store(history: PartyHistory, number: int, size: int = 5) -> None:
     records = records_of(names(number * size, size))
-    rows = [*in_groups([(number + 1, number)])]
+    rows = [*in_groups([Note(number + 1, number)])]
     chunks = iter([b"state", str(number).encode(), b"end"])
     history.store(records, chunks, rows, np.array([[7], [number + 1]]))
 

@@ -4,7 +4,6 @@ from bisect import bisect_right
 from collections import defaultdict
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import numpy as np
 import pytest
@@ -15,22 +14,21 @@ from contracts.messages.lists import Numbers
 from history import segments
 from history.rows import in_groups
 from history.segments import Segment, due_to_merge, merge, write_segment
+from tests.history.notes import Note
 
 KEYS = (0, 1, 2, 700, 1 << 28, segments.KEYS_MAX - 1)
-
-Row = tuple[Any, ...]
 
 
 class Part:
     """Rows of consecutive events, and their sequences by key."""
 
     def __init__(self, chance: Random, first: int, at_ms: int, count: int) -> None:
-        self.rows: list[Row] = []
+        self.rows: list[Note] = []
         self.sequences: defaultdict[int, list[int]] = defaultdict(list)
         for _ in range(count):
             first += chance.choice((1, 1, 1, 5))
             at_ms += chance.choice((0, 0, 3))
-            self.rows.append((first, at_ms, "x" * chance.randrange(9)))
+            self.rows.append(Note(first, at_ms, "x" * chance.randrange(9)))
             for key in chance.sample(KEYS, chance.randrange(3)):
                 self.sequences[key].append(first)
 
@@ -44,7 +42,7 @@ def parts(seed: int, sizes: list[int]) -> list[Part]:
     chance, made, first, at_ms = Random(seed), list[Part](), 0, 0
     for size in sizes:
         made.append(Part(chance, first, at_ms, size))
-        first, at_ms = made[-1].rows[-1][:2]
+        first, at_ms = made[-1].rows[-1].stored[1:3]
     return made
 
 
@@ -54,14 +52,14 @@ def go_on() -> None:
 
 def check(found: list[Segment], written: list[Part], chance: Random) -> None:
     """Check that segments, oldest first, have exactly these rows."""
-    rows = [row for part in written for row in part.rows]
-    last, last_ms = rows[-1][:2]
+    rows = [row.stored for part in written for row in part.rows]
+    last, last_ms = rows[-1][1:3]
     for sequence in {0, 1, last, last + 9, *(chance.randint(0, last) for _ in range(40))}:
-        expected = rows[bisect_right(rows, sequence, key=lambda row: row[0]) - 1]
+        expected = rows[bisect_right(rows, sequence, key=lambda row: row[1]) - 1]
         row = next((row for each in found[::-1] if (row := each.until(sequence))), None)
-        assert row == (expected if expected[0] <= sequence else None)
+        assert row == (expected if expected[1] <= sequence else None)
     for at_ms in {-1, 0, last_ms, *(chance.randint(0, last_ms) for _ in range(40))}:
-        later = next((row[0] for row in rows if row[1] > at_ms), None)
+        later = next((row[1] for row in rows if row[2] > at_ms), None)
         firsts = (each.first_after(at_ms) for each in found)
         assert next((first for first in firsts if first is not None), None) == later
     for key in (*KEYS, 3):
@@ -106,6 +104,7 @@ def test_many_places_are_merged_in_parts(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 def test_a_row_without_a_key_is_found_by_its_sequence(tmp_path: Path) -> None:
-    segment = write_segment(tmp_path / "one", [*in_groups([(7, 1), (9, 2)])], segments.NO_KEYS)
-    assert segment.until(8) == (7, 1)
+    groups = [*in_groups([Note(7, 1), Note(9, 2)])]
+    segment = write_segment(tmp_path / "one", groups, segments.NO_KEYS)
+    assert segment.until(8) == Note(7, 1).stored
     assert segment.sequences(0, 0, 99, 9) == []

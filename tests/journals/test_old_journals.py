@@ -65,7 +65,7 @@ def test_readers_tell_the_same_balances_and_answers(recording: Recording, tmp_pa
         assert _known_then(in_words(results), expected) == expected
         for recorded in recording.accounts:
             if recorded.party == partition:
-                account = desk.projection.accounts.account(recorded.account_id)
+                account = desk.projection.directory.account(recorded.account_id)
                 assert account is not None
                 now = account.posted_minor, account.held_minor
                 assert now == (recorded.posted_minor, recorded.held_minor)

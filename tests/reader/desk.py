@@ -1,15 +1,14 @@
 """A projection over real files that a test drives step by step."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from contracts.chain import Chained, follow
 from contracts.messages.changes import Change
 from contracts.messages.results import Result
-from history.rows import Row
 from reader.core.projection import Projection
-from reader.core.rows import Cursor
-from reader.core.snapshot import Snapshot
+from reader.core.rows import AnyRow, Cursor, row_of
+from reader.core.snapshot import freeze
 from reader.core.unstored import Unstored
 from reader.queries.history import History, store
 from reader.service.storing import opened
@@ -28,7 +27,7 @@ class Desk:
         self.history = History(self.unstored, self.files)
         self.projection = Projection(self.state, self.unstored, {})
         self._stream_sequence = self.state.cursor.stream_sequence
-        self._taken: Snapshot | None = None
+        self._taken: Iterator[bytes] | None = None
 
     def take(self, data: bytes, changes: list[Change] | None = None) -> dict[str, list[Result]]:
         self._stream_sequence += 1
@@ -44,14 +43,18 @@ class Desk:
     def begin_storing(self) -> None:
         """Take the pending rows, unless others are being written."""
         if self._taken is None:
-            self._taken = Snapshot(self.projection)
+            self._taken = freeze(self.projection)
             self.unstored.begin_writing()
 
     def end_storing(self) -> None:
         """Write the rows that were taken."""
         if self._taken is not None:
-            store(self.files, self.unstored.writing, self._taken.chunks())
-            self._taken = None
+            taken, self._taken = self._taken, None
+            try:
+                store(self.files, self.unstored.writing, taken)
+            except OSError:
+                self.unstored.fail_writing()
+                raise
             self.unstored.end_writing()
 
     def store_pending(self) -> None:
@@ -60,10 +63,10 @@ class Desk:
         self.end_storing()
 
 
-def stored_rows(folder: Path, partition: int = 0) -> list[Row | None]:
+def stored_rows(folder: Path, partition: int = 0) -> list[AnyRow | None]:
     """Return for each stored sequence the newest row up to it."""
     files, state = opened(folder, partition)
     return [
-        next((row for each in files.segments[::-1] if (row := each.until(sequence))), None)
+        next((row_of(row) for each in files.segments[::-1] if (row := each.until(sequence))), None)
         for sequence in range(1, state.cursor.tip.sequence + 1)
     ]

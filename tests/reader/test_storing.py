@@ -18,7 +18,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import NOT_REMEMBERED
 from history import party
-from reader.core.rows import Cursor, State
+from reader.core.rows import Cursor, MomentRow, State
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import busy_writer, written, written_frames
 from tests.reader.journal_writer import Writer
@@ -36,8 +36,9 @@ def test_stored_rows_are_found_again(tmp_path: Path) -> None:
     assert len(rows) == len(writer.facts)
     for fact, row in zip(writer.facts, rows, strict=True):
         assert row is not None
-        assert row[1] == fact.at_ms
-        assert (row[0] == fact.sequence and len(row) > 2) == _has_row(fact.event)
+        assert row.at_ms == fact.at_ms
+        is_own = row.sequence == fact.sequence and not isinstance(row, MomentRow)
+        assert is_own == _has_row(fact.event)
 
 
 @settings(max_examples=30)
@@ -91,7 +92,7 @@ def test_a_full_disk_leaves_the_files_as_they_were(
         with pytest.raises(OSError, match="no space"):
             desk.store_pending()
     assert (stored_rows(tmp_path), sorted(tmp_path.iterdir())) == (before, names)
-    desk.end_storing()
+    desk.store_pending()
     assert len(stored_rows(tmp_path)) == len(writer.facts)
 
 

@@ -191,7 +191,7 @@ def test_steps_names_and_holds_are_found_wherever_they_are(tmp_path: Path, where
         desk.store_pending()
     if where == "merged":
         desk.files.merge()
-    anna = desk.projection.accounts.account("anna")
+    anna = desk.projection.directory.account("anna")
     assert anna is not None
     outcome = desk.history.outcome(("anna", "t"))
     assert isinstance(outcome, StepRow)
@@ -264,6 +264,6 @@ def test_the_tables_of_the_writer_know_every_step() -> None:
 
 
 def columns(projection: Projection, account_id: str) -> tuple[int, int]:
-    account = projection.accounts.account(account_id)
+    account = projection.directory.account(account_id)
     assert account is not None
     return account.posted_minor, account.held_minor

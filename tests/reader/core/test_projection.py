@@ -15,7 +15,7 @@ from contracts.messages.events import TransferCompleted
 from contracts.messages.frames import DECIDED_LIST, Source
 from contracts.messages.results import Result
 from contracts.rejections import Rejection
-from reader.core.snapshot import Snapshot
+from reader.core.snapshot import freeze
 from tests.drawing import examples
 from tests.reader.books import Fact
 from tests.reader.desk import Desk, stored_rows
@@ -158,7 +158,7 @@ def test_every_result_is_what_the_books_say(frames: list, data: st.DataObject) -
                 desk.files.merge()
         tip = writer.tip.sequence
         for account_id in ACCOUNT_IDS:
-            account = desk.projection.accounts.account(account_id)
+            account = desk.projection.directory.account(account_id)
             assert (account is not None) == (writer.books.opening(account_id) is not None)
             if account is not None:
                 assert account.posted_minor == writer.books.posted(account_id, tip)
@@ -177,6 +177,6 @@ def test_a_decided_list_leaves_the_same_as_its_events_one_by_one(
             for frame in writer.frames:
                 desk.take(frame, changes)
             desk.store_pending()
-            state = [*Snapshot(desk.projection).chunks()]
+            state = [*freeze(desk.projection)]
             left.append((state, changes, stored_rows(Path(folder))))
     assert left[0] == left[1]

@@ -360,7 +360,7 @@ def test_pages_and_changes_read_few_places_of_a_long_statement(
     writer, desk, reads = busy_writer(400), Desk(tmp_path), list[int]()
     desk.take_all(writer.frames)
     desk.store_pending()
-    issuer = desk.projection.accounts.account("issuer")
+    issuer = desk.projection.directory.account("issuer")
     assert issuer is not None
     tip = writer.tip.sequence
     entries = len(writer.books.entries("issuer", 1_000, None, tip=tip).entries)

@@ -1,0 +1,81 @@
+"""Finds the accounts of one partition for queries: by id, in id order, or by owner."""
+
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from sortedcontainers import SortedList
+
+from contracts.accounts import Accounts, Terms
+from contracts.messages.events import AccountChanged, AccountOpened
+
+_AFTER_OWNER: Final = "\0"
+"""Separates owner and account id. It is in neither, and comes before all of their characters."""
+
+
+class Account(NamedTuple):
+    """An account as it is now."""
+
+    number: int
+    currency: str
+    terms: Terms
+    posted_minor: int
+    held_minor: int
+    opened_sequence: int
+
+
+class Directory:
+    """Secondary indexes over `Accounts`. Open and change accounts here to keep them current."""
+
+    def __init__(self, accounts: Accounts) -> None:
+        self._accounts = accounts
+        self._sorted = SortedList(accounts.account_ids)
+        self._sorted_by_owner = SortedList(map(self._owned_name, accounts.account_ids))
+
+    def open(self, opened: AccountOpened, sequence: int, at_ms: int) -> None:
+        """Add an account."""
+        self._accounts.open(opened, sequence, at_ms)
+        self._sorted.add(opened.account_id)
+        self._sorted_by_owner.add(self._owned_name(opened.account_id))
+
+    def change(self, changed: AccountChanged, sequence: int) -> None:
+        """Give an account new terms."""
+        self._sorted_by_owner.remove(self._owned_name(changed.account_id))
+        self._accounts.change(changed, sequence)
+        self._sorted_by_owner.add(self._owned_name(changed.account_id))
+
+    def account(self, account_id: str, owner: str | None = None) -> Account | None:
+        """Return an account as it is now, None if it was never opened in this partition.
+
+        With an owner, also return None if the account has another one.
+        """
+        accounts = self._accounts
+        number = accounts.numbers.get(account_id)
+        if number is None or owner not in {None, accounts.present_owner(number)}:
+            return None
+        return Account(
+            number=number,
+            currency=accounts.currency(number),
+            terms=accounts.terms(number),
+            posted_minor=accounts.posted_minor[number],
+            held_minor=accounts.held_minor[number],
+            opened_sequence=accounts.opened_sequence[number],
+        )
+
+    def posted_minor(self, account_id: str) -> int:
+        """Return the posted balance, 0 for an account that was never opened in this partition."""
+        number = self._accounts.numbers.get(account_id)
+        return 0 if number is None else self._accounts.posted_minor[number]
+
+    def ids_after(self, account_id: str, owner: str | None) -> Iterator[str]:
+        """Yield the account ids after a given one in order: all, or those of one owner."""
+        if owner is None:
+            return iter(self._sorted.irange(account_id, inclusive=(False, True)))
+        prefix = owner + _AFTER_OWNER
+        names = self._sorted_by_owner.irange(prefix + account_id, inclusive=(False, True))
+        owned = takewhile(lambda name: name.startswith(prefix), names)
+        return (name[len(prefix) :] for name in owned)
+
+    def _owned_name(self, account_id: str) -> str:
+        owner = self._accounts.present_owner(self._accounts.numbers[account_id])
+        return owner + _AFTER_OWNER + account_id
