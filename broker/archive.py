@@ -6,9 +6,10 @@
 The long number says when the journal was made, so wallets with the same folders never mix.
 
 Each part lies in two folders on different disks. Its content depends on the journal alone, so all
-writers would store the same. Small damage is repaired when a file is read (`history.checked_file`).
-After more damage the part is read from the other folder, and written again. Every reading compares
-both copies, and writers read all parts in turn. So no damage waits until it has reached both.
+writers would store the same. It names its journal, so a misplaced file counts as damaged.
+Small damage is repaired when a file is read (`history.checked_file`). After more damage the part is
+read from the other folder, and written again. Every reading compares both copies, and writers
+verify the hash chain of all parts in turn. So no damage waits until it has reached both.
 """
 
 import logging
@@ -23,6 +24,11 @@ import msgspec
 from msgspec import Struct
 
 from broker.port import BrokerUnfit, StoredMessage
+from broker.verifier import BrokenChainError, ChainVerifier
+from contracts.chain import genesis, tip_after
+from contracts.messages.frames import Undecodable
+from contracts.parties import party_named, party_title
+from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_subject
 from history.checked_file import CheckedFile, Damaged, sync_folder, write_file
 
 _log = logging.getLogger(__name__)
@@ -32,10 +38,21 @@ PART_BYTES: Final = 8 * 1_024 * 1_024
 same part at the same time."""
 
 _MONTH_MINUTES: Final = 30 * 24 * 60
-"""Each part is checked in one minute of a month. That takes 0.03 s of CPU."""
+"""Each part is checked in one minute of a month."""
 
 _SIZE_BYTES: Final = 8
-_MESSAGES: Final = msgspec.msgpack.Decoder(list[StoredMessage])
+
+
+class _Part(Struct, frozen=True):
+    """The content of a file."""
+
+    journal: str
+    """The journal's `Extent.archived_as`."""
+    messages: Sequence[StoredMessage]
+
+
+_CONTENT: Final = msgspec.msgpack.Decoder(_Part | list[StoredMessage])
+"""Early versions stored the bare messages."""
 
 
 class Archive(Struct, frozen=True):
@@ -80,26 +97,33 @@ class Archive(Struct, frozen=True):
                 _write(path, messages)
             _forget_cached(path)
             stored = _read(path)
-        if stored != messages:
+        if stored != list(messages):
             raise BrokerUnfit(
                 f"{path} has other messages than NATS, whose store seems to be an older copy. Take"
                 " a backup, and restore it"
             )
 
-    def check(self, journal: str, minute: int) -> None:
-        """Read both copies of the parts that have their turn from their disks, and repair them.
+    def check(self, journal: str, minute: int) -> StoredMessage | None:
+        """Read both copies of the parts that have their turn, repair them, and verify their chain.
 
-        Raise BrokerUnfit if all copies of a part are damaged or missing, or if they differ.
+        Return the archive's last message if the newest part had its turn. No other part vouches for
+        that message, so the caller compares it with NATS. Raise MadeByAnotherVersion, or
+        BrokerUnfit if all copies of a part are damaged or missing, if they differ, or if the chain
+        is broken.
         """
-        parts = self._parts(journal)
-        for first in parts[minute % _MONTH_MINUTES :: _MONTH_MINUTES]:
+        parts, newest = self._parts(journal), None
+        for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
+            first = parts[at]
             for folder in self.folders:
                 with suppress(OSError):
                     _forget_cached(folder / journal / str(first))
-            last = self._read(journal, first)[-1]
-            following = 1 if first == parts[-1] else last.sequence + 1
-            if following not in parts:
-                self._read(journal, following)  # raises BrokerUnfit
+            before = self._read(journal, parts[at - 1])[-1] if at else None
+            expected = 1 if before is None else before.sequence + 1
+            messages = self._read(journal, expected)  # raises BrokerUnfit if a part is missing
+            _verify(_party_of(journal), before, messages)
+            if first == parts[-1]:
+                newest = messages[-1]
+        return newest
 
     def _parts(self, journal: str) -> list[int]:
         """Return the first sequences of a journal's parts. A folder may be missing."""
@@ -123,7 +147,8 @@ class Archive(Struct, frozen=True):
                     lost.append(path)
         if not found:
             raise BrokerUnfit(
-                f"{journal}/{first} can't be read from any folder of EWALLET_ARCHIVE"
+                f"{party_title(_party_of(journal))}: its journal is unreadable from stream sequence"
+                f" {first} on. {journal}/{first} can't be read from any folder of EWALLET_ARCHIVE"
                 f" ({', '.join(map(str, self.folders))}). Mount both disks, or restore that file"
                 " from a copy."
             )
@@ -139,15 +164,44 @@ class Archive(Struct, frozen=True):
         return messages
 
 
+def _party_of(journal: str) -> int:
+    """Return the party of a journal's name in the archive."""
+    return party_named(journal.removeprefix(JOURNAL_STREAM_PREFIX).partition("-")[0])
+
+
+def _verify(party: int, before: StoredMessage | None, part: Sequence[StoredMessage]) -> None:
+    """Raise BrokenChainError unless the chain leads from the previous part to this one's end."""
+    try:
+        tip = genesis(party) if before is None else tip_after(before.data)
+    except Undecodable as error:
+        raise BrokerUnfit(
+            f"{party_title(party)}: the archived message at stream sequence {part[0].sequence - 1}"
+            " is no frame. Restore its file from a copy."
+        ) from error
+    chain, reached = ChainVerifier(party, tip, end=part[-1].sequence), None
+    for message in part:
+        for link in chain.verify(message):
+            reached = link.message
+    if reached != part[-1]:
+        evidence = f"message {part[-1].sequence} ends an archived part and does not continue it"
+        raise BrokenChainError(party, chain.tip.sequence, evidence)
+
+
 def _write(path: Path, messages: Sequence[StoredMessage]) -> None:
-    content = msgspec.msgpack.encode(messages)
+    content = msgspec.msgpack.encode(_Part(path.parent.name, messages))
     write_file(path, [len(content).to_bytes(_SIZE_BYTES), content])
 
 
 def _read(path: Path) -> list[StoredMessage]:
-    file = CheckedFile(path)
+    file, journal = CheckedFile(path), path.parent.name
     size = int.from_bytes(file.read(0, _SIZE_BYTES))
-    messages = _MESSAGES.decode(file.read(_SIZE_BYTES, size))
+    content = _CONTENT.decode(file.read(_SIZE_BYTES, size))
+    if isinstance(content, _Part):
+        messages, is_ours = list(content.messages), content.journal == journal
+    else:
+        messages, is_ours = content, content[0].subject == journal_subject(_party_of(journal))
+    if not is_ours:
+        raise Damaged(f"{path} is a part of another journal")
     if str(messages[0].sequence) != path.name:
         raise Damaged(f"{path} has the content of another file")
     return messages

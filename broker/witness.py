@@ -13,6 +13,7 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
+from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -38,10 +39,6 @@ class WitnessInUse(Exception):
     """Another process has the file open."""
 
 
-class WitnessContradicted(Exception):
-    """A journal has another hash at a witnessed sequence."""
-
-
 def witness_path(data_dir: Path, party: int, keeper: str) -> Path:
     """Return the path of a keeper's ("writer" or "reader") witness of a party's journal."""
     return data_dir / "witness" / f"{party_name(party)}-{keeper}.witness"
@@ -55,6 +52,17 @@ def read_witness(path: Path) -> Witnessed | None:
     _, sequence, stream_sequence, frame_hash = _BODY.unpack_from(record)
     witness = Witnessed(sequence, frame_hash, stream_sequence)
     return witness if _packed(witness) == record else None
+
+
+def newest_witness_path(data_dir: Path, party: int) -> Path | None:
+    """Return the witness of a party that reaches furthest, among all keepers in a data folder."""
+    reached = dict[Path, int]()
+    pattern = witness_path(data_dir, party, "*")
+    with suppress(PermissionError):  # a command may run as another user than the services
+        for path in pattern.parent.glob(pattern.name):
+            if witnessed := read_witness(path):
+                reached[path] = witnessed.stream_sequence
+    return max(reached, key=reached.__getitem__, default=None)
 
 
 class Witness:
@@ -76,15 +84,9 @@ class Witness:
     def record(self, sequence: int, frame_hash: bytes, stream_sequence: int) -> None:
         """Write a durable frame: its last event's sequence, its hash and its stream sequence.
 
-        Ignore a frame that is not newer than the newest one, as when a journal is read again. Raise
-        WitnessContradicted if it has the newest one's sequence and another hash.
+        Ignore a frame that is not newer than the newest one, as when a journal is read again.
         """
-        newest = self.newest
-        if newest is not None and sequence <= newest.sequence:
-            if sequence == newest.sequence and frame_hash != newest.hash:
-                raise WitnessContradicted(
-                    f"the journal has another frame at sequence {sequence} than was witnessed"
-                )
+        if self.newest is not None and stream_sequence <= self.newest.stream_sequence:
             return
         self.newest = Witnessed(sequence, frame_hash, stream_sequence)
         os.pwrite(self._fd, _packed(self.newest), 0)

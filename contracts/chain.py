@@ -1,7 +1,8 @@
 """The rule that keeps money safe: a frame counts only if it follows the tip of its journal.
 
 Writers, readers and audits all read a journal through `follow`. So they agree on what happened,
-even if a deposed writer or a duplicate has put other frames into the stream.
+even if a deposed writer or a duplicate has put other frames into the stream. `broker.verifier`
+tells such harmless frames from damage.
 """
 
 from hashlib import blake2b
@@ -44,9 +45,12 @@ class Chained(Struct, frozen=True):
 
 
 class Unchained(Struct, frozen=True):
-    """The reason why a frame does not count. Drop the frame and log the reason."""
+    """The reason why a frame does not count."""
 
     why: str
+    is_orphan: bool = False
+    """Whether it starts after the tip without being fenced by a later epoch. Its writer then knew
+    a predecessor that the journal lacks."""
 
 
 def genesis(party: int) -> Tip:
@@ -79,7 +83,8 @@ def follow(tip: Tip, data: bytes) -> Chained | Unchained:
         return Unchained(f"can't be decoded: {error}")
     why = _why_unchained(tip, frame)
     if why is not None:
-        return Unchained(why)
+        is_orphan = frame.first_sequence > tip.sequence and frame.epoch >= tip.epoch
+        return Unchained(why, is_orphan)
     return Chained(advanced(tip, frame, data), frame)
 
 
@@ -117,12 +122,12 @@ def _why_unchained(tip: Tip, frame: EventFrame | DecidedList) -> str | None:
     if frame.first_sequence != tip.sequence + 1:
         return f"starts at sequence {frame.first_sequence}, the tip is {tip.sequence}"
     if not _accounts_for_events(frame):
-        return "its sources or callers do not account for its events"
+        return "has sources or callers that do not account for its events"
     if frame.epoch != tip.epoch + _opens_epoch(frame):
         return f"is of epoch {frame.epoch}, the tip is of {tip.epoch}"
     times = [tip.at_ms, *frame.times]
     if times != sorted(times):
-        return "its time runs backwards"
+        return "has times that run backwards"
     return None
 
 

@@ -16,6 +16,11 @@ def party_name(party: int) -> str:
     return str(party) if party < COORDINATOR else f"c{party - COORDINATOR}"
 
 
+def party_named(name: str) -> int:
+    """Return the party with a name that `party_name` gave."""
+    return COORDINATOR + int(name[1:]) if name.startswith("c") else int(name)
+
+
 def parties(partition_count: int) -> list[int]:
     """Return all parties of a wallet: its partitions, then the coordinator."""
     return [*range(partition_count), COORDINATOR]

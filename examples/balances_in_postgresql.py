@@ -6,7 +6,8 @@ Start a wallet (`make up`), and in another terminal:
     .venv/bin/python examples/balances_in_postgresql.py postgresql://user@host/database
 
 Kill it at any moment and start it again. Each transfer counts once, because the balances and the
-place up to which events were read change in one transaction.
+place up to which events were read change in one transaction. If the wallet was restored from a
+backup that lacks that place, the program stops: drop both tables, and start it again.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ CREATE TABLE IF NOT EXISTS wallet_balances (
     account_id text PRIMARY KEY, currency text NOT NULL, balance numeric NOT NULL
 );
 CREATE TABLE IF NOT EXISTS wallet_places (
-    partition integer PRIMARY KEY, sequence bigint NOT NULL
+    partition integer PRIMARY KEY, sequence bigint NOT NULL, hash text NOT NULL
 );
 """
 ADD_TO_BALANCE = """
@@ -31,8 +32,8 @@ INSERT INTO wallet_balances VALUES ($1, $2, $3)
 ON CONFLICT (account_id) DO UPDATE SET balance = wallet_balances.balance + excluded.balance
 """
 SET_PLACE = """
-INSERT INTO wallet_places VALUES ($1, $2)
-ON CONFLICT (partition) DO UPDATE SET sequence = excluded.sequence
+INSERT INTO wallet_places VALUES ($1, $2, $3)
+ON CONFLICT (partition) DO UPDATE SET sequence = excluded.sequence, hash = excluded.hash
 """
 
 
@@ -42,7 +43,7 @@ async def main(address: str) -> None:
     # Wait for the end of any other copy: the last transaction of a killed one may still be stored.
     await database.execute("SELECT pg_advisory_lock(hashtext('wallet_places'))")
     await database.execute(SCHEMA)
-    places = await database.fetch("SELECT partition, sequence FROM wallet_places")
+    places = await database.fetch("SELECT partition, sequence, hash FROM wallet_places")
 
     pipe = asyncio.subprocess.PIPE
     command = (sys.executable, "-m", "ewallet", "follow", "--resume", "-")
@@ -65,7 +66,7 @@ async def store(database: Any, events: list[dict[str, Any]]) -> None:
     changes: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
     places = {}
     for event in events:
-        places[event["partition"]] = event["sequence"]
+        places[event["partition"]] = event["partition"], event["sequence"], event["hash"]
         if event["type"] == "account_opened":
             changes[event["account_id"], event["currency"]] += 0
         if event["type"] == "transfer_completed":  # the only one that says that money moved
@@ -76,7 +77,7 @@ async def store(database: Any, events: list[dict[str, Any]]) -> None:
         await database.executemany(
             ADD_TO_BALANCE, [(*account, change) for account, change in changes.items()]
         )
-        await database.executemany(SET_PLACE, places.items())
+        await database.executemany(SET_PLACE, places.values())
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
 """Checks, before a journal is followed, that it still holds the frames that were read before."""
 
+from pathlib import Path
+
 from broker.port import Broker, StoredMessage
-from broker.witness import Witnessed
+from broker.witness import Witnessed, newest_witness_path, read_witness
 from contracts.messages.frames import frame_hash
 from contracts.parties import party_title
 from contracts.subjects import journal_stream
@@ -10,6 +12,27 @@ from runtime.process import Unfit
 
 class JournalInDoubt(Unfit):
     """The journal contradicts what was read from it before."""
+
+
+async def checked_mark(broker: Broker, party: int, data_dir: Path | None) -> Witnessed | None:
+    """Return a journal's high-water mark for a command, which keeps none of its own.
+
+    It is the newest one of the services that use a data folder, None if there is none. Raise
+    JournalInDoubt if the journal lacks its frame.
+    """
+    path = None if data_dir is None else newest_witness_path(data_dir, party)
+    if path is None:
+        return None
+    mark = read_witness(path)
+    await check_journal(broker, party, mark, str(path))
+    return mark
+
+
+async def journal_end(broker: Broker, party: int, mark: Witnessed | None) -> int:
+    """Return the stream sequence of a journal's last message, given its checked high-water mark."""
+    last = await broker.last_sequence(journal_stream(party))
+    # A NATS server that has just lost its leadership may lack the end.
+    return last if mark is None else max(last, mark.stream_sequence)
 
 
 async def check_journal(

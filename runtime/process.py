@@ -28,7 +28,7 @@ from typing import Any, Final, TypeVar
 import uvloop
 
 from broker.port import Broker, BrokerFault, BrokerUnfit
-from broker.witness import WitnessContradicted, WitnessInUse
+from broker.witness import WitnessInUse
 from contracts.chain import MadeByAnotherVersion
 from runtime.waiting import first_of
 
@@ -67,7 +67,6 @@ UNFIT: Final = (
     Unfit,
     BrokerUnfit,
     MadeByAnotherVersion,
-    WitnessContradicted,
     WitnessInUse,
 )
 

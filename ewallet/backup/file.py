@@ -10,7 +10,7 @@ frame comes after the frames that caused it. Numbers are big-endian.
 """
 
 import struct
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterator
 from hashlib import blake2b
 from pathlib import Path
@@ -19,7 +19,8 @@ from typing import BinaryIO, Final
 import msgspec
 from msgspec import Struct
 
-from contracts.chain import Tip
+from contracts.chain import Tip, Unchained, follow, genesis
+from contracts.parties import parties, party_name, party_title
 
 VERSION: Final = 1
 SEAL_BYTES: Final = 32
@@ -116,6 +117,26 @@ class Backup:
             if kind == _FRAME:
                 yield _PARTY.unpack_from(body)[0], body[_PARTY.size :]
 
+    def verify(self) -> None:
+        """Check that each journal is one hash chain, from its start to the end record.
+
+        A backup holds only frames that count, so none may be skipped. Raise NotABackup or
+        MadeByAnotherVersion.
+        """
+        tips = {party: genesis(party) for party in parties(self.header.partitions)}
+        counts = Counter[int]()
+        for party, data in self.frames():
+            if party not in tips:
+                raise NotABackup(f"it has a frame of {party_title(party)}, which its wallet lacks")
+            link = follow(tips[party], data)
+            if isinstance(link, Unchained):
+                raise _broken(party, tips[party], f"the next frame {link.why}")
+            tips[party] = link.tip
+            counts[party] += 1
+        for party, tip in tips.items():
+            if Reached.of(tip, counts[party]) != self.end.journals.get(party_name(party)):
+                raise _broken(party, tip, "it does not lead to the end that the backup records")
+
     def _records(self) -> Iterator[tuple[int, bytes]]:
         """Yield (kind, body)."""
         with self._path.open("rb") as file:
@@ -124,6 +145,12 @@ class Backup:
             while kind != _END:
                 size, kind = _RECORD.unpack(file.read(_RECORD.size))
                 yield kind, file.read(size)
+
+
+def _broken(party: int, tip: Tip, evidence: str) -> NotABackup:
+    return NotABackup(
+        f"the hash chain of {party_title(party)} is broken at sequence {tip.sequence}: {evidence}"
+    )
 
 
 def _checked_seal(path: Path) -> bytes:

@@ -2,33 +2,32 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Final, NamedTuple
+from typing import Final
 
 from broker.port import Broker, StoredMessage
-from contracts.chain import Chained, Tip, follow, genesis
-from contracts.messages.frames import DecidedList, EventFrame
+from broker.verifier import ChainVerifier, Link
+from broker.witness import Witnessed
+from contracts.chain import genesis
 from contracts.parties import party_title
 from contracts.subjects import journal_stream
+from runtime.journal_check import journal_end
 from runtime.process import Unfit
 
 _SILENCE_S: Final = 60.0
 
 
-class Link(NamedTuple):
-    """A frame that continues the hash chain, and the journal's new tip."""
-
-    tip: Tip
-    frame: EventFrame | DecidedList
-    data: bytes
-    stream_sequence: int
-
-
 class JournalReading:
-    """One journal up to the stream sequence `end`."""
+    """One journal up to the stream sequence `end`, verified against its high-water mark."""
 
-    def __init__(self, party: int, end: int, groups: AsyncIterable[list[StoredMessage]]) -> None:
+    def __init__(
+        self,
+        party: int,
+        end: int,
+        groups: AsyncIterable[list[StoredMessage]],
+        mark: Witnessed | None = None,
+    ) -> None:
         self.party = party
         self.end = end
         self.head: Link | None = None
@@ -40,23 +39,25 @@ class JournalReading:
         self._groups = aiter(groups)
         self._ahead: deque[StoredMessage] = deque()
         self._read = 0
+        self._chain = ChainVerifier(party, self.tip, end=end, mark=mark)
+        self._verified: deque[Link] = deque()
 
     async def advance(self) -> None:
         """Read the next chained frame into `head`.
 
-        Raise BrokerFault, Unfit or MadeByAnotherVersion.
+        Raise BrokenChainError, another BrokerFault, Unfit or MadeByAnotherVersion.
         """
         if self.head is not None:
             self.tip, self.head = self.head.tip, None
             self.frames += 1
-        while self.head is None and self._read < self.end:
+        while not self._verified and self._read < self.end:
             if not self._ahead:
                 await self._read_ahead()
             message = self._ahead.popleft()
             self._read = message.sequence
-            link = follow(self.tip, message.data)
-            if isinstance(link, Chained):  # other frames don't count
-                self.head = Link(link.tip, link.content, message.data, message.sequence)
+            self._verified += self._chain.verify(message)
+        if self._verified:
+            self.head = self._verified.popleft()
 
     async def _read_ahead(self) -> None:
         try:
@@ -71,13 +72,18 @@ class JournalReading:
 
 
 @asynccontextmanager
-async def read_journals(broker: Broker, numbers: list[int]) -> AsyncIterator[list[JournalReading]]:
-    """Yield readings of some parties' journals up to their present ends. Raise BrokerFault."""
-    ends = {party: await broker.last_sequence(journal_stream(party)) for party in numbers}
+async def read_journals(
+    broker: Broker, marks: Mapping[int, Witnessed | None]
+) -> AsyncIterator[list[JournalReading]]:
+    """Yield readings of some parties' journals up to their present ends. Raise BrokerFault.
+
+    `marks` maps each of these parties to its high-water mark, if one is known.
+    """
+    ends = {party: await journal_end(broker, party, mark) for party, mark in marks.items()}
     async with AsyncExitStack() as stack:
         readings = []
         for party, end in ends.items():
             following = await broker.follow(journal_stream(party), after=None)
             stack.push_async_callback(following.close)
-            readings.append(JournalReading(party, end, following))
+            readings.append(JournalReading(party, end, following, marks[party]))
         yield readings

@@ -72,7 +72,7 @@ async def _append_all(broker: Broker, backup: Backup) -> None:
 async def _check_stored(broker: Broker, party: int, expected: Reached) -> None:
     """Read a journal back. Raise Unfit if it differs from the backup."""
     length = await broker.last_sequence(journal_stream(party))
-    async with read_journals(broker, [party]) as [reading]:
+    async with read_journals(broker, {party: None}) as [reading]:
         await reading.advance()
         while reading.head is not None:
             await reading.advance()

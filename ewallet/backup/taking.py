@@ -1,32 +1,39 @@
 """Take a backup of a running wallet from its broker, without slowing the wallet down."""
 
 from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
 
 from broker.port import Broker
+from broker.verifier import Link
 from contracts.parties import parties, party_name, party_title
 from contracts.partitioning import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.cut import Contradiction, Cut
 from ewallet.backup.file import BackupWriter, End, Reached
-from ewallet.backup.reading import JournalReading, Link, read_journals
+from ewallet.backup.reading import JournalReading, read_journals
+from runtime.journal_check import checked_mark
 from runtime.process import Unfit
 
 
-async def take_backup(broker: Broker, slots: SlotMap, sink: BackupWriter) -> End:
+async def take_backup(
+    broker: Broker, slots: SlotMap, sink: BackupWriter, data_dir: Path | None = None
+) -> End:
     """Write all journals, and return the end record. Everything durable before the call is inside.
 
-    Raise BrokerFault, or Unfit if the journals contradict each other.
+    The journals must reach the high-water marks in `data_dir`. Raise BrokenChainError, another
+    BrokerFault, or Unfit if the journals contradict each other or a mark.
     """
     numbers = parties(slots.partition_count)
+    marks = {party: await checked_mark(broker, party, data_dir) for party in numbers}
     # Two rounds: the second sees all causes of what the first saw.
     before = {party: await broker.last_sequence(journal_stream(party)) for party in numbers}
     cut = Cut()
-    async with read_journals(broker, numbers) as readings:
+    async with read_journals(broker, marks) as readings:
         for reading in readings:
             _check_not_shorter(reading, before[reading.party])
         try:
             async for party, link in merge(readings, cut):
-                sink.add(party, link.data)
+                sink.add(party, link.message.data)
         except Contradiction as error:
             raise _contradicted(str(error)) from error
         for reading in readings:
@@ -68,9 +75,9 @@ def _check_not_shorter(reading: JournalReading, before: int) -> None:
 def _check_reach(reading: JournalReading, before: int, cut: Cut) -> None:
     """Raise Unfit if a frame was left out that was durable before the backup."""
     head = reading.head
-    if head is not None and head.stream_sequence <= before:
+    if head is not None and head.message.sequence <= before:
         raise _contradicted(
-            f"{party_title(reading.party)}, stream sequence {head.stream_sequence}:"
+            f"{party_title(reading.party)}, stream sequence {head.message.sequence}:"
             f" {cut.missing(head.frame)}, and no journal holds that"
         )
 

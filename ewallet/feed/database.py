@@ -4,18 +4,16 @@ DuckDB is optional, so only `ewallet sql` loads this module.
 """
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any, Final
 
 import duckdb
-import msgspec
 
 from broker.port import Broker
-from ewallet.feed.reading import write_lines
+from ewallet.feed.reading import Cursor, HistoryReplacedError, write_lines
 from ewallet.feed.tables import EVENTS, LAST_EVENTS, VIEWS
 from runtime.process import Unfit
 
@@ -32,39 +30,26 @@ DatabaseFault = duckdb.Error
 """Any error of DuckDB. Its text is for users."""
 
 
-class EventKey(msgspec.Struct, frozen=True):
-    """The fields that identify the event of a line, even among several wallets."""
-
-    partition: int
-    sequence: int
-    at: datetime
-
-
-_EVENT: Final = msgspec.json.Decoder(EventKey)
-
-
-async def catch_up(path: Path, broker: Broker, partition_count: int) -> None:
+async def catch_up(
+    path: Path, broker: Broker, partition_count: int, data_dir: Path | None = None
+) -> None:
     """Add the events that a file lacks, and make the file if it is missing.
 
-    Raise Unfit if it is the copy of another wallet, BlockingIOError if it is in use, BrokerFault,
-    or DatabaseFault.
+    `data_dir` holds the journals' high-water marks. Raise Unfit if the file is the copy of another
+    history, BlockingIOError if it is in use, BrokerFault, or DatabaseFault.
     """
     with _open(path) as database, ThreadPoolExecutor(1) as thread:
         database.execute(EVENTS)
-        last = {row[0]: EventKey(*row) for row in database.execute(LAST_EVENTS).fetchall()}
-        copy = _Copy(database, thread, last)
-        # The last known event is read again, to see that it still is in the journal.
-        places = {
-            partition: last[partition].sequence - 1 if partition in last else 0
-            for partition in range(partition_count)
-        }
+        stored = [Cursor(*row) for row in database.execute(LAST_EVENTS).fetchall()]
+        copy = _Copy(database, thread)
         try:
-            await write_lines(broker, places, copy.write, until_now=True)
+            await write_lines(
+                broker, partition_count, stored, copy.write, until_now=True, data_dir=data_dir
+            )
             await copy.finish()
-        except Unfit as fault:
+        except HistoryReplacedError as fault:
             raise Unfit(
-                f"{path} was made from another wallet, or before this one was restored from a"
-                " backup. Delete the file to make it again, or name another one with --database."
+                f"{fault} Delete {path} to make it again, or name another file with --database."
             ) from fault
         database.execute(VIEWS)
 
@@ -72,38 +57,21 @@ async def catch_up(path: Path, broker: Broker, partition_count: int) -> None:
 class _Copy:
     """Collects lines, and lets DuckDB read them in a thread while more are collected."""
 
-    def __init__(
-        self,
-        database: duckdb.DuckDBPyConnection,
-        thread: ThreadPoolExecutor,
-        last: Mapping[int, EventKey],
-    ) -> None:
-        """Continue after the last event of each partition."""
+    def __init__(self, database: duckdb.DuckDBPyConnection, thread: ThreadPoolExecutor) -> None:
         self._database = database
         self._thread = thread
-        self._unseen = dict(last)
         self._piece = bytearray()
         self._storing: list[asyncio.Future[None]] = []
         self._lock = asyncio.Lock()
 
     async def write(self, lines: bytes) -> None:
-        """Take lines of one partition. The first one must be the last event that is known of it."""
-        if self._unseen:
-            first, _, rest = lines.partition(b"\n")
-            event = _EVENT.decode(first)
-            last = self._unseen.pop(event.partition, None)
-            if last is not None:
-                if event != last:
-                    raise Unfit(f"{last} is not in the journal")
-                lines = rest
+        """Take lines of one partition."""
         self._piece += lines
         if len(self._piece) >= PIECE_BYTES:
             await self._store()
 
     async def finish(self) -> None:
         """Return when everything is stored."""
-        if self._unseen:
-            raise Unfit(f"{self._unseen} are not in the journals")
         await self._store()
         await asyncio.gather(*self._storing)
 

@@ -31,8 +31,11 @@ from proxy.requests.instants import format_instant
 Fields = dict[str, object]
 
 
-def lines_of(partition: int, frame: EventFrame, *, after: int) -> bytes:
-    """Return the lines for a frame's events whose sequence is greater than `after`."""
+def lines_of(partition: int, frame: EventFrame, *, after: int, frame_hash: str) -> bytes:
+    """Return the lines for a frame's events whose sequence is greater than `after`.
+
+    `frame_hash` identifies the history up to this frame, for consumers that resume.
+    """
     times = chain.from_iterable(
         repeat(format_instant(source.at_ms), source.count) for source in frame.sources
     )
@@ -46,6 +49,7 @@ def lines_of(partition: int, frame: EventFrame, *, after: int) -> bytes:
             line = {
                 "partition": partition,
                 "sequence": sequence,
+                "hash": frame_hash,
                 "at": at,
                 **fields,
                 "caller": "" if caller is None else caller.name,

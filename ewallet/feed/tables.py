@@ -19,9 +19,13 @@ CREATE TABLE IF NOT EXISTS events (
     coordination VARCHAR, step VARCHAR, status VARCHAR, code VARCHAR,
     account_id VARCHAR, owner VARCHAR, overdraft_limit VARCHAR, overdraft_limit_minor BIGINT
 );
+ALTER TABLE events ADD COLUMN IF NOT EXISTS hash VARCHAR; -- older copies lack it
 """
 
-LAST_EVENTS: Final = """SELECT partition, max(sequence), max("at") FROM events GROUP BY partition"""
+LAST_EVENTS: Final = """
+SELECT partition, max(sequence), coalesce(arg_max(hash, sequence), 'none')
+FROM events GROUP BY partition
+"""
 
 
 def _posting_rules() -> Iterator[str]:

@@ -9,8 +9,8 @@ from pathlib import Path
 from msgspec import Struct
 
 from broker.port import Broker, Following, StoredMessage, SubjectSubscription
+from broker.verifier import ChainVerifier, Link
 from broker.witness import Witness, Witnessed
-from contracts.chain import Unchained, follow
 from contracts.identifiers import Name
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.frames import DecidedList
@@ -25,7 +25,7 @@ from reader.queries.look_ups import LookUps
 from reader.service.changes import Changes
 from reader.service.results import ResultSender
 from reader.service.storing import Storing, opened
-from runtime.journal_check import check_journal
+from runtime.journal_check import check_journal, journal_end
 from runtime.outbox import Outbox
 from runtime.process import until_answered
 from runtime.waiting import PROGRESS_S, Progress, first_of, progress_bar
@@ -76,19 +76,22 @@ class Partition:
     async def run(self, ready: Callable[[], None]) -> None:
         """Follow the journal until cancelled. At its end, begin to answer queries and call `ready`.
 
-        Raise JournalInDoubt, BrokerUnfit or WitnessContradicted if the journal can't be trusted.
+        Raise JournalInDoubt or BrokerUnfit if the journal can't be trusted.
         """
-        end = await self._end_now()
-        after = await self._check()
+        mark = self._witness.newest
+        end = await self._end_now(mark)
+        after = await self._check(mark)
+        tip = self._projection.cursor.tip
+        chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
         # For a new reader all results up to here are old, and no proxy waits for them.
-        quiet_until = end if self._witness.newest is None else 0
+        quiet_until = end if mark is None else 0
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.storing.run())
-                tasks.create_task(self._follow(after, quiet_until))
+                tasks.create_task(self._follow(chain, after, quiet_until))
                 await self._reach(end)
                 await self._serve_queries()
-                await self._end_now()  # when NATS answers, it has all subscriptions
+                await self._end_now(mark)  # when NATS answers, it has all subscriptions
                 ready()
         finally:
             for each in self._served:
@@ -107,16 +110,16 @@ class Partition:
             unchained_frames=self._unchained,
         )
 
-    async def _end_now(self) -> int:
+    async def _end_now(self, mark: Witnessed | None) -> int:
         """Return the journal's last stream sequence. Wait until the journal exists."""
         broker, stream = self._shared.broker, journal_stream(self.number)
-        last_sequence = partial(broker.last_sequence, stream)
-        return await until_answered(broker, last_sequence, f"the journal {stream}")
+        end = partial(journal_end, broker, self.number, mark)
+        return await until_answered(broker, end, f"the journal {stream}")
 
-    async def _check(self) -> StoredMessage | None:
+    async def _check(self, mark: Witnessed | None) -> StoredMessage | None:
         """Return the journal's message at the cursor. Raise JournalInDoubt if it has changed."""
         broker, number = self._shared.broker, self.number
-        await check_journal(broker, number, self._witness.newest, "this reader's witness file")
+        await check_journal(broker, number, mark, "this reader's witness file")
         tip, stream_sequence = self._projection.cursor
         stored = Witnessed(tip.sequence, tip.hash, stream_sequence)
         return await check_journal(broker, number, stored, f"its history in {self._folder}")
@@ -130,11 +133,13 @@ class Partition:
 
     # --- the journal ---
 
-    async def _follow(self, after: StoredMessage | None, quiet_until: int) -> None:
+    async def _follow(
+        self, chain: ChainVerifier, after: StoredMessage | None, quiet_until: int
+    ) -> None:
         """Follow the journal after the message at the cursor, until the broker is closed.
 
         Push the results of frames after the stream sequence quiet_until, if they were not read
-        before. Raise BrokerUnfit or WitnessContradicted if the journal lost frames that were read.
+        before. Raise BrokerUnfit if the journal is damaged.
         """
         broker, stream = self._shared.broker, journal_stream(self.number)
         follow_journal = partial(broker.follow, stream, after=after)
@@ -144,30 +149,31 @@ class Partition:
         try:
             async for messages in self._following:
                 for message in messages:
-                    await self._project(message, is_quiet=message.sequence <= quiet_until)
+                    for link in chain.verify(message):
+                        await self._project(link, is_quiet=link.message.sequence <= quiet_until)
                     self._position.advance(message.sequence)
         finally:
             await self._following.close()
 
-    async def _project(self, message: StoredMessage, *, is_quiet: bool) -> None:
-        step = follow(self._projection.cursor.tip, message.data)
-        if isinstance(step, Unchained):
-            self._unchained += 1
-            _log.warning(
-                "partition %s: journal message %s does not count: %s",
-                self.number,
-                message.sequence,
-                step.why,
-            )
-            return
-        tip, changes = step.tip, self._changes.wanted()
-        results = self._projection.apply(step.content, Cursor(tip, message.sequence), changes)
+    def _skip(self, message: StoredMessage, why: str) -> None:
+        self._unchained += 1
+        _log.warning(
+            "partition %s: journal message %s does not count: %s",
+            self.number,
+            message.sequence,
+            why,
+        )
+
+    async def _project(self, link: Link, *, is_quiet: bool) -> None:
+        tip, frame, message = link
+        changes = self._changes.wanted()
+        results = self._projection.apply(frame, Cursor(tip, message.sequence), changes)
         newest = self._witness.newest
         was_read = newest is not None and message.sequence <= newest.stream_sequence
         self._witness.record(tip.sequence, tip.hash, message.sequence)
         if not (is_quiet or was_read):
-            if isinstance(step.content, DecidedList):
-                self._shared.results.push_list(step.content, message.at_ns // 1_000)
+            if isinstance(frame, DecidedList):
+                self._shared.results.push_list(frame, message.at_ns // 1_000)
             else:
                 self._shared.results.push(results, message.at_ns // 1_000)
         if changes:

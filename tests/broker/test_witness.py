@@ -12,7 +12,6 @@ import pytest
 
 from broker.witness import (
     Witness,
-    WitnessContradicted,
     Witnessed,
     read_witness,
     witness_path,
@@ -64,11 +63,10 @@ def test_a_journal_read_again_from_its_beginning_changes_nothing(path: Path) -> 
     assert path.read_bytes() == before
 
 
-def test_another_frame_at_the_newest_sequence_is_a_contradiction(path: Path) -> None:
+def test_an_earlier_message_never_replaces_the_mark_whatever_sequence_it_claims(path: Path) -> None:
     keep(path, 9)
     witness = Witness(path)
-    with pytest.raises(WitnessContradicted, match="at sequence 9"):
-        witness.record(9, bytes(32), 7)
+    witness.record(1_000, bytes(32), 7)
     witness.close()
     assert read_witness(path) == frame(9)
 

@@ -119,13 +119,15 @@ TABLE: Final[list[tuple[Event, dict[str, Any] | None]]] = [
 
 
 def lines(frame: EventFrame, after: int = 0) -> list[Any]:
-    return [json.loads(line) for line in lines_of(3, frame, after=after).splitlines()]
+    return [
+        json.loads(line) for line in lines_of(3, frame, after=after, frame_hash="ab").splitlines()
+    ]
 
 
 @pytest.mark.parametrize(("event", "fields"), TABLE, ids=lambda each: type(each).__name__)
 def test_an_event_has_its_line(event: Event, fields: dict[str, Any] | None) -> None:
     frame = EventFrame(1, 7, b"", 0, [Source("proxy", 1, 1_000, 1)], [event])
-    place = {"partition": 3, "sequence": 7, "at": "1970-01-01T00:00:01.000Z"}
+    place = {"partition": 3, "sequence": 7, "hash": "ab", "at": "1970-01-01T00:00:01.000Z"}
     assert lines(frame) == ([] if fields is None else [{**place, **fields, "caller": ""}])
 
 

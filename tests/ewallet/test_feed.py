@@ -2,21 +2,24 @@
 
 import asyncio
 import json
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from math import inf
+from pathlib import Path
 from random import Random
 from typing import Final
 
+import msgspec
 import pytest
 
 from broker.memory.broker import MemoryBroker, MemoryServer
 from broker.port import JournalShortened, NoResponse
+from broker.witness import Witness, witness_path
 from contracts.chain import Chained, Tip, advanced, follow, genesis
 from contracts.messages.events import AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
-from ewallet.feed.reading import write_lines
+from ewallet.feed.reading import Cursor, HistoryReplacedError, write_lines
 from ewallet.feed.start import WINDOW, find_start
 from runtime.process import Unfit
 
@@ -94,7 +97,7 @@ async def read(broker: MemoryBroker, after: int) -> list[int]:
         assert not [line for line in shown if line["account_id"] == "late"]
         found.extend(line["sequence"] for line in shown)
 
-    await write_lines(broker, {0: after}, write, until_now=True)
+    await write_lines(broker, 1, [Cursor(0, after, "")], write, until_now=True)
     return found
 
 
@@ -114,11 +117,67 @@ async def test_only_the_newest_messages_are_read_again(broker: MemoryBroker) -> 
 
 async def test_a_journal_that_ends_before_the_known_place_is_refused(broker: MemoryBroker) -> None:
     """It would otherwise seem that nothing happens."""
-    with pytest.raises(Unfit, match="ends at sequence 0, and 1 was read before"):
+    with pytest.raises(Unfit, match="up to sequence 1, but its journal ends at 0"):
         await read(broker, 1)
     opened = await journal(broker)
     with pytest.raises(Unfit, match="another wallet"):
         await read(broker, opened[-1] + 1)
+
+
+def wallet_with(*journals: str) -> MemoryBroker:
+    """Return a wallet with a frame for each letter, which opens an account of that name."""
+    times = count(1)
+    server = MemoryServer(lambda: next(times))
+    for partition, letters in enumerate(journals):
+        server.add_stream(journal_stream(partition), journal_subject(partition))
+        tip = genesis(partition)
+        for letter in letters:
+            tip, data = next_frame(tip, AccountOpened(letter, "USD", 0))
+            server.publish(journal_subject(partition), data)
+    return server.connect()
+
+
+class Output(list[bytes]):
+    """Collects lines."""
+
+    async def write(self, lines: bytes) -> None:
+        self.extend(lines.splitlines())
+
+    def cursors(self) -> list[Cursor]:
+        return [msgspec.json.decode(line, type=Cursor) for line in self]
+
+
+@pytest.mark.parametrize("restored", ["ab", "abxy", "abxyz", "abxd", "abxde" + 100 * "f"])
+async def test_a_cursor_from_before_a_restore_is_refused_before_any_line_is_written(
+    restored: str,
+) -> None:
+    before, after = Output(), Output()
+    await write_lines(wallet_with("", "abcd"), 2, [], before.write, until_now=True)
+    wallet = wallet_with("new", restored)
+    with pytest.raises(HistoryReplacedError, match="Partition 1 was read up to sequence 4"):
+        await write_lines(wallet, 2, before.cursors(), after.write, until_now=True)
+    assert not after
+    await write_lines(wallet, 2, before.cursors()[:2], after.write, until_now=True)
+    assert len(after) == len("new" + restored) - 2, "a cursor within the backup stays valid"
+
+
+async def test_a_cursor_of_a_partition_that_the_wallet_lacks_is_refused() -> None:
+    with pytest.raises(HistoryReplacedError, match="no such partition"):
+        await write_lines(wallet_with("a"), 1, [Cursor(1, 1, "")], Output().write, until_now=True)
+
+
+@pytest.mark.parametrize("journal", ["ab", "abx"])
+async def test_a_journal_that_misses_the_high_water_mark_is_refused(
+    journal: str, tmp_path: Path
+) -> None:
+    tip, output = await tip_of(wallet_with("abc")), Output()
+    with closing(Witness(witness_path(tmp_path, 0, "reader"))) as witness:
+        witness.record(tip.sequence, tip.hash, 3)
+    with pytest.raises(Unfit, match=r"Partition 0: .* held events up to sequence 3"):
+        await write_lines(
+            wallet_with(journal), 1, [], output.write, until_now=True, data_dir=tmp_path
+        )
+    assert not output
 
 
 async def test_without_a_place_only_new_events_are_told(broker: MemoryBroker) -> None:
@@ -128,7 +187,7 @@ async def test_without_a_place_only_new_events_are_told(broker: MemoryBroker) ->
     async def write(lines: bytes) -> None:
         told.set_result(json.loads(lines.splitlines()[0])["account_id"])
 
-    reading = asyncio.create_task(write_lines(broker, {0: None}, write, until_now=False))
+    reading = asyncio.create_task(write_lines(broker, 1, None, write, until_now=False))
     while not told.done():  # the first ones may come before it has found the end
         tip, data = next_frame(tip, AccountOpened("new", "USD", 0))
         await broker.publish(journal_subject(0), data)
@@ -157,5 +216,5 @@ async def test_nothing_is_told_before_all_partitions_are_followed(
 
     monkeypatch.setattr(broker, "last_sequence", slowly)
     with pytest.raises(NoResponse):
-        await write_lines(broker, {0: 0, 1: 0}, write, until_now=False)
+        await write_lines(broker, 2, [], write, until_now=False)
     assert not told.is_set()

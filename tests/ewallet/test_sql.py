@@ -77,14 +77,14 @@ async def test_an_interrupted_copy_goes_on_without_a_gap_or_a_double(
 
 
 @pytest.mark.parametrize(
-    "frames", [(1, 1, 1), (1, 1, 1, 1), (1, 1, 1, 2), (1, 1, 1, 2, 1)], ids=str
+    "frames", [(1, 1, 1), (1, 1, 1, 1), (1, 1, 1, 2), (1, 1, 1, 2, 1), (2, 1, 1, 1)], ids=str
 )
 async def test_a_copy_of_another_or_a_later_wallet_is_refused(
     frames: tuple[int, ...], tmp_path: Path
 ) -> None:
     file = tmp_path / "copy"
     await catch_up(file, await wallet(1, 1, 1, 1, 1), 1)
-    with pytest.raises(Unfit, match="Delete the file to make it again"):
+    with pytest.raises(Unfit, match=r"restored from an older backup\. Delete .* to make it again"):
         await catch_up(file, await wallet(*frames), 1)
     await catch_up(file, await wallet(1, 1, 1, 1, 1, 2), 1)
     assert sequences(file) == [1, 2, 3, 4, 5, 6, 7]
@@ -101,6 +101,14 @@ async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> No
     _, *rows = answer(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
     shown = {name: balance.scaleb(DECIMALS[currency]) for name, balance, currency in rows}
     assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
+
+
+async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_refused_too(
+    tmp_path: Path,
+) -> None:
+    await catch_up(tmp_path / "copy", await wallet(1, 2, 1), 1)
+    with pytest.raises(Unfit, match="sequence 4, but its journal has another event there"):
+        await catch_up(tmp_path / "copy", await wallet(2, 1, 1), 1)
 
 
 async def test_questions_change_nothing(tmp_path: Path) -> None:

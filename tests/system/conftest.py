@@ -1,5 +1,6 @@
 """Fixtures of the system tests."""
 
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +16,14 @@ def stack(tmp_path: Path) -> Iterator[Stack]:
     stack = Stack(tmp_path / "wallet")
     yield stack
     stack.end()
+
+
+@pytest.fixture
+def disks(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
+    """Return two folders on different disks."""
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as other:
+        (tmp_path / "archive").mkdir()
+        yield tmp_path / "archive", Path(other)
 
 
 @pytest.fixture(scope="session")

@@ -4,12 +4,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import numpy as np
 import pytest
 
-from contracts.chain import Chained
+from contracts.chain import Tip
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
     AccountOpened,
@@ -70,15 +71,13 @@ class Taken:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.sequences: list[int] = []
-        replay = Machine.replay
+        apply = Machine.apply
 
-        def noted(machine: Machine, data: bytes) -> object:
-            link = replay(machine, data)
-            if isinstance(link, Chained):
-                self.sequences.append(link.tip.sequence)
-            return link
+        def noted(machine: Machine, frame: Any, tip: Tip) -> None:
+            apply(machine, frame, tip)
+            self.sequences.append(tip.sequence)
 
-        monkeypatch.setattr(Machine, "replay", noted)
+        monkeypatch.setattr(Machine, "apply", noted)
 
 
 async def test_recovery_from_snapshot_and_tail_equals_a_full_replay(

@@ -5,16 +5,19 @@ from collections.abc import AsyncIterator, Sequence
 from itertools import count
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec import structs
 
 from broker.archive import Archive
 from broker.archived import ArchivedJournals
 from broker.port import Broker, BrokerUnfit, JournalShortened, StoredMessage
-from contracts.chain import Chained, follow, genesis
+from broker.verifier import BrokenChainError
+from contracts.chain import Chained, follow, genesis, tip_after
 from contracts.messages.events import AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
-from contracts.subjects import journal_stream
+from contracts.subjects import journal_stream, journal_subject
+from history.checked_file import write_file
 from tests.broker.followed_journal import append, read, take
 from tests.broker.implementations import IMPLEMENTATIONS, Connect
 from writer.service.shortening import Shortening
@@ -41,6 +44,7 @@ JOURNAL = journal_stream(0)
 FRAMES = journal_of([1, 2, 3] * 10)
 LATE = FRAMES[7]
 """A frame that a deposed writer stored again. It doesn't count."""
+MESSAGES = [StoredMessage(n, 5, journal_subject(0), data) for n, data in enumerate(FRAMES[:12], 1)]
 
 
 @pytest.fixture
@@ -213,7 +217,10 @@ async def test_a_journal_whose_hash_chain_is_broken_is_not_shortened(
         length = await append(broker, frame, length)
     faults = dict[str, str]()
     assert not await Shortening(broker, archive, faults).shorten_if_due(0)
-    assert "nothing continues it after sequence 6" in faults[JOURNAL]
+    assert (
+        "Partition 0: the hash chain of the journal EVT_0 is broken at sequence 6"
+        in faults[JOURNAL]
+    )
     await broker.close()
 
 
@@ -279,7 +286,7 @@ def check_all(archive: Archive) -> None:
 
 @pytest.mark.parametrize("lost", [0, 1, 2])
 def test_a_part_that_is_missing_in_both_folders_is_named(archive: Archive, lost: int) -> None:
-    messages = [StoredMessage(number, 5, "", b"") for number in range(1, 13)]
+    messages = MESSAGES
     for folder in archive.folders:
         for first in range(0, 12, 3):
             archive.store(folder, JOURNAL, messages[first : first + 3])
@@ -288,6 +295,68 @@ def test_a_part_that_is_missing_in_both_folders_is_named(archive: Archive, lost:
         (folder / JOURNAL / str(3 * lost + 1)).unlink()
     with pytest.raises(BrokerUnfit, match=f"{JOURNAL}/{3 * lost + 1} can't be read"):
         check_all(archive)
+
+
+def changed(message: StoredMessage) -> StoredMessage:
+    return structs.replace(message, data=message.data.replace(b"EUR", b"USD"))
+
+
+@pytest.mark.parametrize("at", range(1, 11))
+def test_the_periodic_check_finds_a_frame_that_was_changed_in_both_copies(
+    archive: Archive, at: int
+) -> None:
+    messages = [*MESSAGES[:at], changed(MESSAGES[at]), *MESSAGES[at + 1 :]]
+    for folder in archive.folders:
+        for first in range(0, 12, 3):
+            archive.store(folder, JOURNAL, messages[first : first + 3])
+    sequence = tip_after(MESSAGES[at].data).sequence
+    with pytest.raises(BrokenChainError, match=f"Partition 0: .* broken at sequence {sequence}:"):
+        check_all(archive)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("connect", ["memory"], indirect=True)
+async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
+    connect: Connect, archive: Archive
+) -> None:
+    broker, faults = await wallet(connect, archive), dict[str, str]()
+    await fill(broker)
+    shortening = Shortening(broker, archive, faults)
+    assert await shortening.shorten_if_due(0)
+    *part, last = archive.messages(JOURNAL, 1)
+    for folder in archive.folders:
+        (folder / JOURNAL / "1").unlink()
+        archive.store(folder, JOURNAL, [*part, changed(last)])
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(shortening.check(lambda: 0), timeout=61)
+    assert f"message {last.sequence} differs between the archive and NATS" in "".join(faults)
+    await broker.close()
+
+
+@pytest.mark.parametrize("other", ["EVT_1-100", "EVT_0-200"], ids=["partition", "wallet"])
+def test_a_part_of_another_journal_counts_as_damaged(archive: Archive, other: str) -> None:
+    first, second = (folder / "EVT_0-100" / "1" for folder in archive.folders)
+    for folder in archive.folders:
+        archive.store(folder, "EVT_0-100", MESSAGES[:3])
+    archive.store(archive.folders[0], other, MESSAGES[:4])
+    foreign = (archive.folders[0] / other / "1").read_bytes()
+    first.write_bytes(foreign)
+    assert archive.messages("EVT_0-100", 1) == MESSAGES[:3]
+    assert first.read_bytes() == second.read_bytes()
+    first.write_bytes(foreign)
+    second.unlink()
+    with pytest.raises(BrokerUnfit, match=r"Partition 0: .* from stream sequence 1 on"):
+        archive.messages("EVT_0-100", 1)
+
+
+def test_an_early_part_without_a_name_is_read_only_by_its_own_partition(archive: Archive) -> None:
+    content = msgspec.msgpack.encode(MESSAGES)
+    for journal in (JOURNAL, "EVT_1"):
+        (archive.folders[0] / journal).mkdir()
+        write_file(archive.folders[0] / journal / "1", [len(content).to_bytes(8), content])
+    assert archive.messages(JOURNAL, 1) == MESSAGES
+    with pytest.raises(BrokerUnfit, match="Partition 1"):
+        archive.messages("EVT_1", 1)
 
 
 def test_a_part_that_differs_from_nats_is_never_replaced(archive: Archive) -> None:

@@ -204,13 +204,17 @@ class Machine:
         """
         link = follow(self.tip, data)
         if isinstance(link, Chained):
-            if isinstance(link.content, DecidedList):
-                lists.replay(self.partition, link.content)
-            else:
-                self._replay(link.content)
-            self.tip = link.tip
-            self.position = _position_after(link.content, self.position)
+            self.apply(link.content, link.tip)
         return link
+
+    def apply(self, frame: EventFrame | DecidedList, tip: Tip) -> None:
+        """Replay a frame that is known to continue the chain. `tip` is the tip after it."""
+        if isinstance(frame, DecidedList):
+            lists.replay(self.partition, frame)
+        else:
+            self._replay(frame)
+        self.tip = tip
+        self.position = _position_after(frame, self.position)
 
     # --- one message ---
 

@@ -11,9 +11,10 @@ import logging
 from collections.abc import Callable, Iterable, MutableMapping
 from typing import Final
 
-from broker.archive import Archive
+from broker.archive import PART_BYTES, Archive
 from broker.port import Broker, BrokerFault, BrokerUnfit, Extent, StoredMessage
-from contracts.chain import Chained, follow, genesis, tip_after
+from broker.verifier import BrokenChainError, ChainVerifier
+from contracts.chain import MadeByAnotherVersion, genesis, tip_after
 from contracts.parties import party_title
 from contracts.subjects import journal_stream
 from history.checked_file import Damaged
@@ -23,9 +24,8 @@ _log = logging.getLogger(__name__)
 _PAUSE_S: Final = 10.0
 """Pause while there is nothing to move, or after a fault. Each try reads and writes some MB, so a
 full disk must not cause many."""
-_UNCHAINED_PARTS: Final = 4
-"""After this many parts of messages that don't count, the journal is damaged. Replaced writers
-leave only a few such messages."""
+_PART_BYTES_MAX: Final = 5 * PART_BYTES
+"""Only messages that don't count can make a part this large, and deposed writers leave few."""
 
 _DAY_NS: Final = 86_400 * 10**9
 
@@ -40,8 +40,8 @@ class Shortening:
         self._broker = broker
         self._archive = archive
         self._faults = faults
-        self._journals = set[str]()
-        """Journals that were led here, by their names in the archive."""
+        self._journals = dict[int, str]()
+        """The parties that were led here, with their journals' names in the archive."""
 
     async def run(self, led: Callable[[], Iterable[int]]) -> None:
         """Shorten the journals of the led parties, one after the other, until cancelled."""
@@ -55,12 +55,22 @@ class Shortening:
         while True:
             await asyncio.sleep(_MINUTE_S)  # noqa: TID251  # disks don't tell that they rot
             minute = now_ms() // (1_000 * _MINUTE_S)
-            for journal in sorted(self._journals):
+            for party, journal in sorted(self._journals.items()):
                 try:
-                    await asyncio.to_thread(self._archive.check, journal, minute)
-                except BrokerUnfit as loss:
+                    await self._check(party, journal, minute)
+                except (BrokerUnfit, MadeByAnotherVersion) as loss:
                     _log.error("%s", loss)
                     self._faults[str(loss)] = str(loss)  # until this process ends
+                except BrokerFault as fault:
+                    _log.warning("%s is not compared with NATS this time: %s", journal, fault)
+
+    async def _check(self, party: int, journal: str, minute: int) -> None:
+        newest = await asyncio.to_thread(self._archive.check, journal, minute)
+        if newest is not None:
+            in_nats = await self._broker.stored_message(journal_stream(party), newest.sequence)
+            if in_nats not in (None, newest):
+                evidence = f"message {newest.sequence} differs between the archive and NATS"
+                raise BrokenChainError(party, tip_after(newest.data).sequence, evidence)
 
     async def shorten_if_due(self, party: int) -> bool:
         """Move a journal's oldest part if NATS has too much, and return whether that was done.
@@ -70,12 +80,12 @@ class Shortening:
         stream = journal_stream(party)
         try:
             extent = await self._broker.extent(stream)
-            self._journals.add(extent.archived_as)
+            self._journals[party] = extent.archived_as
             is_due = self._is_due(extent)
             if is_due:
                 await self._shorten(party, stream, extent)
         except (BrokerFault, Damaged) as fault:
-            sentence = f"NATS keeps the old part of {stream}: {fault}."
+            sentence = f"NATS keeps the old part of {stream}: {str(fault).removesuffix('.')}."
             if self._faults.get(stream) != sentence:
                 _log.warning("%s: %s", party_title(party), sentence)
             self._faults[stream] = sentence
@@ -106,7 +116,7 @@ class Shortening:
                     " disks of EWALLET_ARCHIVE"
                 )
             before = archived[-1]
-        part = await self._next_part(party, stream, before)
+        part = await self._next_part(party, stream, before, extent.last)
         for folder in archive.folders:
             try:
                 await asyncio.to_thread(archive.store, folder, extent.archived_as, part)
@@ -118,27 +128,27 @@ class Shortening:
         _log.info("%s: its journal is archived up to %s", party_title(party), part[-1].sequence)
 
     async def _next_part(
-        self, party: int, stream: str, before: StoredMessage | None
+        self, party: int, stream: str, before: StoredMessage | None, end: int
     ) -> list[StoredMessage]:
         """Return the messages after `before` that fill a part. The last one is a frame that counts.
 
-        Raise BrokerUnfit if the hash chain ends.
+        `end` is the journal's last stream sequence. Raise BrokerUnfit if the hash chain is broken.
         """
         tip = genesis(party) if before is None else tip_after(before.data)
-        part, missing_bytes = list[StoredMessage](), self._archive.part_bytes
+        chain, part_bytes = ChainVerifier(party, tip, end=end), self._archive.part_bytes
+        part, sizes = list[StoredMessage](), [0]  # sizes[n]: bytes of the first n messages
         following = await self._broker.follow(stream, after=before)
         try:
             async for messages in following:
                 for message in messages:
                     part.append(message)
-                    missing_bytes -= len(message.data)
-                    link = follow(tip, message.data)
-                    if isinstance(link, Chained):
-                        tip = link.tip
-                        if missing_bytes <= 0 and len(part) > 1:
-                            return part
-                    elif missing_bytes < -_UNCHAINED_PARTS * self._archive.part_bytes:
-                        raise BrokerUnfit(f"nothing continues it after sequence {tip.sequence}")
+                    sizes.append(sizes[-1] + len(message.data))
+                    for link in chain.verify(message):
+                        count = link.message.sequence - part[0].sequence + 1
+                        if sizes[count] >= part_bytes and count > 1:
+                            return part[:count]
+                    if sizes[-1] > _PART_BYTES_MAX:
+                        raise BrokenChainError(party, chain.tip.sequence, "nothing continues it")
                     await asyncio.sleep(0)  # noqa: TID251  # parties that are led here go first
         finally:
             await following.close()

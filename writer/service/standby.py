@@ -1,7 +1,7 @@
 """Keeps the machine of a party at the end of its journal, so that this process can lead at once.
 
-The machine is made from a snapshot and the journal. The journal must hold the newest frame that
-this process has witnessed.
+The machine is made from a snapshot and the journal. The hash chain must lead to the newest frame
+that this process has witnessed.
 """
 
 import asyncio
@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, Final
 
 from broker.port import BrokerFault, Following, StoredMessage
-from contracts.chain import Chained
+from broker.verifier import ChainVerifier
 from contracts.parties import party_title
 from contracts.subjects import journal_stream
-from runtime.journal_check import check_journal
+from runtime.journal_check import check_journal, journal_end
 from runtime.waiting import Progress, first_of, progress_bar
 from writer.core.machine import Machine
 from writer.service.shared import PartyContext
@@ -53,16 +53,18 @@ class Standby:
         await check_journal(self._broker, self._party, witnessed, what)
         machine, last = await self._snapshots.restore(self._fresh)
         self._position = Progress(last.sequence if last else 0)
+        end = await self._end_now()
+        chain = ChainVerifier(self._party, machine.tip, end=end, mark=witnessed, on_skip=self._skip)
         following = await self._broker.follow(journal_stream(self._party), after=last)
-        replaying = asyncio.create_task(self._replay_all(machine, following))
+        replaying = asyncio.create_task(self._replay_all(machine, chain, following))
         try:
-            await self._reach_end(replaying)
+            await self._reach(end, replaying)
             machine.rules.check()
             self._mandate.note(is_ready=True, is_new=True)
             await _unless_ended(replaying, self._mandate.granted.wait(), timeout_s=_NEW_S)
             self._mandate.note(is_ready=True, is_new=False)
             await _unless_ended(replaying, self._mandate.granted.wait())
-            await self._reach_end(replaying)
+            await self._reach(await self._end_now(), replaying)
         finally:
             self._mandate.note(is_ready=False, is_new=False)
             replaying.cancel()
@@ -70,17 +72,24 @@ class Standby:
             await following.close()
         return machine, self._position.reached
 
-    async def _replay_all(self, machine: Machine, following: Following) -> None:
+    async def _replay_all(
+        self, machine: Machine, chain: ChainVerifier, following: Following
+    ) -> None:
         async for messages in following:
             for message in messages:
-                self._replay(machine, message)
-                await asyncio.sleep(0)  # noqa: TID251  # parties that are led here go first
+                for tip, frame, stored in chain.verify(message):
+                    await asyncio.sleep(0)  # noqa: TID251  # parties that are led here go first
+                    machine.apply(frame, tip)
+                    self._witness.record(tip.sequence, tip.hash, stored.sequence)
+                    self._snapshots.take_if_due(machine, stored.sequence)
+                # No await since the last frame: a cancelled replay leaves the two in step.
+                self._position.advance(message.sequence)
 
-    async def _reach_end(self, replaying: asyncio.Task[None]) -> None:
-        """Return when the journal's present end is replayed. Log the progress meanwhile."""
-        last = await self._broker.last_sequence(journal_stream(self._party))
-        if self._witness.newest is not None:  # a NATS server that lost its lead may lack the end
-            last = max(last, self._witness.newest.stream_sequence)
+    async def _end_now(self) -> int:
+        return await journal_end(self._broker, self._party, self._witness.newest)
+
+    async def _reach(self, last: int, replaying: asyncio.Task[None]) -> None:
+        """Return when the journal is replayed up to a stream sequence. Log the progress."""
         while (reached := self._position.reached) < last:
             await _unless_ended(replaying, self._position.reach(last), timeout_s=STANDSTILL_S_MAX)
             if self._position.reached == reached:
@@ -91,16 +100,8 @@ class Standby:
             bar = progress_bar(self._position.reached, last)
             _log.info("%s: reading its journal %s", self._name, bar)
 
-    def _replay(self, machine: Machine, message: StoredMessage) -> None:
-        link = machine.replay(message.data)
-        if isinstance(link, Chained):
-            self._witness.record(machine.tip.sequence, machine.tip.hash, message.sequence)
-            self._snapshots.take_if_due(machine, message.sequence)
-        else:
-            _log.error(
-                "%s: journal message %s does not count: %s", self._name, message.sequence, link.why
-            )
-        self._position.advance(message.sequence)
+    def _skip(self, message: StoredMessage, why: str) -> None:
+        _log.error("%s: journal message %s does not count: %s", self._name, message.sequence, why)
 
 
 async def _unless_ended(

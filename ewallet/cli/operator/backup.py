@@ -12,11 +12,12 @@ from typing import Any, BinaryIO, Final
 import click
 
 from broker.slot_map import read_slot_map
+from contracts.chain import MadeByAnotherVersion
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup, BackupWriter, End, Header, NotABackup
 from ewallet.backup.restoring import APPEND_TIMEOUT_S, restore_into
 from ewallet.backup.taking import take_backup
-from ewallet.cli.operator.connecting import connected, names_servers, refuse, run_work
+from ewallet.cli.operator.connecting import connected, marks_folder, names_servers, refuse, run_work
 from ewallet.cli.options import setting
 from ewallet.embedded.data_folder import new_private_file
 from runtime.process import Unfit
@@ -84,7 +85,7 @@ async def _back_up(target: Path, servers: Mapping[str, Any]) -> None:
         )
         with opened as file:
             sink = BackupWriter(file, header)
-            end = await take_backup(broker, slots, sink)
+            end = await take_backup(broker, slots, sink, marks_folder(servers))
             file.flush()
     elapsed_s = time.monotonic() - started_s
     _tell_backup("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
@@ -134,6 +135,9 @@ def _checked(file: Path) -> Backup:
     started_s = time.monotonic()
     try:
         found = Backup(file)
+        found.verify()
+    except MadeByAnotherVersion as why:
+        refuse(f"{file} can't be restored. {why}")
     except NotABackup as why:
         refuse(f"{file} can't be restored: {why}. Nothing was changed. Take another backup.")
     click.echo(

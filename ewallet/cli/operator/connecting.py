@@ -28,6 +28,7 @@ from runtime.connecting import connect as connect_to
 from runtime.process import Unfit, run_until
 from runtime.settings import JournalSettings, ServerSettings, read_settings
 
+_DATA_DIR: Final = Path(".ewallet")
 _STDOUT: Final = 1
 _CHECK_S: Final = 0.5
 _NICENESS: Final = 10
@@ -39,7 +40,7 @@ def names_servers(command: Function) -> Function:
     add_data_dir = setting(
         "--data-dir",
         type=click.Path(path_type=Path),
-        default=Path(".ewallet"),
+        default=_DATA_DIR,
         help="The data folder of an embedded wallet.",
     )
     add_url = setting("--nats-url", help="nats://host:port,… of servers of your own.")
@@ -58,7 +59,7 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
     environment = {**os.environ, **given}
     if environment.get("EWALLET_NATS_URL"):
         return environment
-    root = Path(environment.get("EWALLET_DATA_DIR") or ".ewallet").expanduser().absolute()
+    root = Path(environment.get("EWALLET_DATA_DIR") or _DATA_DIR).expanduser().absolute()
     folder = DataFolder(root)
     try:
         text = folder.nats_configuration.read_text(encoding="utf-8")
@@ -74,6 +75,15 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
         "EWALLET_NATS_MONITOR_URL": monitor_url,
         "EWALLET_PARTITIONS": str(folder.partitions),
     }
+
+
+def marks_folder(servers: Mapping[str, Any]) -> Path | None:
+    """Return the data folder whose high-water marks the journals must reach.
+
+    With servers of your own the default folder is not used, because it belongs to another wallet.
+    """
+    data_dir: Path = servers["data_dir"]
+    return None if servers["nats_url"] and data_dir == _DATA_DIR else data_dir.expanduser()
 
 
 @asynccontextmanager

@@ -8,26 +8,20 @@ from typing import Any, BinaryIO, Final
 import click
 import msgspec
 
+from broker.port import Broker
 from ewallet.cli.operator.connecting import (
+    marks_folder,
     names_servers,
     read_as_reader,
     reader_settings,
     run_work,
 )
 from ewallet.cli.options import setting
-from ewallet.feed.reading import write_lines
+from ewallet.feed.reading import Cursor, HistoryReplacedError, write_lines
+from runtime.process import Unfit
 
 _STDOUT: Final = 1
-
-
-class _Place(msgspec.Struct):
-    """The place of a line: its partition and sequence."""
-
-    partition: int
-    sequence: int
-
-
-_PLACE: Final = msgspec.json.Decoder(_Place)
+_CURSOR: Final = msgspec.json.Decoder(Cursor)
 
 
 @click.command()
@@ -55,37 +49,44 @@ def follow(
     """
     if from_start and earlier is not None:
         raise click.UsageError("Give --from-start or --resume, not both.")
-    default = 0 if from_start or earlier is not None else None
-    if until_now and default is None:
+    only_new = not from_start and earlier is None
+    if until_now and only_new:
         raise click.UsageError("--until-now needs --from-start or --resume.")
-    places = {} if earlier is None else _last_places(earlier)
-    partitions = range(reader_settings(servers).partition_count)
-    starts = {each: places.get(each, default) for each in partitions}
-    output = _Output()
-    with suppress(KeyboardInterrupt):
-        run_work(
-            read_as_reader(
-                lambda broker: write_lines(broker, starts, output.write, until_now=until_now),
-                servers,
-                name="follow",
-                go_on="Go on with --resume",
+    cursors = [] if earlier is None else _last_cursors(earlier)
+    partition_count = reader_settings(servers).partition_count
+
+    async def read(broker: Broker) -> None:
+        try:
+            await write_lines(
+                broker,
+                partition_count,
+                None if only_new else cursors,
+                _Output().write,
+                until_now=until_now,
+                data_dir=marks_folder(servers),
             )
-        )
+        except HistoryReplacedError as fault:
+            raise Unfit(
+                f"{fault} Discard what you built from the earlier lines, and use --from-start."
+            ) from fault
+
+    with suppress(KeyboardInterrupt):
+        run_work(read_as_reader(read, servers, name="follow", go_on="Go on with --resume"))
 
 
-def _last_places(earlier: BinaryIO) -> dict[int, int]:
-    """Return the last sequence of each partition in earlier lines."""
-    places = {}
+def _last_cursors(earlier: BinaryIO) -> list[Cursor]:
+    """Return the last cursor of each partition in earlier lines."""
+    cursors = {}
     for number, line in enumerate(earlier, 1):
         try:
-            place = _PLACE.decode(line)
+            cursor = _CURSOR.decode(line)
         except msgspec.DecodeError as error:
             raise click.UsageError(
-                f"Line {number} of --resume was not written by this command ({error}). If a crash"
-                " cut off the last line, remove it."
+                f"Line {number} of --resume lacks the partition, sequence and hash of an event"
+                f" ({error}). If a crash cut off the last line, remove it."
             ) from error
-        places[place.partition] = place.sequence
-    return places
+        cursors[cursor.partition] = cursor
+    return list(cursors.values())
 
 
 class _Output:

@@ -14,6 +14,7 @@ import msgspec
 
 from contracts.money import DECIMALS
 from ewallet.cli.operator.connecting import (
+    marks_folder,
     names_servers,
     read_as_reader,
     reader_settings,
@@ -52,7 +53,7 @@ def sql(*, query: str, database: Path | None, as_csv: bool, as_json: bool, **ser
     try:
         run_work(
             read_as_reader(
-                lambda broker: copy.catch_up(path, broker, partition_count),
+                lambda broker: copy.catch_up(path, broker, partition_count, marks_folder(servers)),
                 servers,
                 name="sql",
                 go_on="Start the command again",

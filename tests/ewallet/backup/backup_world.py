@@ -84,7 +84,7 @@ async def cut_of(journals: Journals) -> Frames:
     readings = [
         JournalReading(party, len(frames), _messages(frames)) for party, frames in journals.items()
     ]
-    return [(party, link.data) async for party, link in merge(readings, Cut())]
+    return [(party, link.message.data) async for party, link in merge(readings, Cut())]
 
 
 async def _messages(frames: list[bytes]) -> AsyncIterator[list[StoredMessage]]:

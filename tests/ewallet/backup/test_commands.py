@@ -5,10 +5,13 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from msgspec import structs
 
+from contracts.messages.frames import EVENT_FRAME, decode_event_frame
+from ewallet.backup.file import Backup
 from ewallet.cli.main import main
 from ewallet.cli.operator.backup import new_backup
-from tests.ewallet.backup.backup_world import backup_of, history
+from tests.ewallet.backup.backup_world import backup_of, end_of, history, sealed
 
 
 @pytest.fixture
@@ -33,6 +36,19 @@ def test_a_damaged_file_is_refused_and_nothing_is_written(file: Path, tmp_path: 
     code, said = run("restore", file, "--data-dir", target)
     assert (code, "damaged or cut off" in said) == (os.EX_CONFIG, True), said
     assert not target.exists()
+
+
+@pytest.mark.parametrize("place", [1, -1], ids=["an early frame", "the last frame"])
+def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_refused(file: Path, place: int) -> None:
+    frames = list(Backup(file).frames())
+    end, at = end_of(frames), [at for at, (party, _) in enumerate(frames) if party == 1][place]
+    frame = decode_event_frame(frames[at][1])
+    frames[at] = 1, EVENT_FRAME.encode(structs.replace(frame, command_sequence=12_345))
+    file.write_bytes(sealed(frames, end))
+    code, said = run("restore", file, "--check")
+    sequence = frame.first_sequence + frame.count - 1
+    assert f"the hash chain of Partition 1 is broken at sequence {sequence}:" in said
+    assert code == os.EX_CONFIG
 
 
 def test_a_backup_replaces_no_file(file: Path, unused_tcp_port: int) -> None:

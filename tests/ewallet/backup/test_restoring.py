@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -12,6 +13,8 @@ from broker.memory.broker import MemoryBroker
 from broker.nats.broker import NatsBroker
 from broker.port import Broker, BrokerFault, BrokerUnfit, Disconnected
 from broker.slot_map import provide_slot_map, read_slot_map
+from broker.witness import Witness, witness_path
+from contracts.chain import tip_after
 from contracts.parties import COORDINATOR, parties
 from contracts.partitioning import SlotMap
 from contracts.subjects import journal_stream, journal_subject
@@ -50,7 +53,7 @@ async def _store(broker: Broker, written: Frames) -> None:
 
 async def _taken(broker: Broker, path: Path) -> Backup:
     with path.open("wb") as file:
-        end = await take_backup(broker, SLOTS, BackupWriter(file, HEADER))
+        end = await take_backup(broker, SLOTS, BackupWriter(file, HEADER), path.parent)
     backup = Backup(path)
     assert backup.end == end
     return backup
@@ -115,6 +118,19 @@ async def test_journals_that_contradict_each_other_give_no_backup(
     broker = await memory()
     await _store(broker, [frame for frame in world.written if frame not in lost])
     with pytest.raises(Unfit, match="contradict each other"):
+        await _taken(broker, tmp_path / "a.backup")
+
+
+async def test_a_journal_that_ends_before_the_high_water_mark_gives_no_backup(
+    memory: Connect, tmp_path: Path
+) -> None:
+    written, broker = history(9).written, await memory()
+    await _store(broker, written[:-1])
+    party, lost = written[-1]
+    tip, end = tip_after(lost), await broker.last_sequence(journal_stream(party))
+    with closing(Witness(witness_path(tmp_path, party, "writer-2"))) as witness:
+        witness.record(tip.sequence, tip.hash, end + 1)
+    with pytest.raises(Unfit, match=f"held events up to sequence {tip.sequence}"):
         await _taken(broker, tmp_path / "a.backup")
 
 

@@ -3,9 +3,7 @@
 import asyncio
 import re
 import shutil
-import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -25,14 +23,6 @@ CLIENTS: Final = 4
 AT_ONCE: Final = 500
 
 
-@pytest.fixture
-def disks(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
-    """Two folders on different disks."""
-    with tempfile.TemporaryDirectory(dir="/dev/shm") as other:
-        (tmp_path / "archive").mkdir()
-        yield tmp_path / "archive", Path(other)
-
-
 async def test_a_wallet_lives_on_with_a_short_journal_and_an_archive(
     stack: Stack, disks: tuple[Path, Path], tmp_path: Path
 ) -> None:
@@ -43,10 +33,10 @@ async def test_a_wallet_lives_on_with_a_short_journal_and_an_archive(
         for account_id in ("a", "b"):
             await client.open_account(account_id, "USD", overdraft_limit="1000000.00")
         paying = asyncio.create_task(_pay(client))
-        (part,) = await asyncio.to_thread(_await_parts, second, 1)
+        (part,) = await asyncio.to_thread(await_parts, second, 1)
         stack.kill("writer")  # while it shortens the journal, or right after
         await paying
-        await asyncio.to_thread(_await_parts, second, 2)
+        await asyncio.to_thread(await_parts, second, 2)
     stack.kill_everything()
 
     shutil.rmtree(stack.data / "history")  # as on new disks: writer and reader read everything
@@ -71,7 +61,7 @@ async def test_a_wallet_lives_on_with_a_short_journal_and_an_archive(
     restored = Stack(tmp_path / "restored", **archive)
     try:
         await _check(restored.start())
-        await asyncio.to_thread(_await_parts, second, 3)  # beside those of the first wallet
+        await asyncio.to_thread(await_parts, second, 3)  # beside those of the first wallet
     finally:
         restored.end()
 
@@ -97,7 +87,7 @@ def _transfer(number: int) -> dict[str, str]:
     }
 
 
-def _await_parts(folder: Path, count: int) -> list[Path]:
+def await_parts(folder: Path, count: int) -> list[Path]:
     """Return the parts in a folder when there are `count` of them."""
     deadline = time.monotonic() + STALL_S_MAX
     while len(parts := list(folder.glob("*/*[0-9]"))) < count:

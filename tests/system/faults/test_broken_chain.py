@@ -1,0 +1,119 @@
+"""An archived part is changed or misplaced, with valid checksums: every program says so."""
+
+import asyncio
+import os
+import re
+import shutil
+import time
+from pathlib import Path
+from typing import Final
+
+import aiohttp
+import pytest
+from msgspec import structs
+
+from broker.archive import Archive
+from contracts.messages.frames import EVENT_FRAME, decode_event_frame
+from contracts.partitioning import SlotMap
+from ewallet_client import AsyncWalletClient
+from tests.system.bank import PATIENT, STALL_S_MAX
+from tests.system.commands import run
+from tests.system.embedded_stack import Stack
+from tests.system.faults.test_damage import missing
+from tests.system.faults.test_shortened_journals import REFERENCE, await_parts
+
+pytestmark = [pytest.mark.server, pytest.mark.faults]
+
+TRANSFERS: Final = 18_000
+"""Enough for one archived part."""
+AT_ONCE: Final = 500
+ACCOUNTS: Final = [
+    [name for name in "abcdefgh" if SlotMap(2).partition_of(name) == partition][:2]
+    for partition in range(2)
+]
+"""A payer and a payee in each partition."""
+
+
+async def test_no_program_reads_past_a_changed_or_misplaced_part(
+    stack: Stack, disks: tuple[Path, Path], tmp_path: Path
+) -> None:
+    archive = {"EWALLET_ARCHIVE": ":".join(map(str, disks)), "EWALLET_JOURNAL_KEEP": "1MB"}
+    stack.configure(**archive, EWALLET_PARTITIONS="2", EWALLET_SNAPSHOT_EVENTS="300").start()
+    async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
+        await asyncio.gather(*(pay(client, *accounts) for accounts in ACCOUNTS))
+    ours, theirs = sorted(await asyncio.to_thread(await_parts, disks[1], 2))
+    copies, sound = [disk / ours.relative_to(disks[1]) for disk in disks], ours.read_bytes()
+    await asyncio.to_thread(await_deletions, stack)
+
+    sequence = change_an_amount(Archive(disks), copies)
+    broken = f"Partition 0: the hash chain of the journal EVT_0 is broken at sequence {sequence}:"
+    commands = [
+        ("backup", tmp_path / "wallet.backup"),
+        ("follow", "--from-start", "--until-now"),
+        ("sql", "from accounts"),
+    ]
+    for command in commands:
+        ended = await asyncio.to_thread(run, *command, "--data-dir", stack.data, **archive)
+        assert (ended.returncode, broken in ended.stderr) == (os.EX_CONFIG, True), ended.stderr
+        assert '"amount":"0.01"' not in ended.stdout
+    assert not (tmp_path / "wallet.backup").exists()
+    stack.stop()
+    await check_refused(stack, broken)
+
+    copies[0].unlink()
+    shutil.copy(theirs, copies[1])
+    await check_refused(stack, "Partition 0: its journal is unreadable from stream sequence 1 on")
+
+    copies[1].write_bytes(sound)  # and nothing else has to be repaired
+    async with AsyncWalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
+        assert (await client.account(ACCOUNTS[0][1]))["balance"] == f"{TRANSFERS}.00"
+
+
+async def pay(client: AsyncWalletClient, payer: str, payee: str) -> None:
+    for account_id in (payer, payee):
+        await client.open_account(account_id, "USD", overdraft_limit="1000000.00")
+    await client.transfer(payer, payee, "1.00", "USD", "t0")
+    terms = {"from_account_id": payer, "to_account_id": payee, "amount": "1.00", "currency": "USD"}
+    for first in range(1, TRANSFERS, AT_ONCE):
+        numbers = range(first, min(first + AT_ONCE, TRANSFERS))
+        batch = ({**terms, "transaction_id": f"t{n}", "reference": REFERENCE} for n in numbers)
+        async for outcome in client.transfer_many(batch):
+            assert outcome["status"] == "completed"
+
+
+def await_deletions(stack: Stack) -> None:
+    """Return when NATS no longer has the first part of either partition."""
+    deadline, log = time.monotonic() + STALL_S_MAX, stack.data / "logs" / "writer.log"
+    while log.read_text().count("is archived up to") < len(ACCOUNTS):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def change_an_amount(archive: Archive, copies: list[Path]) -> int:
+    """Change the first transfer in both copies of a part, and return its sequence."""
+    journal = copies[0].parent.name
+    messages = list(archive.messages(journal, 1))
+    frames = (decode_event_frame(message.data) for message in messages)
+    at, frame = next(each for each in enumerate(frames) if hasattr(each[1].events[0], "reference"))
+    changed = structs.replace(frame, events=[structs.replace(frame.events[0], amount_minor=1)])
+    messages[at] = structs.replace(messages[at], data=EVENT_FRAME.encode(changed))
+    for folder, copy in zip(archive.folders, copies, strict=True):
+        copy.unlink()
+        archive.store(folder, journal, messages)
+    return frame.first_sequence
+
+
+async def check_refused(stack: Stack, reason: str) -> None:
+    """Start as on a new machine. Writer and reader must refuse partition 0, and serve the other."""
+    for folder in ("history", "witness", "logs"):
+        shutil.rmtree(stack.data / folder)
+    async with aiohttp.ClientSession(stack.start().url, headers=PATIENT) as session:
+        while ("partition.0", "refused") not in (await missing(session) or []):
+            pass
+        async with session.get(f"/wallet/accounts/{ACCOUNTS[1][1]}") as response:
+            assert (await response.json())["balance"] == f"{TRANSFERS}.00"
+    stack.stop()
+    for role in ("writer", "reader"):
+        log = (stack.data / "logs" / f"{role}.log").read_text()
+        assert reason in log
+        assert not re.search(r"Partition 0: epoch \d+ opened", log)
