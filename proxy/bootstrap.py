@@ -12,6 +12,7 @@ from contracts.subjects import status_subject
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.keys import read_keys
+from proxy.access.quota import Limits
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
@@ -56,7 +57,7 @@ async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None
         # If it listens on a name, clients use that name.
         hosts=(settings.host, *settings.hosts),
         authenticator=authenticator,
-        callers=Callers(settings.requests_per_s),
+        callers=Callers(Limits(requests_per_s=settings.requests_per_s)),
         idle_timeout_s=settings.idle_timeout_s,
     )
     allow_files(app.connections_max + HANDSHAKES_MAX)

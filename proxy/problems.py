@@ -57,12 +57,14 @@ class Problem(Exception):
         *,
         errors: list[FieldProblem] | None = None,
         headers: Iterable[tuple[str, str]] = (),
+        retry_after_s: int = RETRY_AFTER_S,
     ) -> None:
         """`detail` replaces that of the kind. `errors` are those of single fields."""
         self.kind = kind
         self.detail = detail or kind.detail
         self.errors = errors or []
         self.headers = headers
+        self.retry_after_s = retry_after_s
         super().__init__(self.detail)
 
 
@@ -334,7 +336,8 @@ NO_ANSWER: Final = ProblemKind(
 TOO_MANY_REQUESTS: Final = ProblemKind(
     "too_many_requests",
     429,
-    "You have sent more requests than one caller may, and nothing was done. Retry in a second.",
+    "You have exceeded the quota of one caller, and nothing was done. Wait for the seconds in the"
+    " Retry-After header, and send the request again.",
 )
 TOO_MANY_CONNECTIONS: Final = ProblemKind(
     "too_many_connections",

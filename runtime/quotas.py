@@ -19,25 +19,26 @@ class Rate:
 
     def __init__(self, per_s: int) -> None:
         self._per_s = per_s
-        self._pause_s = 1 / per_s
-        self._most_s = BURST_S + self._pause_s / 2  # half a request more, against rounding
         self._full_at: dict[str | None, float] = {}
         self._forget_at = _FORGET_AT
 
-    def acquire(self, caller: str | None, now_s: float, count: int = 1) -> int | None:
-        """Count requests of a caller. Return how many it may still send; None: too many already.
+    def remaining(self, caller: str | None, now_s: float) -> int:
+        """Return how many requests a caller may send now."""
+        return max(0, int(self._tokens(caller, now_s)))
 
-        A caller may go over its limit once, and then waits longer.
-        """
-        missing_s = self._full_at.get(caller, now_s) - now_s
-        missing_s = self._pause_s if missing_s < 0 else missing_s + self._pause_s
-        left = int((BURST_S - missing_s) * self._per_s + 0.5)
-        if missing_s > self._most_s:
-            return None
-        self._full_at[caller] = now_s + missing_s + (count - 1) * self._pause_s
+    def wait_s(self, caller: str | None, now_s: float) -> float:
+        """Return the time until a caller may send a request; 0 if it may now."""
+        return max(0, (1 - self._tokens(caller, now_s)) / self._per_s)
+
+    def charge(self, caller: str | None, now_s: float, count: int) -> None:
+        """Take tokens from a caller's bucket. It may go into debt, and then waits longer."""
+        self._full_at[caller] = max(self._full_at.get(caller, now_s), now_s) + count / self._per_s
         if len(self._full_at) >= self._forget_at:
             self._forget_full(now_s)
-        return left
+
+    def _tokens(self, caller: str | None, now_s: float) -> float:
+        missing_s = max(0, self._full_at.get(caller, now_s) - now_s)
+        return (BURST_S - missing_s) * self._per_s + 0.5  # half a token more, against rounding
 
     def _forget_full(self, now_s: float) -> None:
         self._full_at = {name: at for name, at in self._full_at.items() if at > now_s}

@@ -11,22 +11,14 @@ from contracts.coordination import Coordination
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Identity
+from proxy.access.quota import Quota
 from proxy.answers.pace import PaceMeter
 from proxy.gateway.gateway import Gateway
 from proxy.live.watches import Watches
 from proxy.live.websocket import WebSocketListener
 from proxy.requests.examination import Values
 from proxy.requests.fields import CHOICES_DEFAULT
-from runtime.quotas import Shares
 from runtime.wall_clock import unix_ms
-
-
-class Capacity:
-    """Room for lists of one kind. One caller gets half of it."""
-
-    def __init__(self, count: int) -> None:
-        self.free = asyncio.Semaphore(count)
-        self.shares = Shares(count // 2)
 
 
 class App(Struct, eq=False):
@@ -40,7 +32,7 @@ class App(Struct, eq=False):
     hosts: Collection[str] = ()
     """Host names of the wallet."""
     authenticator: Authenticator = field(default_factory=partial(Authenticator, is_off=True))
-    callers: Callers = field(default_factory=partial(Callers, 0))
+    callers: Callers = field(default_factory=Callers)
     connections_max: int = 12_000
     idle_timeout_s: float = 75.0
     """Longest time from connecting, or from the last answer, to the end of the next head."""
@@ -49,21 +41,14 @@ class App(Struct, eq=False):
     now_ms: Callable[[], int] = unix_ms
     """The clock, Unix ms."""
     meter: PaceMeter = field(default_factory=PaceMeter)
-    json_lists: Capacity = field(default_factory=partial(Capacity, 16))
+    json_lists: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 16))
     """Lists of transfers that are read and carried out. Each takes up to 20 MB of memory."""
-    arrow_lists: Capacity = field(default_factory=partial(Capacity, 4))
+    arrow_lists: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
     """The same for Arrow streams, which take up to 80 MB."""
     watching: set[WebSocketListener] = field(default_factory=set)
     """Clients that watch accounts."""
     is_ending: bool = False
     """Whether the process is stopping. Each connection then closes after its next answer."""
-    turns: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 8))
-    """Limits how much of a possible flood is handled in one pass of the event loop."""
-
-    async def wait_for_turn(self) -> None:
-        """Let transfers go first. Each needs several passes, so no pass may take long."""
-        async with self.turns:
-            await asyncio.sleep(0)
 
 
 class Request(Struct, frozen=True):
@@ -73,3 +58,4 @@ class Request(Struct, frozen=True):
     values: Values
     """Valid parameters of the path and the query."""
     identity: Identity
+    quota: Quota

@@ -53,23 +53,26 @@ async def submit_list(app: App, request: Request, coordination: Coordination) ->
 
     If there are many requests, it waits for its turn before its body is read.
     """
-    caller = request.identity.name
+    quota = request.quota
     is_arrow = is_declared(request.http, ARROW)
-    capacity = app.arrow_lists if is_arrow else app.json_lists
-    if not capacity.shares.acquire(caller):
+    share = quota.arrow_batches if is_arrow else quota.json_batches
+    if not share.try_acquire():
         raise Problem(
             TOO_MANY_REQUESTS,
-            f"This server already works on {capacity.shares.most} lists of transfers for you, and"
-            " nothing was done. Send the next one when one of them is answered.",
+            f"You have {share.limit} batches in flight on this server, which is the limit for one"
+            " caller. Nothing was done. Retry when one of them has completed.",
         )
     try:
-        async with capacity.free:
+        async with app.arrow_lists if is_arrow else app.json_lists:
             given = await (_read_arrow if is_arrow else _read_json)(app, request, coordination)
-            app.callers.charge(caller, given.size - 1)
             wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
-            return given.answer(await app.gateway.submit_all(given.valid, wait_ms=wait_ms))
+            result = await app.gateway.submit_all(given.valid, wait_ms=wait_ms)
+            # Replays are free, or a client that resumes a long file would spend its whole limit
+            # on the part that is already paid. The request itself has been counted.
+            quota.charge(given.size - int(np.count_nonzero(result.replayed)) - 1)
+            return given.answer(result)
     finally:
-        capacity.shares.release(caller)
+        share.release()
 
 
 async def _read_json(app: App, request: Request, coordination: Coordination) -> _Given:

@@ -1,15 +1,26 @@
-"""A client's connection: aiohttp's protocol, which answers faults with problem documents."""
+"""A client's connection: aiohttp's protocol, with quotas, half-close and problem documents.
 
+This is the only module that uses a private attribute of aiohttp, `_request_count`.
+"""
+
+import asyncio
 from http import HTTPStatus
 from typing import Any, Final
 
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
+from proxy.access.quota import Quota
 from proxy.http.app import App
 from proxy.http.responses import WholeResponse, problem_response
 from proxy.live.websocket import WebSocketListener
-from proxy.problems import HEAD_TOO_LARGE, INTERNAL_ERROR, MALFORMED_HTTP, Problem
+from proxy.problems import (
+    HEAD_TOO_LARGE,
+    INTERNAL_ERROR,
+    MALFORMED_HTTP,
+    TOO_MANY_REQUESTS,
+    Problem,
+)
 
 _LAST: Final = {MALFORMED_HTTP, HEAD_TOO_LARGE, INTERNAL_ERROR}
 """After these problems the connection closes, because the next request can't be found."""
@@ -18,18 +29,81 @@ _LAST: Final = {MALFORMED_HTTP, HEAD_TOO_LARGE, INTERNAL_ERROR}
 class Connection(web.RequestHandler):
     """A connection. It belongs to the caller that sent the last valid request on it."""
 
-    __slots__ = ("app", "caller", "is_new", "listener", "rate_lines")
+    __slots__ = (
+        "_is_half_closed",
+        "_metered",
+        "_quota",
+        "_request",
+        "_responses",
+        "_task",
+        "app",
+        "listener",
+    )
 
     def __init__(self, server: web.Server, app: App, **options: Any) -> None:
         super().__init__(server, **options)
         self.app = app
         self.listener: WebSocketListener | None = None
         """The client that watches accounts over this connection."""
-        self.caller: str | None = None
-        self.is_new = True
-        """Whether no request over it was let in yet."""
-        self.rate_lines = b""
-        """Header lines that tell the client its rate. The next answer has them."""
+        self._quota: Quota | None = None
+        """The quota that this connection counts against; None before the first valid request."""
+        self._metered: Quota | None = None
+        """The quota whose rate limit the next response reports."""
+        self._request: web.BaseRequest | None = None
+        """The request that is being handled."""
+        self._task: asyncio.Task[None] | None = None
+        self._responses = 0
+        self._is_half_closed = False
+
+    def begin(self, request: web.BaseRequest) -> None:
+        """Note the request that is handled next."""
+        self._request, self._task = request, request.task
+        if self._is_half_closed and self._awaits_body():
+            self.force_close()
+
+    def admit(self, caller: str | None) -> Quota:
+        """Count a request of a caller, and return its quota. Raise Problem if it is used up."""
+        quota = self._quota
+        if quota is None or quota.name != caller:
+            quota = self.app.callers.quota_of(caller)
+            if self.transport is not None:  # the client may have left while its key was checked
+                self._hand_over(quota)
+        self._metered = quota
+        quota.check_rate()
+        return quota
+
+    def _hand_over(self, quota: Quota) -> None:
+        if not quota.connections.try_acquire():
+            raise Problem(
+                TOO_MANY_REQUESTS,
+                f"You have {quota.connections.limit:,} connections to this server, which is the"
+                " limit for one caller. Nothing was done. Close some, or send several requests on"
+                " each connection.",
+            )
+        self._release_quota()
+        self._quota = quota
+        self.app.callers.newcomers.pop(self, None)
+
+    def _release_quota(self) -> None:
+        if self._quota is not None:
+            self._quota.connections.release()
+            self._quota = None
+
+    def eof_received(self) -> bool:  # type: ignore[override]  # as asyncio.Protocol allows
+        """Stay open if the client has stopped sending but still waits for responses.
+
+        The event loop's TLS transport doesn't support half-close, and closes in any case.
+        """
+        is_plain_http = self.listener is None and self.ssl_context is None
+        self._is_half_closed = is_plain_http and self._unanswered() > 0 and not self._awaits_body()
+        return self._is_half_closed
+
+    def _unanswered(self) -> int:
+        """Return how many requests have arrived and have no response yet, pipelined ones too."""
+        return self._request_count - self._responses
+
+    def _awaits_body(self) -> bool:
+        return self._request is not None and not self._request.content.is_eof()
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
@@ -37,10 +111,14 @@ class Connection(web.RequestHandler):
         """Send an answer. If the server is stopping, it is the last one of its connection."""
         if self.app.is_ending:
             resp.force_close()
-        if self.rate_lines and isinstance(resp, WholeResponse):
-            resp.add_lines(self.rate_lines)
-            self.rate_lines = b""
-        return await super().finish_response(request, resp, start_time)
+        if self._metered is not None and isinstance(resp, WholeResponse):
+            resp.add_lines(self._metered.rate_headers())
+        self._request = self._task = self._metered = None
+        finished = await super().finish_response(request, resp, start_time)
+        self._responses += 1
+        if self._is_half_closed and not self._unanswered():
+            self.close()
+        return finished
 
     def pause_writing(self) -> None:
         """Pause the listener, because the client does not read fast enough."""
@@ -56,11 +134,15 @@ class Connection(web.RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel a read whose client has left. Requests that change the wallet are completed."""
-        request, task = self._current_request, self._task_handler
         super().connection_lost(exc)
-        if self.listener is not None:
+        request, task = self._request, self._task
+        if task is not None and self.listener is not None:
             self.listener.close()
-        elif task is not None and request is not None and request.method == "GET":
+            # Transfers that have already arrived are still made, and may have to wait for that.
+            task.add_done_callback(lambda _: self._release_quota())
+            return
+        self._release_quota()
+        if task is not None and request is not None and request.method == "GET":
             task.cancel()
 
     def handle_error(

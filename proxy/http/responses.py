@@ -15,7 +15,7 @@ from wsgiref.handlers import format_date_time
 import orjson
 from aiohttp import HttpVersion10, web
 
-from proxy.problems import RETRY_AFTER_S, Problem, document
+from proxy.problems import Problem, document
 
 JSON: Final = "application/json"
 JSON_LINES: Final = "application/x-ndjson"
@@ -71,6 +71,16 @@ class WholeResponse(web.StreamResponse):
         lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
         self._head = _beginning(status, content_type, cache_control) + lines.encode("ascii")
         self._content = body
+        self._reuses_connection = True
+
+    @property
+    def keep_alive(self) -> bool:
+        """Whether the connection stays open after this response."""
+        return self._reuses_connection
+
+    def force_close(self) -> None:
+        """Close the connection after this response."""
+        self._reuses_connection = False
 
     def add_lines(self, lines: bytes) -> None:
         """Add header lines, each with its line end."""
@@ -82,10 +92,10 @@ class WholeResponse(web.StreamResponse):
         If the request's body has not arrived in full, the connection closes after the answer.
         aiohttp then reads the rest only to let the client see this answer.
         """
-        if self._keep_alive is None:
-            self._keep_alive = request.keep_alive and request.content.is_eof()
+        if not (request.keep_alive and request.content.is_eof()):
+            self.force_close()
         connection = b""
-        if not self._keep_alive:
+        if not self._reuses_connection:
             connection = b"Connection: close\r\n"
         elif request.version == HttpVersion10:
             connection = b"Connection: keep-alive\r\n"
@@ -131,7 +141,7 @@ def problem_response(problem: Problem) -> WholeResponse:
     """Answer with a problem document."""
     status, headers = problem.kind.status, [*problem.headers]
     if status in RETRIED:
-        headers.append(("Retry-After", str(RETRY_AFTER_S)))
+        headers.append(("Retry-After", str(problem.retry_after_s)))
     if status == HTTPStatus.UNAUTHORIZED:
         headers.append(("WWW-Authenticate", "Bearer"))
     return WholeResponse(status, PROBLEM_JSON, orjson.dumps(document(problem)), headers)

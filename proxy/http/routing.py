@@ -51,16 +51,27 @@ class Routes:
 
         Requests without a known client, and refused ones, let others go first.
         """
+        connection, anonymous = request.protocol, self._app.callers.anonymous
+        assert isinstance(connection, Connection)
+        connection.begin(request)
         try:
-            call, checked = await self._check(request)
+            call, checked = await self._check(request, connection)
         except Problem:
-            await self._app.wait_for_turn()
+            await anonymous.wait_for_turn()
             raise
         if call.scope is None:
-            await self._app.wait_for_turn()
-        return await call.handler(self._app, checked)
+            await anonymous.wait_for_turn()
+        if call.is_websocket:
+            return await call.handler(self._app, checked)
+        await checked.quota.acquire_request()
+        try:
+            return await call.handler(self._app, checked)
+        finally:
+            checked.quota.requests.release()
 
-    async def _check(self, request: web.BaseRequest) -> tuple[Call, Request]:
+    async def _check(
+        self, request: web.BaseRequest, connection: Connection
+    ) -> tuple[Call, Request]:
         """Return the call of a request, and the request with its client and parameters.
 
         Raise Problem if it has no call, or if its client may not make it.
@@ -75,13 +86,11 @@ class Routes:
             raise Problem(METHOD_NOT_ALLOWED, headers=[("Allow", ", ".join(sorted(methods)))])
         call = methods[request.method]
         identity = await app.authenticator.authorize(request, call.scope)
-        if call.scope is not None:
-            assert isinstance(request.protocol, Connection)
-            app.callers.let_in(request.protocol, identity.name)
+        quota = app.callers.anonymous if call.scope is None else connection.admit(identity.name)
         values, errors = examine(call.parameters, given) if given else _defaults(call.parameters)
         if errors:
             raise Problem(INVALID_REQUEST, errors=errors)
-        return call, Request(request, values, identity)
+        return call, Request(request, values, identity, quota)
 
     def _find(self, request: web.BaseRequest) -> tuple[dict[str, Call], Pairs]:
         """Return the methods of an address, and all parameters in it. Raise Problem."""

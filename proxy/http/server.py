@@ -89,21 +89,19 @@ class HttpServer(web.Server):
         One too many takes the place of one without a valid request, or gets a 503 and is closed.
         """
         super().connection_made(handler, transport)
-        assert isinstance(handler, Connection)
         self._open_connections += 1
         is_full = self._open_connections > self._app.connections_max
         if is_full and not self._app.callers.make_room():
             transport.write(problem_response(Problem(TOO_MANY_CONNECTIONS)).parting_bytes())
             transport.close()
-        self._app.callers.add(handler)
+        self._app.callers.newcomers[handler] = None
 
     def connection_lost(
         self, handler: web.RequestHandler, exc: BaseException | None = None
     ) -> None:
         """Forget a closed connection."""
         super().connection_lost(handler, exc)
-        assert isinstance(handler, Connection)
-        self._app.callers.remove(handler)
+        self._app.callers.newcomers.pop(handler, None)
         self._open_connections -= 1
         if not self._open_connections:
             self._all_closed.set()

@@ -77,7 +77,7 @@ class ClientOutbox:
         self._transport = transport
         self._on_stuck = on_stuck
         self._loop = asyncio.get_running_loop()
-        self._is_closed = False
+        self.is_closed = False
         self._has_room = asyncio.Event()
         self._has_room.set()
         self._waiting: deque[tuple[News, bool]] = deque()
@@ -107,7 +107,7 @@ class ClientOutbox:
 
     def send(self, data: bytes) -> None:
         """Send bytes at once, ahead of waiting news."""
-        if not self._is_closed:
+        if not self.is_closed:
             self._transport.write(data)
 
     async def wait_for_room(self) -> None:
@@ -124,7 +124,7 @@ class ClientOutbox:
 
     def pause(self) -> None:
         """Stop writing news, because the buffer is full."""
-        if not self._is_closed:
+        if not self.is_closed:
             self._has_room.clear()
             self._check_later()
 
@@ -138,7 +138,7 @@ class ClientOutbox:
 
     def close(self) -> None:
         """Send nothing more."""
-        self._is_closed = True
+        self.is_closed = True
         self._waiting.clear()
         self._stop_checking()
         self._has_room.set()

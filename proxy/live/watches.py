@@ -18,10 +18,10 @@ from contracts.messages.queries import Answer, ChangesAnswer, ChangesQuery, NotF
 from contracts.partitioning import SlotMap
 from contracts.subjects import change_subject, listen_subject
 from proxy.access.identity import Identity
+from proxy.access.quota import Quota
 from proxy.live.feed import Delivery, Feed, OpenGap
 from proxy.live.outbox import News
 from proxy.problems import NO_ROOM_TO_WATCH, Problem
-from runtime.quotas import Shares
 
 _log = logging.getLogger(__name__)
 
@@ -39,6 +39,7 @@ class Listener(Hashable, Protocol):
     """A connection that watches accounts."""
 
     identity: Identity
+    quota: Quota
 
     def tell(self, news: News) -> None:
         """Send news without waiting. After an error the account is no longer watched."""
@@ -56,7 +57,6 @@ class Watches:
         self._slots = slots
         self._ask_reader = ask
         self._count = 0
-        self._shares = Shares(WATCHES_MAX // 2)
         self._feeds: dict[int, Feed[Listener]] = {}
         """The feeds of partitions with watched accounts, by partition."""
         self._new_feeds: asyncio.Queue[Feed[Listener]] = asyncio.Queue()
@@ -67,7 +67,7 @@ class Watches:
 
         With a sequence, the listener first gets all changes after it.
         """
-        if self._count >= WATCHES_MAX or not self._shares.acquire(listener.identity.name):
+        if self._count >= WATCHES_MAX or not listener.quota.watches.try_acquire():
             raise Problem(NO_ROOM_TO_WATCH)
         self._count += 1
         partition = self._slots.partition_of(account_id)
@@ -157,4 +157,4 @@ class Watches:
 
     def _forget(self, listener: Listener) -> None:
         self._count -= 1
-        self._shares.release(listener.identity.name)
+        listener.quota.watches.release()

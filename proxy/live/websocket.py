@@ -13,6 +13,7 @@ import orjson
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from proxy.access.identity import Identity
+from proxy.access.quota import Quota
 from proxy.answers.outcomes import TransferOutcome
 from proxy.live.messages import LiveMessage, Pong, Unsubscribed, live_error
 from proxy.live.outbox import ClientOutbox, News, websocket_frame
@@ -31,10 +32,6 @@ CONNECTION_ACCOUNTS_MAX: Final = 1_000
 
 CONNECTION_TRANSFERS_MAX: Final = 256
 """Transfers of one connection that may be in flight. Then no further message is read."""
-
-BEGUN_PER_S: Final = 2_000
-"""Accounts that one connection may begin to watch in a second. Each costs this process and a reader
-as much as a request."""
 
 HEARTBEAT_S: Final = 20.0
 """Interval of pings. A client that does not answer within half of it is disconnected."""
@@ -56,13 +53,14 @@ class WebSocketListener:
         transport: asyncio.WriteTransport,
         watches: Watches,
         identity: Identity,
+        quota: Quota,
         make_transfer: Callable[[bytes, Identity], Awaitable[TransferOutcome]],
-        wait_for_turn: Callable[[], Awaitable[None]],
     ) -> None:
         self.identity = identity
+        self.quota = quota
         self._watches = watches
         self._make_transfer = make_transfer
-        self._wait_for_turn = wait_for_turn
+        self._subscribing = quota.subscription_lock()
         self._transfers: set[asyncio.Task[None]] = set()
         """One for each transfer without an outcome."""
         self._room = asyncio.Semaphore(CONNECTION_TRANSFERS_MAX)
@@ -79,26 +77,34 @@ class WebSocketListener:
         """Carry out the client's messages until either side closes the connection."""
         try:
             async for message in websocket:
-                begun = 0
                 if message.type is not WSMsgType.TEXT:
                     self._refuse(Problem(INVALID_REQUEST, "The message is binary. Send JSON text."))
                 elif has_transfer(message.data):
                     await self._begin_transfer(message.data)
                 else:
-                    try:
-                        begun = self.receive(message.data)
-                    except Problem as problem:
-                        self._refuse(problem)
+                    await self._receive_paced(message.data)
                 await self.outbox.wait_for_room()
-                await self._wait_for_turn()  # thousands of messages may have arrived at once
-                if begun:
-                    await asyncio.sleep(begun / BEGUN_PER_S)
+                await self.quota.wait_for_turn()  # thousands of messages may have arrived at once
         finally:
             self.close()
 
+    async def _receive_paced(self, text: str) -> None:
+        """Carry out a message that has no transfer. The caller's connections take turns."""
+        async with self._subscribing:
+            if self.outbox.is_closed:
+                return
+            try:
+                begun = self.receive(text)
+            except Problem as problem:
+                self._refuse(problem)
+                return
+            if begun:
+                await asyncio.sleep(begun / self.quota.limits.subscriptions_per_s)
+
     async def _begin_transfer(self, text: str) -> None:
-        """Make a transfer while further messages are read."""
+        """Start a transfer. Backpressure: while too many are in flight, no message is read."""
         await self._room.acquire()
+        await self.quota.requests.acquire()
         task = asyncio.create_task(self._transfer(text.encode()))
         self._transfers.add(task)
         task.add_done_callback(self._transfers.discard)
@@ -108,6 +114,7 @@ class WebSocketListener:
             outcome = await self._make_transfer(message, self.identity)
             self._say({"type": "outcome", **outcome})
         finally:
+            self.quota.requests.release()
             self._room.release()
 
     def receive(self, text: str) -> int:

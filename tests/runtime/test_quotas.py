@@ -7,6 +7,14 @@ from runtime.quotas import BURST_S, Rate, Shares
 FULL = 2 * BURST_S
 
 
+def request(rate: Rate, caller: str, now_s: float) -> int | None:
+    """Send a request if the caller may. Return how many it has left, None if it may not."""
+    if rate.wait_s(caller, now_s):
+        return None
+    rate.charge(caller, now_s, 1)
+    return rate.remaining(caller, now_s)
+
+
 @pytest.mark.parametrize(
     ("passed_s", "left"),
     [
@@ -20,22 +28,31 @@ FULL = 2 * BURST_S
 def test_an_empty_bucket_refills_with_time(passed_s: float, left: list[int | None]) -> None:
     """Two requests a second, and never more than a burst."""
     rate = Rate(2)
-    assert [rate.acquire("ann", 7.0) for _ in range(FULL)] == [*range(FULL - 1, -1, -1)]
-    assert [rate.acquire("ann", 7.0 + passed_s) for _ in left] == left
+    assert [request(rate, "ann", 7.0) for _ in range(FULL)] == [*range(FULL - 1, -1, -1)]
+    assert [request(rate, "ann", 7.0 + passed_s) for _ in left] == left
+
+
+@pytest.mark.parametrize("count", [FULL, FULL + 1, 4_001])
+def test_a_caller_in_debt_may_send_again_exactly_after_the_announced_wait(count: int) -> None:
+    rate = Rate(2)
+    rate.charge("ann", 7.0, count)
+    wait_s = rate.wait_s("ann", 7.0)
+    assert request(rate, "ann", 7.0 + wait_s - 0.01) is None
+    assert request(rate, "ann", 7.0 + wait_s) == 0
 
 
 def test_a_steady_caller_is_never_refused() -> None:
     rate = Rate(1_000)
-    assert all(rate.acquire("ann", 1e6 + number / 1_000) is not None for number in range(20_000))
+    assert all(request(rate, "ann", 1e6 + number / 1_000) is not None for number in range(20_000))
 
 
 def test_callers_have_buckets_of_their_own_which_are_forgotten_when_full() -> None:
     rate = Rate(1)
-    while rate.acquire("ann", 0.0) is not None:
+    while request(rate, "ann", 0.0) is not None:
         pass
     for number in range(5_000):
-        assert rate.acquire(f"caller {number}", number / 1_000) == BURST_S - 1
-    assert rate.acquire("ann", 0.0) is None
+        assert request(rate, f"caller {number}", number / 1_000) == BURST_S - 1
+    assert request(rate, "ann", 0.0) is None
     assert len(rate._full_at) < 4_000  # noqa: SLF001  # memory shows no other way
 
 

@@ -40,6 +40,8 @@ class Call(Struct, frozen=True):
     body: type[Struct] | None = None
     is_bulk: bool = False
     """Whether body and answer are lists: JSON arrays, lines of JSON, or Arrow streams."""
+    is_websocket: bool = False
+    """Whether its handler lasts as long as the connection, and so is not a request in flight."""
     headers: tuple[str, ...] = ()
     """Names of the request headers that it reads."""
     examples: Mapping[str, Mapping[str, str]] = {}

@@ -8,6 +8,7 @@ from aiohttp import hdrs, web
 from contracts.limits import WAIT_MS_DEFAULT
 from proxy.access.hosts import is_own_page
 from proxy.access.identity import Identity, Scope
+from proxy.access.quota import Quota
 from proxy.answers.outcomes import TransferOutcome, outcome_of, refusal_of
 from proxy.http.app import App, Request
 from proxy.http.calls.call import Call, CallGroup, Reply
@@ -51,9 +52,9 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
         return websocket
     connection = http.protocol
     assert isinstance(connection, Connection)
-    make_transfer = partial(_make_transfer, app)
+    make_transfer = partial(_make_transfer, app, request.quota)
     listener = WebSocketListener(
-        http.transport, app.watches, request.identity, make_transfer, app.wait_for_turn
+        http.transport, app.watches, request.identity, request.quota, make_transfer
     )
     connection.listener = listener
     app.watching.add(listener)
@@ -65,12 +66,14 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
     return websocket
 
 
-async def _make_transfer(app: App, message: bytes, identity: Identity) -> TransferOutcome:
+async def _make_transfer(
+    app: App, quota: Quota, message: bytes, identity: Identity
+) -> TransferOutcome:
     """Make the transfer in a message, and return its outcome."""
     if Scope.TRANSFER not in identity.scopes:
         return refusal_of(transaction_id_in(message), Problem(NOT_ALLOWED))
     try:
-        app.callers.charge(identity.name, 1)
+        quota.check_rate()
         transfer = parse_transfer_message(message, app.coordination, identity.caller)
         result = await app.gateway.submit(transfer, wait_ms=WAIT_MS_DEFAULT)
     except Problem as problem:
@@ -90,6 +93,7 @@ WATCHING: Final = CallGroup(
             "/wallet/subscribe",
             subscribe,
             Scope.READ,
+            is_websocket=True,
             replies=(
                 Reply(
                     101,

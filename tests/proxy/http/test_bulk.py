@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator
 from io import BytesIO
 from typing import TYPE_CHECKING, Any
@@ -12,11 +13,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from contracts.coordination import Coordination
 from contracts.limits import BULK_TRANSFERS_MAX
 from contracts.parties import COORDINATOR
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
+from proxy.access.quota import Limits
+from proxy.requests.bulk import parse_transfers
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import run_wallet
 from tests.proxy.world import turns
@@ -255,13 +259,27 @@ async def test_single_requests_go_on_while_bulk_requests_wait(wallet: Wallet) ->
     assert [*map(brief, others)] == [brief(first)] * 7
 
 
-async def test_a_bulk_request_counts_as_many_requests(open_wallet: Any) -> None:
-    async with open_wallet(callers=Callers(1)) as wallet:  # 5 in 5 s
-        items = [payment(f"t{number}") for number in range(3)]
-        assert len(await send(wallet, items)) == 3
-        assert len(await send(wallet, items[:1])) == 1
-        status, problem = await post(wallet, json.dumps(items[:2]).encode())
-        assert (status, json.loads(problem)["code"]) == (429, "too_many_requests")
+async def test_a_batch_counts_as_many_requests_and_retry_after_says_how_long_they_take(
+    open_wallet: Any,
+) -> None:
+    async with open_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:  # 5 in 5 s
+        items = [payment(f"t{number}") for number in range(1_005)]
+        assert len(await send(wallet, items)) == 1_005
+        async with wallet.client.post(PATH, json=items[:1]) as response:
+            assert (await response.json())["code"] == "too_many_requests"
+            assert 900 < int(response.headers["Retry-After"]) <= 1_001
+            assert re.fullmatch(r'"caller";r=0;t=\d{3,4}', response.headers["RateLimit"])
+
+
+async def test_replays_do_not_use_up_the_rate_limit(open_wallet: Any) -> None:
+    async with open_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:
+        items = [payment(f"t{number}") for number in range(1_000)]
+        body = json.dumps(items).encode()
+        earlier = parse_transfers(body, Coordination.CHOREOGRAPHY, None, is_lines=False)
+        await wallet.gateway.submit_all(earlier, wait_ms=60_000)
+        for _ in range(3):
+            assert all(each["replayed"] for each in await send(wallet, items))
+        assert len(await send(wallet, [payment("new")])) == 1
 
 
 async def test_one_client_can_not_keep_others_from_sending_lists() -> None:

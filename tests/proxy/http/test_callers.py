@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import re
-from types import SimpleNamespace
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from contracts.messages.commands import OpenAccount
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
+from proxy.access.quota import Limits
+from proxy.gateway.held import HeldRequests
 from tests.proxy.access.issuer import guarded_wallet, key_for
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import Wallet
 
 pytestmark = pytest.mark.server
+
+SUBSCRIBE = "/wallet/subscribe"
 
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -86,7 +91,7 @@ async def test_a_caller_with_too_many_requests_is_told_to_wait_and_others_go_on(
     keys: tuple[Authenticator, str, str],
 ) -> None:
     authenticator, ann, bob = keys
-    async with guarded_wallet(authenticator, callers=Callers(1)) as wallet:
+    async with guarded_wallet(authenticator, callers=Callers(Limits(requests_per_s=1))) as wallet:
         connection = await connect(wallet)
         first = await ask(connection, ann)
         assert b'RateLimit-Policy: "caller";q=5;w=5\r\nRateLimit: "caller";r=4;t=1\r\n' in first
@@ -108,18 +113,11 @@ async def test_without_a_limit_answers_do_not_speak_of_one(wallet: Wallet) -> No
     connection[1].close()
 
 
-def test_a_client_that_left_during_the_check_of_its_key_holds_nothing() -> None:
-    connection: Any = SimpleNamespace(transport=None, is_new=True, caller=None)
-    Callers(0).let_in(connection, "ann")
-    assert connection.is_new
-
-
 async def test_one_caller_gets_only_its_share_of_the_connections(
-    keys: tuple[Authenticator, str, str], monkeypatch: pytest.MonkeyPatch
+    keys: tuple[Authenticator, str, str],
 ) -> None:
-    monkeypatch.setattr("proxy.access.callers.CALLER_CONNECTIONS_MAX", 2)
     authenticator, ann, bob = keys
-    async with guarded_wallet(authenticator) as wallet:
+    async with guarded_wallet(authenticator, callers=Callers(Limits(connections=2))) as wallet:
         connections: list[Any] = [await connect(wallet) for _ in range(3)]
         for connection in connections[:2]:
             for _ in range(3):
@@ -130,3 +128,105 @@ async def test_one_caller_gets_only_its_share_of_the_connections(
         assert b"account_not_found" in await ask(connections[2], ann)
         for _, writer in connections:
             writer.close()
+
+
+def bearer(key: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {key}"}
+
+
+def payment(transaction_id: str) -> dict[str, str]:
+    accounts = {"from_account_id": "none", "to_account_id": "other"}
+    return accounts | {"amount": "1.00", "currency": "USD", "transaction_id": transaction_id}
+
+
+async def until_submitted(wallet: Wallet, count: int) -> None:
+    async with asyncio.timeout(60):
+        while wallet.gateway.submitted < count:
+            await wallet.get("/healthz")
+
+
+def test_a_caller_leaves_half_of_the_held_requests_of_any_partition() -> None:
+    held, lane = HeldRequests[None]("proxy", 4, 1), (0, 0, False)
+    for _ in range(2 * Limits().requests):
+        assert held.has_room(lane)
+        held.add(OpenAccount("a", "USD", 0), lane, None, now_ms=0, wait_ms=1)
+
+
+async def test_websockets_and_http_share_one_quota_of_requests_in_flight(
+    keys: tuple[Authenticator, str, str],
+) -> None:
+    authenticator, ann, bob = keys
+    async with (
+        guarded_wallet(authenticator, callers=Callers(Limits(requests=3))) as wallet,
+        AsyncExitStack() as stack,
+    ):
+        wallet.gateway.pause()
+        sockets = [
+            await stack.enter_async_context(
+                wallet.client.ws_connect(SUBSCRIBE, headers=bearer(ann))
+            )
+            for _ in range(4)
+        ]
+        for number, socket in enumerate(sockets * 5):
+            await socket.send_json({"op": "transfer", **payment(f"t{number}")})
+        await until_submitted(wallet, 3)
+        rejected = await asyncio.gather(
+            wallet.transfer("single", "1.00", headers=bearer(ann)),
+            wallet.get("/wallet/accounts/none", headers=bearer(ann)),
+        )
+        assert [each["body"]["code"] for each in rejected] == ["too_many_requests"] * 2
+        assert wallet.gateway.submitted == 3
+        assert (await wallet.get("/wallet/accounts/none", headers=bearer(bob)))["status"] == 404
+        wallet.gateway.resume()
+        outcomes = [await socket.receive_json() for socket in sockets * 5]
+        assert len({each["transaction_id"] for each in outcomes}) == 20
+        assert "too_many_requests" not in {each["code"] for each in outcomes}
+
+
+async def test_a_request_counts_until_it_completes_even_if_its_client_has_left(
+    keys: tuple[Authenticator, str, str],
+) -> None:
+    authenticator, ann, _ = keys
+    async with guarded_wallet(authenticator, callers=Callers(Limits(requests=1))) as wallet:
+        wallet.gateway.pause()
+        leaving = asyncio.create_task(wallet.transfer("t1", "1.00", headers=bearer(ann)))
+        await until_submitted(wallet, 1)
+        leaving.cancel()
+        assert (await wallet.transfer("t2", "1.00", headers=bearer(ann)))["status"] == 429
+        wallet.gateway.resume()
+
+
+async def test_a_burst_above_the_quota_is_queued() -> None:
+    quota = Callers(Limits(requests=1)).quota_of("ann")
+    await quota.acquire_request()
+    asyncio.get_running_loop().call_soon(quota.requests.release)
+    await quota.acquire_request()
+
+
+async def test_without_authentication_no_quota_limits_requests_in_flight(open_wallet: Any) -> None:
+    async with open_wallet(callers=Callers(Limits(requests=1, connections=1))) as wallet:
+        wallet.gateway.pause()
+        held = asyncio.gather(*(wallet.transfer(f"t{number}", "1.00") for number in range(5)))
+        await until_submitted(wallet, 5)
+        wallet.gateway.resume()
+        assert 429 not in {each["status"] for each in await held}
+
+
+async def test_a_caller_subscribes_no_faster_on_many_websockets_than_on_one(
+    keys: tuple[Authenticator, str, str],
+) -> None:
+    """The first message uses up 200 s of the caller's pace, so the others have to wait."""
+    authenticator, ann, bob = keys
+    callers = Callers(Limits(subscriptions_per_s=1, watches=201))
+    async with guarded_wallet(authenticator, callers=callers) as wallet:
+        *flood, other = [
+            await wallet.client.ws_connect(SUBSCRIBE, headers=bearer(key))
+            for key in [ann] * 10 + [bob]
+        ]
+        for socket in flood:
+            await socket.send_json({"op": "subscribe", "accounts": [f"a{n}" for n in range(200)]})
+        for _ in range(20):
+            await other.send_json({"op": "ping"})
+            assert await other.receive_json() == {"type": "pong"}
+        watches = callers.quota_of("ann").watches
+        assert [watches.try_acquire() for _ in range(2)] == [True, False], "200 are watched"

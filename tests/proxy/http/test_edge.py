@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+import socket
+import struct
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
@@ -334,7 +337,7 @@ async def test_a_held_request_is_not_idle(open_wallet: Any) -> None:
         assert status == 202
 
 
-async def test_a_read_whose_client_has_left_is_dropped(
+async def test_a_read_whose_connection_was_reset_is_dropped(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, dropped = asyncio.Event(), asyncio.Event()
@@ -351,8 +354,57 @@ async def test_a_read_whose_client_has_left_is_dropped(
     writer.write(get(b"/wallet/accounts/ann/entries", b"Host: localhost\r\n"))
     async with asyncio.timeout(60):
         await asked.wait()
-        writer.close()
+        no_linger = struct.pack("ii", 1, 0)
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
+        writer.transport.abort()
         await dropped.wait()
+
+
+def kept_alive(request: bytes) -> bytes:
+    return request.replace(b"Connection: close\r\n", b"")
+
+
+@pytest.mark.parametrize(
+    ("sent", "statuses"),
+    [
+        (post(BODY), [201]),
+        (kept_alive(post(BODY)), [201]),
+        (kept_alive(post(b"[%b]" % BODY, path=b"/wallet/transfers")), [200]),
+        (kept_alive(post(BODY) + get(b"/wallet/accounts/ann") * 100), [201] + [200] * 100),
+        (kept_alive(post(BODY) + post(BODY)[:-5]), [201]),
+        (kept_alive(post(BODY)) + b"GET /wal", [201]),
+    ],
+    ids=["close", "keep-alive", "batch", "pipelined", "then half a body", "then half a head"],
+)
+async def test_a_client_that_half_closes_gets_its_responses_and_then_the_end(
+    open_wallet: Any, sent: bytes, statuses: list[int]
+) -> None:
+    async with open_wallet(idle_timeout_s=600, body_timeout_s=600) as wallet:
+        await wallet.open("issuer", overdraft="5")
+        await wallet.open("ann")
+        wallet.gateway.pause()
+        reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
+        writer.write(sent)
+        writer.write_eof()
+        await wallet.exchange(get(b"/healthz"))  # by now the server has seen the end
+        wallet.gateway.resume()
+        async with asyncio.timeout(60):
+            received = await reader.read()
+        writer.close()
+        assert [*map(int, re.findall(rb"HTTP/1.1 (\d+)", received))] == statuses
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET /wal", post(BODY)[:-5]], ids=["idle", "head", "body"])
+async def test_a_connection_that_ends_without_a_whole_request_is_closed_at_once(
+    open_wallet: Any, sent: bytes
+) -> None:
+    async with open_wallet(idle_timeout_s=600, body_timeout_s=600) as wallet:
+        reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
+        writer.write(sent)
+        writer.write_eof()
+        async with asyncio.timeout(60):
+            assert await reader.read() == b""
+        writer.close()
 
 
 async def test_a_transfer_whose_client_has_left_is_made(wallet: Wallet) -> None:

@@ -15,7 +15,9 @@ from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import Answer, Query
 from contracts.subjects import change_subject
+from proxy.access.callers import Callers
 from proxy.access.identity import ANYBODY, Identity, Scope, identify
+from proxy.access.quota import Limits
 from proxy.gateway.gateway import Gateway
 from proxy.live.messages import AccountMessage
 from proxy.live.outbox import News
@@ -32,8 +34,9 @@ DEADLINE_S = 30.0
 class Watcher:
     """A listener that remembers its news."""
 
-    def __init__(self, identity: Identity = ANYBODY) -> None:
+    def __init__(self, identity: Identity = ANYBODY, callers: Callers | None = None) -> None:
         self.identity = identity
+        self.quota = (callers or Callers()).quota_of(identity.name)
         self.heard: list[AccountMessage] = []
         self._came = asyncio.Event()
 
@@ -90,12 +93,10 @@ async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: Wor
     assert pushed == [(account_id, "t1") for account_id in pairs[0]]
 
 
-async def test_one_client_watches_at_most_half_of_what_a_proxy_can(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("proxy.live.watches.WATCHES_MAX", 4)
+async def test_one_caller_watches_at_most_its_share(world: World) -> None:
+    callers = Callers(Limits(watches=2))
     async with world.gateway() as gateway, watches(world, gateway) as made:
-        ann, bob = [Watcher(identify(name, list(Scope))) for name in ("ann", "bob")]
+        ann, bob = [Watcher(identify(name, list(Scope)), callers) for name in ("ann", "bob")]
         for watcher in (ann, bob):
             made.watch(watcher, "a", None)
             made.watch(watcher, "b", None)

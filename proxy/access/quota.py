@@ -1,0 +1,138 @@
+"""The quota of one caller in a proxy process, so that no caller can crowd out the others.
+
+A caller has one quota for all of its connections, HTTP and WebSocket alike. Clients of a wallet
+without authentication can't be told apart, so only the rate limit and the limits of the whole
+process apply to them.
+"""
+
+import asyncio
+import sys
+import time
+from math import ceil
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.limits import HELD_REQUESTS_MAX
+from proxy.problems import RETRY_AFTER_S, TOO_MANY_REQUESTS, Problem
+from runtime.quotas import BURST_S, Rate
+
+_TURNS_PER_PASS: Final = 8
+
+
+class Limits(Struct, frozen=True, kw_only=True):
+    """What one caller may use of a proxy process: at most half of anything that is shared."""
+
+    requests_per_s: int = 0
+    """The rate limit; 0 for none."""
+    connections: int = 2_048
+    requests: int = HELD_REQUESTS_MAX // 4
+    """Requests and WebSocket transfers in flight, each with at most one held request or query.
+    One partition may get only half of the held requests, and this is half of that."""
+    json_batches: int = 8
+    arrow_batches: int = 2
+    watches: int = 50_000
+    """Watched accounts. An account counts once for each connection that watches it."""
+    subscriptions_per_s: int = 5_000
+    """Accounts that it may start to watch per second. Each is work for the proxy and a reader."""
+
+
+class Share:
+    """A semaphore that never waits."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit: Final = limit
+        self._used = 0
+
+    def try_acquire(self) -> bool:
+        """Take one unit, or return False if all are in use."""
+        if self._used >= self.limit:
+            return False
+        self._used += 1
+        return True
+
+    def release(self) -> None:
+        """Return one unit."""
+        self._used -= 1
+
+
+class Quota:
+    """What a caller is using. `name` is None for clients that are not authenticated."""
+
+    def __init__(self, name: str | None, limits: Limits, rate: Rate | None) -> None:
+        def limit(count: int) -> int:
+            return sys.maxsize if name is None else count
+
+        self.name: Final = name
+        self.limits: Final = limits
+        self.connections: Final = Share(limit(limits.connections))
+        self.requests: Final = asyncio.Semaphore(limit(limits.requests))
+        self.json_batches: Final = Share(limit(limits.json_batches))
+        self.arrow_batches: Final = Share(limit(limits.arrow_batches))
+        self.watches: Final = Share(limit(limits.watches))
+        self._subscribing = asyncio.Lock()
+        self._turns = asyncio.Semaphore(_TURNS_PER_PASS)
+        self._rate = rate
+
+    async def acquire_request(self) -> None:
+        """Acquire `requests` for an HTTP request. Raise Problem if that takes more than a second.
+
+        A burst is queued instead of rejected, so a caller with many connections sees errors only
+        while its requests are stuck.
+        """
+        if not self.requests.locked():  # the usual case needs no timer
+            await self.requests.acquire()
+            return
+        try:
+            async with asyncio.timeout(RETRY_AFTER_S):
+                await self.requests.acquire()
+        except TimeoutError:
+            raise Problem(
+                TOO_MANY_REQUESTS,
+                f"You have {self.limits.requests:,} requests in flight on this server, which is the"
+                " limit for one caller. Nothing was done. Retry when some of them have completed.",
+            ) from None
+
+    def subscription_lock(self) -> asyncio.Lock:
+        """Return the lock under which a new WebSocket paces its subscriptions."""
+        return asyncio.Lock() if self.name is None else self._subscribing
+
+    async def wait_for_turn(self) -> None:
+        """Yield to the event loop, so that each pass handles only a little of a possible flood.
+
+        A transfer needs several passes, so no pass may take long.
+        """
+        async with self._turns:
+            await asyncio.sleep(0)
+
+    def check_rate(self) -> None:
+        """Count a request against the rate limit. Raise Problem if the caller is over it."""
+        if self._rate is None:
+            return
+        now_s = time.monotonic()
+        wait_s = ceil(self._rate.wait_s(self.name, now_s))
+        if wait_s:
+            raise Problem(
+                TOO_MANY_REQUESTS,
+                f"You have exceeded the limit of {self.limits.requests_per_s:,} requests per"
+                f" second, and nothing was done. Retry in {wait_s:,} s.",
+                retry_after_s=wait_s,
+            )
+        self._rate.charge(self.name, now_s, 1)
+
+    def charge(self, count: int) -> None:
+        """Count work that was already done against the rate limit. Later requests wait for it."""
+        if self._rate is not None and count > 0:
+            self._rate.charge(self.name, time.monotonic(), count)
+
+    def rate_headers(self) -> bytes:
+        """Return the header lines of draft-ietf-httpapi-ratelimit-headers; none without a limit."""
+        if self._rate is None:
+            return b""
+        now_s = time.monotonic()
+        return b'RateLimit-Policy: "caller";q=%d;w=%d\r\nRateLimit: "caller";r=%d;t=%d\r\n' % (
+            self.limits.requests_per_s * BURST_S,
+            BURST_S,
+            self._rate.remaining(self.name, now_s),
+            max(1, ceil(self._rate.wait_s(self.name, now_s))),
+        )
