@@ -48,6 +48,7 @@ class Threads:
     def do(self, work: Callable[..., _T], *arguments: Any) -> _T:
         """Do some work. Raise Killed if its process dies meanwhile."""
         method = work.args[0] if isinstance(work, partial) else work  # to_thread has wrapped it
+        method = method.func if isinstance(method, partial) else method
         self._case = _CASES.get(getattr(method, "__func__", None), "")
         if not self._case:
             return work(*arguments)
