@@ -13,6 +13,7 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.events import (
     AccountOpened,
+    Event,
     StepRefused,
     StepTaken,
     TransferCompleted,
@@ -34,6 +35,7 @@ from contracts.postings import (
 )
 from contracts.protocols import MOVES
 from contracts.rejections import Rejection
+from tests.journals.story import told
 
 CONTENT: Final = ("ann", "ben", 7, "USD", "t")
 WHY: Final = Rejection.TO_ACCOUNT_CLOSED
@@ -183,3 +185,14 @@ def test_a_batch_posts_what_its_completed_transfers_post_one_by_one(
 def test_a_posting_that_breaks_a_limit_is_a_bug(postings: tuple[Posting, ...]) -> None:
     with pytest.raises(AssertionError):
         opened("ann", limit_minor=7).post(postings)
+
+
+def test_the_table_for_sql_has_each_event_in_the_shape_that_writers_record() -> None:
+    """SQL joins events to the table by their shape, so a wrong one would silently post nothing."""
+
+    def shape(event: Event) -> tuple[type, Step | None, bool]:
+        return type(event), getattr(event, "step", None), getattr(event, "reason", None) is None
+
+    world = told()
+    recorded = {shape(event) for partition in (0, 1) for event in world.events(partition)}
+    assert {shape(event) for event, postings in unit_postings("USD") if postings} <= recorded
