@@ -57,3 +57,9 @@ NOT_REMEMBERED: Final = frozenset(
     }
 )
 """Refusals that don't use up the transaction id. It keeps its first answer or stays free."""
+
+PROVISIONAL: Final = frozenset(
+    {Rejection.NOT_YOUR_ACCOUNT, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
+)
+"""Rejections that hold for one copy of a command only: a later copy may succeed. A proxy reports
+them only for the newest copy that it sent, and the writer fences off all older ones."""

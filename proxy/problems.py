@@ -192,7 +192,9 @@ HEAD_TOO_LARGE: Final = ProblemKind(
 )
 
 ACCOUNT_NOT_FOUND: Final = ProblemKind(
-    "account_not_found", 404, "No account has this id. Check the id, or open the account first."
+    "account_not_found",
+    404,
+    "No account that you may read has this id. Check the id, or open the account first.",
 )
 TRANSFER_NOT_FOUND: Final = ProblemKind(
     "transfer_not_found",
@@ -206,6 +208,13 @@ TRANSFER_NOT_MADE: Final = ProblemKind(
     404,
     "The transfer did not happen, and no earlier request can still make it happen. To make it, send"
     " it again with the same transaction id.",
+)
+TRANSFER_NOT_VISIBLE: Final = ProblemKind(
+    "transfer_not_visible",
+    404,
+    "The payer's account is not yours or does not exist, and you have made no transfer with this id"
+    " as its owner. This does not say whether someone else has. A payee finds incoming payments in"
+    " the entries of its own account.",
 )
 BEFORE_OPENING: Final = ProblemKind(
     "before_opening", 404, "The account was not open yet at that time. Ask for a later time."
@@ -365,6 +374,7 @@ BY_REJECTION: Final = {
 BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.ACCOUNT: ACCOUNT_NOT_FOUND,
     Missing.TRANSFER: TRANSFER_NOT_FOUND,
+    Missing.VISIBLE_TRANSFER: TRANSFER_NOT_VISIBLE,
     Missing.MOMENT: BEFORE_OPENING,
     Missing.SEQUENCE: SEQUENCE_NOT_REACHED,
     Missing.LATER_EVENT: MOMENT_NOT_OVER,

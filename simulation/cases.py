@@ -15,6 +15,7 @@ DUPLICATE_CONFIRM: Final = "duplicate confirm"
 HOLD_EXPIRED: Final = "hold expired"
 STALE_FRAME: Final = "stored frame that does not chain"
 FORBIDDEN: Final = "debit of a stranger refused"
+FORMER_OWNER: Final = "retry by a former owner"
 TERMS_CHANGED: Final = "terms of an account changed"
 TIMED_OUT: Final = "coordination timed out"
 RECOVERED: Final = "recovered from a snapshot"
@@ -56,6 +57,7 @@ NEEDED: Final = (
     HOLD_EXPIRED,
     STALE_FRAME,
     FORBIDDEN,
+    FORMER_OWNER,
     TERMS_CHANGED,
     TIMED_OUT,
     RECOVERED,

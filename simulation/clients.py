@@ -1,6 +1,7 @@
 """Clients: each sends one command after the other, and repeats it until it has the outcome."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final
@@ -10,7 +11,7 @@ from msgspec.structs import replace
 from contracts.messages.commands import ChangeAccount, Command, Transfer
 from contracts.messages.queries import AccountAnswer, AccountQuery
 from contracts.messages.results import Result
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import NOT_REMEMBERED, PROVISIONAL
 from proxy.answers.outcomes import PENDING, code_of
 from proxy.gateway.gateway import Gateway
 from proxy.gateway.lists import LIST_TRANSFERS_MIN
@@ -52,6 +53,13 @@ class Clients:
         self.on_answer: Callable[[Answered], None] = lambda _answered: None
         self.waiting = 0
         """Commands whose clients have no outcome yet."""
+        self._not_rejected = Counter[Command]()
+        """For each command, the requests that did not end with a rejection that consumes no id."""
+
+    @property
+    def only_rejected(self) -> list[Command]:
+        """The commands that must have had no effect, because all their requests were rejected."""
+        return [command for command, count in self._not_rejected.items() if not count]
 
     async def run(self, count: int) -> None:
         """Open the accounts, then let clients work until all commands have outcomes."""
@@ -68,12 +76,18 @@ class Clients:
             command = taken
             if isinstance(command, ChangeAccount):
                 command = replace(command, known_sequence=await self._known(command.account_id))
-            await self._settle(command)
+            await asyncio.gather(self._settle(command), self._hand_over(command))
             if self._chance.random() < 0.1:  # the same command again, from another client
                 await self._settle(command)
             if self._chance.random() < 0.1:  # looks at the new balance
                 await self._look(command.routing_account_id)
             await asyncio.sleep(self._chance.random() * 2 * self._think_s)
+
+    async def _hand_over(self, command: Command) -> None:
+        """Sometimes give the payer's account another owner while a transfer is under way."""
+        change = self._workload.handover(command)
+        if change is not None:
+            await self._settle(replace(change, known_sequence=await self._known(change.account_id)))
 
     async def _known(self, account_id: str) -> int:
         """Return the sequence of an account's newest terms, as a reader tells it; else 0."""
@@ -116,7 +130,7 @@ class Clients:
             return False
         proxy_id = proxy.proxy_id
         try:
-            waiting = _submit(proxy.gateway, command, self._chance.choice(_WAITS_MS))
+            waiting = self._submit(proxy.gateway, command, self._chance.choice(_WAITS_MS))
             result = await _unless_gone(asyncio.ensure_future(waiting), proxy)
         except Problem:
             return False
@@ -126,24 +140,34 @@ class Clients:
         self.on_answer(Answered(command, proxy_id, result, self._world.now_s()))
         return True
 
+    async def _submit(self, gateway: Gateway, command: Command, wait_ms: int) -> Result | None:
+        """Send a command. Some transfers are first sent in bulk, in which they stand twice.
 
-async def _submit(gateway: Gateway, command: Command, wait_ms: int) -> Result | None:
-    """Send a command. Some transfers are first sent in bulk, in which they stand twice.
+        Some stand there so often that they become a list.
+        """
+        if not isinstance(command, Transfer) or command.amount_minor % 2 == 0:
+            return await self._submit_alone(gateway, command, wait_ms)
+        times = LIST_TRANSFERS_MIN if command.transaction_id.endswith("0") else 2
+        same = columns_of(
+            [command] * times, [command.amount_minor] * times, command.coordination, command.caller
+        )
+        self._not_rejected[command] += 1
+        codes = (await gateway.submit_all(same, wait_ms=wait_ms)).codes.tolist()
+        self._not_rejected[command] -= PROVISIONAL.issuperset(codes)
+        listed = codes[-1]
+        result = None if listed == PENDING else await self._submit_alone(gateway, command, wait_ms)
+        if result is not None and not NOT_REMEMBERED & {listed, code_of(result)}:
+            told = f"{command} in a list was answered {listed}, and alone {result}"
+            check(listed == code_of(result), told)
+        return result
 
-    Some stand there so often that they become a list.
-    """
-    if not isinstance(command, Transfer) or command.amount_minor % 2 == 0:
-        return await gateway.submit(command, wait_ms=wait_ms)
-    times = LIST_TRANSFERS_MIN if command.transaction_id.endswith("0") else 2
-    same = columns_of(
-        [command] * times, [command.amount_minor] * times, command.coordination, command.caller
-    )
-    listed = int((await gateway.submit_all(same, wait_ms=wait_ms)).codes[-1])
-    result = None if listed == PENDING else await gateway.submit(command, wait_ms=wait_ms)
-    if result is not None and not NOT_REMEMBERED & {listed, code_of(result)}:
-        told = f"{command} in a list was answered {listed}, and alone {result}"
-        check(listed == code_of(result), told)
-    return result
+    async def _submit_alone(
+        self, gateway: Gateway, command: Command, wait_ms: int
+    ) -> Result | None:
+        self._not_rejected[command] += 1
+        result = await gateway.submit(command, wait_ms=wait_ms)
+        self._not_rejected[command] -= code_of(result) in PROVISIONAL
+        return result
 
 
 async def _unless_gone(waiter: asyncio.Future[Result | None], proxy: ProxyProcess) -> Result | None:

@@ -144,6 +144,7 @@ class _Run:
         await self._reach_cases()
         finish = Finish(self._world, self._auditor, self._questions, Random(f"{self._seed} finish"))
         await finish.check()
+        self._answers.check_rejected(self._clients.only_rejected)
 
     async def _reach_cases(self) -> None:
         """Let a client work until everything has happened that each run must test."""

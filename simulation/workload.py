@@ -22,6 +22,7 @@ from contracts.messages.commands import (
     Caller,
     ChangeAccount,
     ClientCommand,
+    Command,
     OpenAccount,
     Transfer,
 )
@@ -76,6 +77,15 @@ class Workload:
             if self._is_authenticated:
                 command = replace(command, caller=self._chance.choice(_CALLERS))
             yield command
+
+    def handover(self, command: Command) -> ChangeAccount | None:
+        """Return a change of owner that races with a transfer: to its caller, or away from it."""
+        if not isinstance(command, Transfer) or not command.caller or command.caller.may_debit_any:
+            return None
+        owner = self._chance.choice((None, *_OWNERS.values()))
+        return (
+            None if owner is None else ChangeAccount(command.from_account_id, 0, owner, None, None)
+        )
 
     def _next(self) -> ClientCommand:
         chance = self._chance

@@ -3,9 +3,10 @@
 Journals keep tags and the order of fields for ever: never reuse a tag, only append fields. Recorded
 journals of every format are replayed in `tests/journals`.
 
-Each command causes one event, whether it is accepted or refused. If there is no room for it, it
-causes none, and the proxy sends it again. Commands are decided in order, except that one may wait
-for a locked account while others pass it. A repeated step causes no second event.
+Each command causes one event, whether it is accepted or refused. If there is no room for it, or
+it is fenced off, it causes none, and the proxy sends it again. Commands are decided in order,
+except that one may wait for a locked account while others pass it. A repeated step causes no second
+event.
 """
 
 from contracts.coordination import Coordination, Step
@@ -91,6 +92,14 @@ class TransferRejected(_OfTransfer, frozen=True, tag=5):
 
     reason: Rejection
     reference: str = ""
+
+
+class TransferForbidden(Exact, frozen=True, tag=15):
+    """A caller tried to pay from an account that is not its own; nothing moved.
+
+    The frame names the caller. The transfer's content is not stored, so that a stranger can't fill
+    the journal. Older journals have a `TransferRejected` with NOT_YOUR_ACCOUNT instead.
+    """
 
 
 class TransferRepeated(_Named, frozen=True, tag=6):
@@ -192,6 +201,7 @@ Event = (
     | AccountChangeRejected
     | TransferCompleted
     | TransferRejected
+    | TransferForbidden
     | TransferRepeated
     | TransferStarted
     | TransferAwaited

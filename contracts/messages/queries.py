@@ -56,7 +56,7 @@ class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
     """Time by which the transfer was decided or never will be, Unix ms. The reader says that it is
     missing only if a later event exists."""
     owner: str | None = None
-    """Answer only if the payer's account has this owner: see AccountQuery."""
+    """Answer only if the payer's account has this owner, or had it when the transfer was made."""
 
 
 class CreditStepsQuery(Struct, frozen=True, array_like=True, tag=4):
@@ -152,6 +152,8 @@ class Missing(IntEnum):
     """The reader did not reach the demanded sequence in time."""
     LATER_EVENT = 5
     """No event is later than the time in the query, so more may still happen before it."""
+    VISIBLE_TRANSFER = 6
+    """The caller does not own the payer's account, and made no such transfer while it did."""
 
 
 class NotFound(Struct, frozen=True, array_like=True, tag=1):

@@ -19,7 +19,7 @@ import { TransfersView } from "./views/transfers.js";
 const VIEWS = {
   "/0": OverviewView,
   "accounts/0": AccountsView, "accounts/1": AccountView, "find/1": AccountsView,
-  "transfers/0": TransfersView, "transfers/2": ReceiptView,
+  "transfers/0": TransfersView, "transfers/2": ReceiptView, "transfers/4": ReceiptView,
   "new/0": NewTransferView, "new/1": NewTransferView, "new/4": NewTransferView,
   "system/0": SystemView,
 };

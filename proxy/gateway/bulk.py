@@ -19,6 +19,7 @@ from contracts.messages.frames import CommandFrame
 from contracts.messages.lists import Numbers, TransferList
 from contracts.messages.results import ListResult, Result
 from contracts.partitioning import SlotMap
+from contracts.rejections import PROVISIONAL
 from proxy.gateway.commands import Commands
 from proxy.gateway.held import parties_of
 from proxy.gateway.lists import (
@@ -71,6 +72,8 @@ class _SentPart(NamedTuple):
     outcomes: BulkOutcomes
     """Outcomes of the whole request."""
     is_answered: asyncio.Event
+    numbers: list[int]
+    """The first request number of each copy that was sent."""
 
 
 class Bulk:
@@ -110,7 +113,10 @@ class Bulk:
                 limit.reschedule(0)
 
     def receive(self, results: Iterable[Result | ListResult]) -> None:
-        """Note results. A list gets one, unless its writer has split it, and a frame gets many."""
+        """Note results. A list gets one, unless its writer has split it, and a frame gets many.
+
+        A writer splits every list that has a provisional rejection.
+        """
         changed = set[int]()
         for result in results:
             if isinstance(result, ListResult):
@@ -120,6 +126,8 @@ class Bulk:
                 continue
             for first, sent in self._sent.items():
                 if first <= result.request_number < first + len(sent.places):
+                    if result.rejection in PROVISIONAL and first != sent.numbers[-1]:
+                        continue  # the newer copy may succeed
                     sent.outcomes.note(int(sent.places[result.request_number - first]), result)
                     changed.add(first)
         for first in changed:
@@ -151,7 +159,7 @@ class Bulk:
         async with asyncio.TaskGroup() as tasks:
             for places, frame in parts:
                 await room.acquire(len(places))
-                sent = _SentPart(places, outcomes, asyncio.Event())
+                sent = _SentPart(places, outcomes, asyncio.Event(), [])
                 sending = tasks.create_task(self._send(partition, frame, sent))
                 sending.add_done_callback(partial(room.release, len(places)))
 
@@ -159,10 +167,11 @@ class Bulk:
         self, partition: int, frame: TransferList | CommandFrame, sent: _SentPart
     ) -> None:
         """Send transfers, and send them again until all of their outcomes are known."""
-        commands = self._commands
-        numbers: list[int] = []
+        commands, numbers = self._commands, sent.numbers
         try:
             while not sent.is_answered.is_set():
+                if numbers:
+                    sent.outcomes.forget_provisional(sent.places)
                 numbers.append(commands.reserve_numbers(len(sent.places)))
                 self._sent[numbers[-1]] = sent
                 data = encoded(replace(frame, first_number=numbers[-1]))

@@ -30,7 +30,7 @@ _RETRY_S: Final = 0.1
 """Pause before a command is offered again to a queue that did not take it."""
 
 Waiter = asyncio.Future[Result | None]
-"""Gets the result of a command; None if none comes in time."""
+"""Gets the result of a command; None if none comes in time, or if it is inconclusive."""
 
 
 class Commands:
@@ -170,7 +170,7 @@ class Commands:
             if held.timing is not None:
                 held.timing.answered(frame.journaled_at_us, frame.pushed_at_us)
             if not held.waiter.done():
-                held.waiter.set_result(result)
+                held.waiter.set_result(result if held.is_conclusive(result) else None)
         if others and self.lists_answered is not None:
             self.lists_answered(others)
         for partition in landed:

@@ -8,6 +8,8 @@ Time goes in as `now_ms` of any monotonic clock, and the next deadline comes out
        └────────┘                     no answer within RESEND_AFTER_MS, or no connection
 
 Each request has one command. Commands are idempotent, so those without an answer can be sent again.
+The first result settles a request, unless it is a provisional rejection: a newer copy may still
+succeed, so only the rejection of the newest copy counts.
 
 Commands are grouped without a timer. While `frames_in_flight_max` frames of a partition are in
 flight, new commands wait, and leave together in the next frame.
@@ -28,10 +30,11 @@ from msgspec import Struct
 
 from contracts.coordination import COORDINATED
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, HELD_REQUESTS_MAX, RESEND_AFTER_MS
-from contracts.messages.commands import Command, Transfer
+from contracts.messages.commands import ChangeAccount, Command, Transfer
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from contracts.partitioning import SlotMap
+from contracts.rejections import PROVISIONAL
 from proxy.answers.timing import Timing
 
 W = TypeVar("W")
@@ -65,6 +68,8 @@ class Held(Struct, Generic[W], eq=False):
     """Whether it was answered or given up. Later results are ignored."""
     numbers: list[int] = []
     """Its number in each frame that it was sent in."""
+    rejected: tuple[int, ...] = ()
+    """The numbers of the copies that were rejected provisionally."""
     timing: Timing | None = None
     """The moments of its stages, if the client wants to know them."""
 
@@ -72,6 +77,16 @@ class Held(Struct, Generic[W], eq=False):
     def partition(self) -> int:
         """The partition that gets the command."""
         return self.lane[0]
+
+    def is_conclusive(self, result: Result) -> bool:
+        """Return whether the result that settled this request is true of all of its copies.
+
+        An earlier copy of an account change may have succeeded although its result was lost. The
+        writer recognises a duplicate of a transfer or an opening, but not always of a change.
+        """
+        if isinstance(self.command, ChangeAccount) and result.rejection in PROVISIONAL:
+            return set(self.rejected) >= set(self.numbers)
+        return True
 
 
 class SentFrame(Struct, Generic[W], eq=False):
@@ -185,12 +200,16 @@ class HeldRequests(Generic[W]):
         return self._settle_all(refused)
 
     def answered(self, result: Result) -> Held[W] | None:
-        """Settle and return the request of a result; None if the result is not awaited."""
+        """Settle and return the request of a result; None if the result settles none."""
         found = self._sent.get(result.request_number)
         if found is None:
             return None
         held, sent = found
         self._land(sent)
+        if result.rejection in PROVISIONAL:
+            held.rejected += (result.request_number,)
+            if result.request_number != held.numbers[-1]:
+                return None
         self._settle(held)
         return held
 

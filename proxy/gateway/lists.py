@@ -15,6 +15,7 @@ from contracts.messages.frames import COMMAND_FRAME, TRANSFER_LIST, CommandFrame
 from contracts.messages.lists import COMPLETED, REPEATED, Numbers, TransferList
 from contracts.messages.results import ListResult, Result
 from contracts.partitioning import SlotMap
+from contracts.rejections import PROVISIONAL
 from proxy.answers.outcomes import PENDING, Codes, code_of
 from proxy.problems import BY_REJECTION
 from proxy.requests.columns import Transfers
@@ -135,6 +136,10 @@ class BulkOutcomes:
     def are_known(self, places: Numbers) -> bool:
         """Return whether all transfers at these places have an outcome."""
         return not np.any(self.codes[places] == PENDING)
+
+    def forget_provisional(self, places: Numbers) -> None:
+        """Make transfers pending again if a newer copy of them may overturn their rejection."""
+        self.codes[places[np.isin(self.codes[places], [*PROVISIONAL])]] = PENDING
 
     def note_list(self, places: Numbers, result: ListResult) -> None:
         """Note the outcomes of the list with these transfers. Those that are known stay.

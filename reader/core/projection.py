@@ -21,6 +21,7 @@ from contracts.messages.events import (
     EpochOpened,
     PastClosed,
     TransferCompleted,
+    TransferForbidden,
     TransferRejected,
     TransferRepeated,
 )
@@ -28,7 +29,7 @@ from contracts.messages.frames import DecidedList, EventFrame
 from contracts.messages.lists import numbers_of
 from contracts.messages.results import Result, repeated_transfer
 from contracts.postings import transfer_postings
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import NOT_REMEMBERED, Rejection
 from reader.core.changes import changes_of
 from reader.core.context import Applier, Context
 from reader.core.coordinated import CoordinatedTransfers
@@ -78,6 +79,7 @@ class Projection:
             AccountChangeRejected: self._account_rejected,
             TransferCompleted: self._transfer_completed,
             TransferRejected: self._transfer_rejected,
+            TransferForbidden: self._transfer_forbidden,
             TransferRepeated: self._transfer_repeated,
             PastClosed: self._past_closed,
             **self.coordinated.appliers,
@@ -283,6 +285,12 @@ class Projection:
             at_ms=context.at_ms,
             repeated=False,
         )
+
+    def _transfer_forbidden(
+        self, _event: TransferForbidden, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        reason = Rejection.NOT_YOUR_ACCOUNT
+        return Result(request_number, reason, 0, sequence, context.at_ms, repeated=False)
 
     def _transfer_repeated(
         self, event: TransferRepeated, _sequence: int, request_number: int, _context: Context

@@ -6,6 +6,7 @@ that is quicker than a thread.
 
 from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Step
+from contracts.identifiers import Name
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
     Answer,
@@ -46,22 +47,34 @@ class TransferAnswers:
     # --- one transfer ---
 
     def transfer(self, query: TransferQuery) -> Answer:
-        """Return a transfer by its name."""
+        """Return a transfer by its name, to the payer's owner now or when it was made.
+
+        All others get the same response, whether or not the account and the transfer exist.
+        """
         name = (query.account_id, query.transaction_id)
-        if query.owner is not None and not self._projection.directory.account(name[0], query.owner):
-            return self._no_transfer(query)
+        if query.owner is None or self._projection.directory.account(query.account_id, query.owner):
+            return self._find(name) or self._no_transfer(query, Missing.TRANSFER)
+        payer = self._accounts.numbers.get(query.account_id)
+        if payer is not None and payer in self._accounts.changed and (found := self._find(name)):
+            start = found.steps[0].sequence if found.steps else found.sequence
+            terms = self._past.terms_at(payer, start) or self._accounts.opening_terms(payer)
+            if terms.owner == query.owner:
+                return found
+        return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
+
+    def _find(self, name: Name) -> TransferAnswer | None:
         transfer = self._projection.coordinated.unfinished(name)
         if transfer is not None:
             steps = transfer.start, transfer.newest
             return _step_answer(*steps, self._partition, self._accounts, self._past)
         row = self._past.outcome(name)
         if row is None:
-            return self._no_transfer(query)
+            return None
         return _outcome_answer(row, self._partition, self._accounts, self._past)
 
-    def _no_transfer(self, query: TransferQuery) -> NotFound:
+    def _no_transfer(self, query: TransferQuery, missing: Missing) -> NotFound:
         is_early = query.at_ms is not None and query.at_ms >= self._projection.at_ms
-        missing = Missing.LATER_EVENT if is_early else Missing.TRANSFER
+        missing = Missing.LATER_EVENT if is_early else missing
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
 
     def outcomes(self, query: OutcomesQuery) -> TransfersAnswer:

@@ -4,11 +4,11 @@ A result names the request that it answers, and the journals say what that reque
 is one right answer, or several equal ones if the request's frame was doubled.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from contracts.messages.commands import Transfer
+from contracts.messages.commands import Command, Transfer
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
@@ -18,6 +18,7 @@ from contracts.messages.events import (
     Event,
     TransferAwaited,
     TransferCompleted,
+    TransferForbidden,
     TransferRejected,
     TransferRepeated,
     TransferStarted,
@@ -60,6 +61,11 @@ class Answers:
         stored_at_s = self._auditor.stored_at_s[party, answered.result.sequence]
         check(stored_at_s <= answered.at_s, f"{told} before it was durable")
 
+    def check_rejected(self, commands: Iterable[Command]) -> None:
+        """Raise Violated if a command took effect although every request for it was rejected."""
+        for command in commands:
+            check(command not in self._auditor.effective, f"{command} was rejected and took effect")
+
     def _check_payment(self, answered: Answered, told: str) -> None:
         sequence, command = answered.result.to_sequence, answered.command
         if sequence:
@@ -85,6 +91,8 @@ class Answers:
             yield self._at(number, None, event.account_id, where)
         elif isinstance(event, AccountOpenRejected | AccountChangeRejected):
             yield self._at(number, event.reason, event.account_id, where)
+        elif isinstance(event, TransferForbidden):
+            yield self._at(number, Rejection.NOT_YOUR_ACCOUNT, "", where)  # without a balance
         elif isinstance(event, TransferRejected) and event.reason in NOT_REMEMBERED:
             yield self._at(number, event.reason, event.from_account_id, where)
         elif isinstance(event, _TRANSFERS):

@@ -36,6 +36,7 @@ from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
     TransferFinished,
+    TransferForbidden,
     TransferRejected,
     TransferRepeated,
     TransferStarted,
@@ -64,6 +65,7 @@ from simulation.audit.sides import Sides, content_of
 from simulation.cases import (
     DUPLICATE_CONFIRM,
     FORBIDDEN,
+    FORMER_OWNER,
     STALE_FRAME,
     SUSPENDED_TRY,
     TERMS_CHANGED,
@@ -82,6 +84,8 @@ class Auditor:
         """Proxy id and request number to the events that the request caused."""
         self.stored_at_s: dict[tuple[int, int], float] = {}
         """Party and sequence to the time at which the event was durable."""
+        self.effective: set[Command] = set()
+        """The commands that have started a transfer, moved money or changed an account."""
         self._slots = slots
         coordinations = Coordinations(self.books, cases)
         self._sides = Sides(self.books, coordinations, slots, cases)
@@ -97,6 +101,7 @@ class Auditor:
             AccountChangeRejected: self._change,
             TransferCompleted: self._transfer,
             TransferRejected: self._transfer,
+            TransferForbidden: self._transfer,
             TransferRepeated: self._transfer,
             TransferStarted: self._transfer,
             TransferAwaited: self._transfer,
@@ -162,6 +167,8 @@ class Auditor:
             raise Violated(f"{violation} ({place})") from None
         if (where.sender_id, where.number) in self._commands:
             self.events.setdefault((where.sender_id, where.number), []).append((where, event))
+            if isinstance(event, TransferCompleted | TransferStarted | AccountChanged):
+                self.effective.add(self._commands[where.sender_id, where.number])
 
     # --- commands ---
 
@@ -241,10 +248,13 @@ class Auditor:
     def _expected(self, command: TransferCommand) -> Event:
         """Return the event that a transfer must cause, by the books."""
         content = content_of(command)
-        if not self.books.may_debit(command.caller, command.from_account_id):
-            self.cases[FORBIDDEN] += 1
-            return _rejected(content, Rejection.NOT_YOUR_ACCOUNT)
         transfer = self.books.transfers.get((content[0], content[4]))
+        if not self.books.may_debit(command.caller, command.from_account_id):
+            assert command.caller is not None
+            if transfer is None or self.books.owner_at_start(transfer) != command.caller.name:
+                self.cases[FORBIDDEN] += 1
+                return TransferForbidden()
+            self.cases[FORMER_OWNER] += 1
         if transfer is not None and transfer.content != content:
             return _rejected(content, Rejection.IDEMPOTENCY_CONFLICT)
         if transfer is not None and transfer.ending is not None:

@@ -235,6 +235,14 @@ class Books:
         account = self.accounts.get(account_id)
         return account is not None and account.terms.owner == caller.name
 
+    def owner_at_start(self, transfer: Transfer) -> str | None:
+        """Return who owned the payer's account when a transfer was made, or else opened it."""
+        account = self.accounts.get(transfer.content[0])
+        if account is None:
+            return None
+        sequence = transfer.started_sequence or (transfer.ending.sequence if transfer.ending else 0)
+        return account.terms_at(max(sequence, account.history[0].sequence)).owner
+
     def refusal_to_change(self, command: ChangeAccount) -> Rejection | None:
         """Return the reason to refuse new terms, None if the account can have them."""
         if not self.may_debit(command.caller, command.account_id):

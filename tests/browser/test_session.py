@@ -185,3 +185,32 @@ def test_a_call_is_tried_with_a_key(browser: Browser, guarded: Stack) -> None:
     expect(tried).to_contain_text('"next_page_token": null')
     assert key not in page.evaluate("JSON.stringify({...localStorage, ...sessionStorage})")
     visit.check()
+
+
+def test_a_payee_opens_the_receipt_of_an_incoming_payment(browser: Browser, guarded: Stack) -> None:
+    keys = {
+        name: make_key(guarded, name, "read", *scopes)
+        for name, scopes in (("shop", ["open"]), ("buyer", ["open", "transfer", "issue"]))
+    }
+    visit = Visit(browser, guarded.url)
+    visit.expected = "status of 4"
+    page = visit.page
+
+    def send(name: str, method: str, path: str, **fields: str) -> None:
+        headers = {"Authorization": f"Bearer {keys[name]}"}
+        assert page.request.fetch(path, method=method, data=fields, headers=headers).status == 201
+
+    send("shop", "PUT", "/wallet/accounts/till", currency="JPY")
+    send("buyer", "PUT", "/wallet/accounts/card", currency="JPY", overdraft_limit="900")
+    form = {"from_account_id": "card", "to_account_id": "till", "currency": "JPY"}
+    for name, amount in (("tea", "700"), ("cake", "50")):
+        send("buyer", "POST", "/wallet/transfer", **form, amount=amount, transaction_id=name)
+    page.goto("/console#/accounts/till")
+    sign_in(page, keys["shop"])
+    page.get_by_role("link", name="Receipt of tea").click()
+    receipt = page.get_by_role("region", name="Receipt")
+    for text in ("700 JPY", "card → till", "Completed", "New balance of till"):
+        expect(receipt).to_contain_text(text)
+    page.goto("/console#/transfers/card/tea")
+    expect(page.get_by_role("main")).to_contain_text("Only the owner of card can look up")
+    visit.check()

@@ -120,6 +120,7 @@ def _change_accounts(world: World, ids: dict[str, str]) -> None:
     late = changed(world, cold, AccountStatus.OPEN, 7)
     world.command(replace(changed(world, cold, AccountStatus.FROZEN, 50, BEN.name), caller=BANK))
     world.command(changed(world, gone, AccountStatus.CLOSED))
+    world.command(replace(late, caller=ANN))
     world.command(late, changed(world, ids["alice"], AccountStatus.CLOSED))
     world.command(transfer(cold, ids["carol"], 1, "cold"), transfer(ids["carol"], gone, 1, "gone"))
 

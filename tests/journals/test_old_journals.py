@@ -117,7 +117,7 @@ def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None
 
 def _replayed(recording: Recording) -> World:
     """Let the present writers go on after a recording."""
-    world = World(2, now_ms=1_000_000)
+    world = World(2, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
     for party in (0, 1, COORDINATOR):
         world.journals[party] = recording.journal(party)
         world.restart(party)

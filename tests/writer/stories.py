@@ -32,6 +32,7 @@ from contracts.messages.events import (
     Event,
     TransferAwaited,
     TransferCompleted,
+    TransferForbidden,
     TransferRejected,
     TransferRepeated,
     TransferStarted,
@@ -48,6 +49,8 @@ def outcome(event: Event) -> str:
             return "accepted"
         case TransferStarted():
             return "started"
+        case TransferForbidden():
+            return "not_your_account"
         case TransferAwaited():
             return "awaited"
         case AccountOpenRepeated() | TransferRepeated():

@@ -6,17 +6,18 @@ from pathlib import Path
 import pytest
 
 from contracts.coordination import Step
-from contracts.messages.commands import OpenAccount, Transfer
+from contracts.messages.commands import Caller, OpenAccount, Transfer
 from contracts.messages.events import (
     AccountOpened,
     StepTaken,
     TransferCompleted,
+    TransferForbidden,
     TransferRepeated,
     TransferStarted,
 )
 from contracts.messages.frames import TRANSFER_LIST
 from contracts.messages.steps import TakeStep
-from contracts.subjects import command_subject
+from contracts.subjects import command_subject, journal_stream
 from tests.transfer_lists import list_of
 from tests.writer.one_party import OPENINGS, World, transfer
 
@@ -55,6 +56,33 @@ async def test_a_single_transfer_waits_for_one_list_at_most(world: World) -> Non
         await world.until(TransferCompleted, 4)
     moved = [each.transaction_id for each in world.events() if isinstance(each, TransferCompleted)]
     assert moved == ["first", "single", "second", "third"]
+
+
+async def test_a_strangers_list_stores_no_content_and_does_not_hold_up_others(world: World) -> None:
+    forbidden = [
+        Transfer(
+            "a",
+            "b",
+            1,
+            "USD",
+            f"secret{n}",
+            reference="🙂" * 140,
+            caller=Caller("eve", may_debit_any=False),
+        )
+        for n in range(1_100)
+    ]
+    async with world.writer():
+        await world.send(*OPENINGS)
+        await world.until(AccountOpened, len(OPENINGS))
+    await send_list(world, forbidden, 10_000)
+    await world.send(transfer("single"))
+    async with world.writer():
+        await world.until(TransferForbidden, len(forbidden))
+    assert isinstance(world.events()[-1], TransferForbidden), "the single transfer went ahead"
+    assert any(isinstance(event, TransferCompleted) for event in world.events())
+    stored = b"".join(each.data for each in world.server.streams[journal_stream(0)].messages)
+    assert b"secret" not in stored
+    assert len(stored) < 5 * len(forbidden)
 
 
 async def test_ids_of_a_list_are_used_for_ever(world: World) -> None:

@@ -91,7 +91,8 @@ def decide(partition: Partition, batch: Batch) -> Outcomes | None:
     """Decide a list, and apply its events.
 
     Change nothing and return None if the list has an account twice, or an account that is locked or
-    belongs to another partition.
+    belongs to another partition. Do the same if its caller may not debit one of the payers: the
+    journal stores a decided list whole, and must not store the content of forbidden transfers.
     """
     numbers = batch.numbers
     unknown = map(bytes.decode, batch.columns.account_ids[numbers < 0])
@@ -100,10 +101,11 @@ def decide(partition: Partition, batch: Batch) -> Outcomes | None:
     is_twice = not np.diff(np.sort(known)).all()
     if is_locked or is_twice or not all(map(partition.owns, unknown)):
         return None
-    may_pay = _may_be_debited(partition, batch)[batch.columns.payers]
+    if not _may_be_debited(partition, batch)[batch.columns.payers].all():
+        return None
     is_used = _are_used(partition, batch.records)
-    codes, first_sequences, first_codes = _repeated(partition, batch, is_used & may_pay)
-    is_new = _are_single(batch.records) & may_pay & ~is_used
+    codes, first_sequences, first_codes = _repeated(partition, batch, is_used)
+    is_new = _are_single(batch.records) & ~is_used
     done = _are_ample(partition.accounts, batch) & is_new
     _post(partition.accounts, batch, done)
     for place, command in batch.some(~done & (codes == COMPLETED)):

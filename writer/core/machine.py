@@ -34,6 +34,7 @@ from contracts.partitioning import SlotMap
 from writer.core import lists
 from writer.core.coordinator import Coordinator
 from writer.core.draft import Draft
+from writer.core.fences import PROVISIONAL_EVENTS, Fences
 from writer.core.partition import Partition
 from writer.core.rules import Blocked, Message, Outgoing
 
@@ -44,6 +45,8 @@ class QueuedFrame(Struct, frozen=True):
     sequence: int
     """Stream sequence in the queue; 0 if it came from another party of this process instead."""
     frame: CommandFrame | StepFrame
+    is_part: bool = False
+    """Whether it is a part of a list that could not be decided whole."""
 
     @property
     def messages(self) -> Sequence[Message]:
@@ -106,6 +109,7 @@ class Machine:
         self.rules = Coordinator(slots) if party == COORDINATOR else Partition(party, slots)
         self.tip = genesis(party)
         self.position = Position(sequence=0, sender_id="", first_number=0)
+        self.fences = Fences()
         self._waiting: dict[int, dict[tuple[str, Message], Arrived]] = {}
         """Number of a locked account → messages that wait for it, in order. A repeated message
         keeps its place."""
@@ -180,6 +184,9 @@ class Machine:
         has the records that files hold of the batch's names. Events that time alone causes wait for
         the next group, which a tick brings.
         """
+        asked = queued.frame
+        if self.fences.blocks(asked.sender_id, asked.caller, asked.first_number):
+            return None
         self.rules.outcomes.gather()
         self.rules.outcomes.look_up(batch.records["name"], defaultdict(bytes, stored))
         outcomes = lists.decide(self.partition, batch)
@@ -222,13 +229,18 @@ class Machine:
         rules, message = self.rules, arrived.message
         if isinstance(message, Tick) and message.epoch != self.tip.epoch:
             return  # from an earlier epoch: it would make answers of this one overdue
+        caller = getattr(message, "caller", None)
+        if self.fences.blocks(arrived.sender_id, caller, arrived.number):
+            return
         event = rules.decide(message)
         if isinstance(event, Blocked):
             self._defer(event.account, arrived)
             return
         if event is not None:
-            draft.add(event, arrived.sender_id, arrived.number, getattr(message, "caller", None))
+            draft.add(event, arrived.sender_id, arrived.number, caller)
             rules.evolve(event, draft.sequence, draft.at_ms)
+            if type(event) in PROVISIONAL_EVENTS:
+                self.fences.advance(arrived.sender_id, caller, arrived.number, draft.at_ms)
         draft.outgoing += rules.after(message, event)
         if rules.released:
             self._decide_released(draft)
@@ -273,11 +285,15 @@ class Machine:
         rules, sequence = self.rules, frame.first_sequence
         events = zip(frame.events, frame.callers_of_events(), strict=True)
         for source in frame.sources:
-            for event, caller in islice(events, source.count):
+            for number, (event, caller) in enumerate(
+                islice(events, source.count), source.first_number
+            ):
                 assert caller is None or rules.allows(caller, event), (
                     f"event {sequence} was forbidden to {caller.name}"
                 )
                 rules.evolve(event, sequence, source.at_ms)
+                if type(event) in PROVISIONAL_EVENTS:
+                    self.fences.advance(source.sender_id, caller, number, source.at_ms)
                 sequence += 1
         rules.released.clear()
 

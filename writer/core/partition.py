@@ -36,6 +36,7 @@ from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
     TransferFinished,
+    TransferForbidden,
     TransferRejected,
     TransferRepeated,
     TransferStarted,
@@ -49,6 +50,7 @@ from contracts.protocols.lifecycle import SideState
 from contracts.rejections import NOT_REMEMBERED, Rejection
 from history.fingerprint_numbers import FingerprintNumbers
 from writer.core.idempotency import KnownOutcomes
+from writer.core.ownership import FormerOwners
 from writer.core.rejections import rejection_of_move, rejection_within
 from writer.core.rules import Blocked, Message, Outgoing
 from writer.core.sides import (
@@ -74,6 +76,7 @@ class Partition:
         self.outcomes = KnownOutcomes()
         """Outcomes of transfers whose payer is here, and of credits to payees here. Their names
         always differ."""
+        self._former_owners = FormerOwners()
         self.sides = Sides(self.accounts, self.outcomes)
         self.released = self.sides.released
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
@@ -157,12 +160,13 @@ class Partition:
             case AccountOpened():
                 self.accounts.open(event, sequence, at_ms)
             case AccountChanged():
-                self.accounts.change(event, sequence)
+                self._change(event, sequence)
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
             case (
                 TransferRepeated()
                 | TransferAwaited()
+                | TransferForbidden()
                 | AccountOpenRepeated()
                 | AccountOpenRejected()
                 | AccountChangeRejected()
@@ -204,11 +208,13 @@ class Partition:
         may read the chunks, and later changes don't show in them. Equal states give equal chunks.
         """
         self.check()
-        return chain([self.outcomes.freeze()], self.sides.freeze(), self.accounts.freeze())
+        small = [self.outcomes.freeze(), self._former_owners.freeze()]
+        return chain(small, self.sides.freeze(), self.accounts.freeze())
 
     def thaw(self, chunks: Iterator[bytes]) -> None:
         """Restore a frozen state into a fresh partition. It must not be used if this fails."""
         self.outcomes.thaw(next(chunks))
+        self._former_owners.thaw(next(chunks))
         self.sides.thaw(next(chunks))
         self.accounts.thaw(chunks)
         for side in self.sides.payers.values():
@@ -268,16 +274,25 @@ class Partition:
             return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_IN_USE)
         return AccountChanged(command.account_id, owner, limit_minor, status)
 
+    def _change(self, event: AccountChanged, sequence: int) -> None:
+        number = self.accounts.numbers[event.account_id]
+        owner = self.accounts.present_owner(number)
+        if owner != event.owner:
+            self._former_owners.add(event.account_id, owner, sequence, self.sides.payers)
+        self.accounts.change(event, sequence)
+
     # --- moving money ---
 
     def _decide_transfer(self, command: Transfer) -> Event | Blocked | None:
         # Checks run in this order: partition, caller, repeat, room, locks, then those of the
-        # Rejection enum. A stranger can't use up an owner's transaction ids.
+        # Rejection enum. A stranger can't use up an owner's transaction ids, and a former owner
+        # can only retry its own transfers.
         if not self.owns(command.from_account_id):
             return _rejected(command, Rejection.WRONG_PARTITION)
         caller = command.caller
         if caller is not None and not self.may_debit(caller, command.from_account_id):
-            return _rejected(command, Rejection.NOT_YOUR_ACCOUNT)
+            again = self._decide_again(command) if self._has_made(caller, command) else None
+            return again or TransferForbidden()
         again = self._decide_again(command)
         if again is not None:
             return again
@@ -335,6 +350,15 @@ class Partition:
         if outcome.content != self.outcomes.content(command):
             return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
         return TransferRepeated(*name, outcome.first_sequence)
+
+    def _has_made(self, caller: Caller, command: Transfer) -> bool:
+        """Return whether a transaction id was used while the caller owned the payer's account."""
+        if command.from_account_id not in self._former_owners:
+            return False
+        name = name_of(command)
+        outcome = self.outcomes.find(*name)
+        sequence = None if outcome is None else outcome.first_sequence
+        return self._former_owners.owner_at_start(name, sequence) == caller.name
 
     def may_debit(self, caller: Caller, account_id: str) -> bool:
         """Return whether a caller may debit an account."""

@@ -10,10 +10,11 @@ from itertools import chain
 from msgspec import DecodeError, Struct, msgpack
 
 from contracts.chain import Tip
+from writer.core.fences import Fence, Fences
 from writer.core.machine import Machine, Position
 
 
-class Head(Struct, frozen=True, array_like=True, tag=6):
+class Head(Struct, frozen=True, array_like=True, tag=7):
     """The first chunk: the place that the snapshot has in its journal.
 
     Increase the tag when any chunk changes: older snapshots are skipped then.
@@ -23,6 +24,7 @@ class Head(Struct, frozen=True, array_like=True, tag=6):
     """Stream sequence of the tip's frame in the journal."""
     tip: Tip
     position: Position
+    fences: tuple[Fence, ...]
 
 
 def freeze(machine: Machine, stream_sequence: int) -> Iterator[bytes]:
@@ -31,7 +33,7 @@ def freeze(machine: Machine, stream_sequence: int) -> Iterator[bytes]:
     Call it when all decisions are durable. stream_sequence is the place of the tip's frame in the
     journal's stream.
     """
-    head = Head(stream_sequence, machine.tip, machine.position)
+    head = Head(stream_sequence, machine.tip, machine.position, machine.fences.freeze())
     return chain([msgpack.encode(head)], machine.rules.freeze())
 
 
@@ -46,4 +48,5 @@ def thaw(machine: Machine, chunks: Iterator[bytes]) -> Head:
     except StopIteration:  # no task that waits for a thread would ever get it
         raise DecodeError("the snapshot ends too early") from None
     machine.tip, machine.position = head.tip, head.position
+    machine.fences = Fences(head.fences)
     return head

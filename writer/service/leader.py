@@ -196,8 +196,9 @@ class Leader:
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
             self._steps.send(decision.outgoing)
             await let_more_arrive()
-            if isinstance(group, QueuedList):  # single requests don't wait for further lists
-                self._gathered = deque(sorted(self._gathered, key=_is_list))
+            # Single requests don't wait for further lists, or for the rest of a split one.
+            if isinstance(group, QueuedList) or group[0].is_part:
+                self._gathered = deque(sorted(self._gathered, key=_is_bulk))
 
     def _decide(self, group: list[QueuedFrame] | QueuedList) -> Decision:
         """Decide a group. Nothing is awaited, so no id moves to a file after it was looked up."""
@@ -247,6 +248,10 @@ class Leader:
 
 def _is_list(queued: Queued) -> bool:
     return isinstance(queued, QueuedList)
+
+
+def _is_bulk(queued: Queued) -> bool:
+    return isinstance(queued, QueuedList) or queued.is_part
 
 
 def _is_curable(error: BaseException) -> bool:

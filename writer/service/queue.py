@@ -143,6 +143,7 @@ def parts_of(queued: QueuedList) -> list[QueuedFrame]:
         QueuedFrame(
             queued.sequence,
             CommandFrame(sender_id, first_number + at, commands[at : at + size]),
+            is_part=True,
         )
         for at in range(0, len(commands), size)
     ]

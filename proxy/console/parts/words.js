@@ -26,6 +26,8 @@ const REFUSALS = {
   coordination_timed_out: ["Took too long", () => "The transfer was undone. Try again."],
   transfer_not_found: ["No such transfer", ({ from_account_id: payer }) =>
     `${payer} has made no transfer with this id so far. Check the payer and the id.`],
+  transfer_not_visible: ["Not visible to you", ({ from_account_id: payer }) =>
+    `Only the owner of ${payer} can look up its transfers. Payments to you are in your statement.`],
 };
 
 export const reason = (code) => REFUSALS[code]?.[0] ?? code.replaceAll("_", " ");

@@ -166,8 +166,11 @@ export class AccountView {
     const refusal = this.#refunds.codeOf(entry);
     const payer = isDebit || refusal ? this.#id : other;
     const refused = isDebit ? "Refused, see its return" : `Returned: ${reason(refusal ?? "")}`;
+    // A payee may not be allowed to read the payer's record, so the link also names its own entry.
+    const own = payer === this.#id || this.#app.session.may("every-account")
+      ? "" : `/${this.#id}/${entry.sequence}`;
     return html`<tr>
-      <td class="when"><a href="#/transfers/${payer}/${id}" aria-label="Receipt of ${id}">
+      <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
         ${moment(entry.at)}</a></td>
       <td class="with">${other}</td>
       ${refusal ? html`<td class="refund"><span class="tag warn">${refused}</span></td>`

@@ -21,15 +21,16 @@ export class ReceiptView {
   #update;
   #named;
   #transfer;
+  #incoming; // the payee's entry, if the payer's record is not visible to this caller
   #says = "Reading …";
   #isOpen = true;
 
-  constructor({ update }, payer, id) {
+  constructor({ update }, payer, id, payee, sequence) {
     this.#update = update;
     this.#named = { from_account_id: payer, transaction_id: id };
     const answer = answerTo(this.#named);
     this.#transfer = answer?.ok ? answer.body : null;
-    this.#read(this.#named);
+    this.#read(this.#named, payee, sequence);
   }
 
   close() {
@@ -37,11 +38,15 @@ export class ReceiptView {
   }
 
   /** Read the outcome with its steps, and look again each second if there is none yet. */
-  async #read(named) {
+  async #read(named, payee, sequence) {
     const path = transferPath(named);
     for (;;) {
       const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
       if (!this.#isOpen || !answer) return;
+      if (payee && answer.body.code === "transfer_not_visible") {
+        this.#incoming = await this.#readEntry(payee, sequence);
+        if (!this.#isOpen) return;
+      }
       const sent = answerTo(named);
       if (answer.ok) {
         this.#transfer = answer.body;
@@ -56,7 +61,21 @@ export class ReceiptView {
     }
   }
 
+  /** Return the transfer as the payee's statement has it at a sequence, or null. */
+  async #readEntry(payee, sequence) {
+    const path = `/wallet/accounts/${encodeURIComponent(payee)}/entries`
+      + `?limit=1&page_token=${Number(sequence) + 1}`;
+    const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
+    const entry = answer?.body.entries?.[0];
+    const { from_account_id: payer, transaction_id: id } = this.#named;
+    if (entry?.direction !== "credit" || entry.counterparty_id !== payer || entry.transaction_id !== id) {
+      return null;
+    }
+    return { ...entry, ...this.#named, to_account_id: payee, currency: answer.body.currency };
+  }
+
   template() {
+    if (this.#incoming) return html`<h1>Receipt</h1>${received(this.#incoming)}`;
     if (this.#transfer) {
       return html`<h1>Receipt</h1>
         <div class="two">${this.#receipt()}${this.#journey()}</div>`;
@@ -80,8 +99,7 @@ export class ReceiptView {
       Transaction: html`<span class="id">${transfer.transaction_id}</span>`,
     };
     return html`<section class="card" aria-label="Receipt">${terms(transfer)}
-      <dl>${Object.entries(rows).filter(([, value]) => value !== null).map(
-        ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>
+      ${facts(rows)}
       ${status === "rejected"
         ? html`<p class="says">No money moved. ${advice(transfer.code, transfer)}</p>` : nothing}
       <p class="actions"><a class="button" href="#/new">New transfer</a>${this.#next()}</p></section>`;
@@ -115,6 +133,22 @@ function terms({ from_account_id: payer, to_account_id: payee, amount, currency 
   return html`<p class="total">${money(amount, currency)}</p>
     <p class="who"><a href="#/accounts/${payer}">${payer}</a> →
       <a href="#/accounts/${payee}">${payee}</a></p>`;
+}
+
+function facts(rows) {
+  return html`<dl>${Object.entries(rows).filter(([, value]) => value !== null).map(
+    ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+}
+
+/** Show an incoming payment from the payee's entry, which says nothing of the payer's balance. */
+function received(entry) {
+  return html`<section class="card" aria-label="Receipt">${terms(entry)}${facts({
+    Outcome: outcome({ status: "completed" }),
+    Time: exactMoment(entry.at),
+    Reference: entry.reference || null,
+    [`New balance of ${entry.to_account_id}`]: money(entry.balance, entry.currency),
+    Transaction: html`<span class="id">${entry.transaction_id}</span>`,
+  })}</section>`;
 }
 
 /** Tell of a transfer that this browser has sent, and that the wallet does not know yet. */

@@ -83,7 +83,10 @@ async def transfers(app: App, request: Request) -> WholeResponse:
 
 
 async def recorded_transfer(app: App, request: Request) -> WholeResponse:
-    """Show the outcome of a transfer, and its steps."""
+    """Show the outcome of a transfer, and its steps.
+
+    The owner of the payer's account may read it, and so may the owner at the time of the transfer.
+    """
     query = TransferQuery(**request.values, owner=request.identity.owner)
     if query.at_ms is not None and query.at_ms > app.now_ms():
         query = replace(query, at_ms=None)  # it may still happen
@@ -202,6 +205,7 @@ TRANSFERS: Final = CallGroup(
             problems=(
                 problems.TRANSFER_NOT_FOUND,
                 problems.TRANSFER_NOT_MADE,
+                problems.TRANSFER_NOT_VISIBLE,
                 problems.MOMENT_NOT_OVER,
             ),
         ),

@@ -45,7 +45,7 @@ RULES: Final = {
     "account": Rule(Scope.READ, 200, "account_not_found", 200),
     "entries": Rule(Scope.READ, 200, "account_not_found", 200),
     "transfers": Rule(Scope.READ, "not_allowed", "not_allowed", 200),
-    "recorded_transfer": Rule(Scope.READ, 200, "transfer_not_found", 200),
+    "recorded_transfer": Rule(Scope.READ, 200, "transfer_not_visible", 200),
     "subscribe": Rule(Scope.READ, 101, 101, 101),
     "unfinished_transfers": Rule(Scope.MONITOR, "not_allowed", "not_allowed", 200),
     "status": Rule(Scope.MONITOR, 200, 200, 200),

@@ -80,11 +80,41 @@ def test_a_new_owner_takes_the_place_of_the_old_one() -> None:
         open bob   USD 0                             accepted
         ann: move t1 alice bob 10 USD                accepted
         change alice@1 ben 100 open                  accepted
-        ann: move t1 alice bob 10 USD                not_your_account
         ann: move t2 alice bob 10 USD                not_your_account
         ben: move t1 alice bob 10 USD                repeated@3
         ben: move t2 alice bob 10 USD                accepted
     """)
+
+
+def test_a_former_owner_can_retry_its_own_transfers_and_learns_nothing_of_others() -> None:
+    check(
+        """
+        open bar USD 100 ann                         accepted
+        open baz USD 0                               accepted
+        ann: move t1 bar baz 10 USD                  accepted
+        ann: move t2 bar baz 999 USD                 insufficient_funds
+        ann: move t3 bar foo 10 USD                  started
+        change bar@1 ben 100 open                    accepted
+        ben: move t4 bar baz 10 USD                  accepted
+        ben: move t5 bar foo 10 USD                  started
+        ann: move t1 bar baz 10 USD                  repeated@3
+        ann: move t1 bar baz 11 USD                  idempotency_conflict
+        ann: move t2 bar baz 999 USD                 repeated@4
+        ann: move t3 bar foo 10 USD                  awaited
+        ann: move t4 bar baz 10 USD                  not_your_account
+        ann: move t5 bar foo 10 USD                  not_your_account
+        ann: move t6 bar baz 10 USD                  not_your_account
+        change bar@6 eve 100 open                    accepted
+        ann: move t3 bar foo 10 USD                  awaited
+        ann: move t4 bar baz 10 USD                  not_your_account
+        ben: move t1 bar baz 10 USD                  not_your_account
+        ben: move t3 bar foo 10 USD                  not_your_account
+        ben: move t4 bar baz 10 USD                  repeated@7
+        ben: move t5 bar foo 10 USD                  awaited
+        eve: move t6 bar baz 10 USD                  accepted
+        """,
+        Partition(0, SlotMap(2)),
+    )
 
 
 def test_the_payers_partition_checks_who_debits_it_for_another_partition() -> None:

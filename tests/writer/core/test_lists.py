@@ -21,7 +21,14 @@ from contracts.messages.commands import (
     Transfer,
 )
 from contracts.messages.events import Event
-from contracts.messages.frames import DECIDED_LIST, CommandFrame, decode_event_frame
+from contracts.messages.frames import (
+    DECIDED_LIST,
+    CommandFrame,
+    DecidedList,
+    EventFrame,
+    decode_event_frame,
+    decode_events,
+)
 from contracts.messages.lists import accounts_of, columns_of
 from contracts.partitioning import SlotMap
 from history.ids import by_name
@@ -91,7 +98,8 @@ class Writer:
         batch = self.machine.batch(listed, number)
         names = batch.records["name"].tolist()
         found = {name: self.files[name] for name in names if name in self.files}
-        return self._events(self.machine.decide_list(listed, batch, found))
+        decision = self.machine.decide_list(listed, batch, found)
+        return self.decide(transfers, number) if decision is None else self._events(decision)
 
     def write_file(self) -> None:
         self.files |= by_name(self.machine.rules.outcomes.begin_writing())
@@ -146,8 +154,12 @@ def test_a_list_has_the_outcomes_of_its_transfers_in_order(
             events = quick.decide_list(transfers, at)
             assert events == plain.decide(transfers, at)
             every = [event for data in plain.journal for event in decode_event_frame(data).events]
-            decided = DECIDED_LIST.decode(quick.journal[-1])
-            assert decided.outcomes == outcomes_of(decided.transfers, events, every)
+            decided, may_debit = decode_events(quick.journal[-1]), quick.machine.partition.may_debit
+            if caller is None or all(may_debit(caller, each.from_account_id) for each in transfers):
+                assert isinstance(decided, DecidedList)
+                assert decided.outcomes == outcomes_of(decided.transfers, events, every)
+            else:
+                assert isinstance(decided, EventFrame), "forbidden content is not stored"
         check_alike(quick.machine, plain.machine)
         quick.machine.rules.check()
     replayed = Machine(0, SLOTS)

@@ -98,6 +98,8 @@ class NaiveBank:
     accounts: dict[str, NaiveAccount] = field(default_factory=dict)
     posted: dict[str, int] = field(default_factory=dict)
     decided: dict[tuple[str, str], tuple[Transfer, int]] = field(default_factory=dict)
+    owners: dict[tuple[str, str], str] = field(default_factory=dict)
+    """The former owner under whom each transfer was made."""
 
     def answer(self, command: ClientCommand, sequence: int) -> str:
         match command:
@@ -136,14 +138,18 @@ class NaiveBank:
             return "account_in_use"
         if posted != 0 and status is AccountStatus.CLOSED:
             return "account_in_use"
+        for name in self.decided:
+            if name[0] == command.account_id and account.owner != owner:
+                self.owners.setdefault(name, account.owner)
         account.owner, account.limit_minor, account.status = owner, limit_minor, status
         account.terms_sequence = sequence
         return "accepted"
 
     def _transfer(self, command: Transfer, sequence: int) -> str:
-        if not self._may_debit(command.caller, command.from_account_id):
-            return "not_your_account"
         name = (command.from_account_id, command.transaction_id)
+        has_made = command.caller is not None and self.owners.get(name) == command.caller.name
+        if not (has_made or self._may_debit(command.caller, command.from_account_id)):
+            return "not_your_account"
         content = replace(command, caller=None)
         if name in self.decided:
             first, first_sequence = self.decided[name]
