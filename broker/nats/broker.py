@@ -135,7 +135,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 f"No NATS server answers at {where}, or the password is wrong ({reason!r}). Start"
                 " the wallet or its NATS servers, or correct EWALLET_NATS_URL."
             ) from error
-        check_version(client._server_info["version"])  # noqa: SLF001  # else only a parsed triple
+        check_version(client.connected_server_version)
         await broker._appends.start()
         await client.subscribe(f"{LEADER_ELECTED}.*", cb=broker._on_leader_elected)
         return broker

@@ -5,6 +5,8 @@ import datetime as dt
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from nats.aio.client import ServerVersion
+
 from broker.archive import Archive
 from broker.port import BrokerFault, BrokerUnfit, StoredMessage
 from contracts.limits import COMMAND_AGE_MS_MAX, COMMAND_QUEUE_BYTES_MAX, FRAME_BYTES_MAX
@@ -177,14 +179,17 @@ def _check_replicas(found: dict[str, Any], replicas: int) -> None:
         )
 
 
-def check_version(version: str) -> None:
-    """Raise BrokerUnfit for a server that is too old."""
-    parts = version.removeprefix("v").split(".")
-    if not all(part.isdigit() for part in parts[:2]) or (
-        (int(parts[0]), int(parts[1])) < SERVER_VERSION_MIN
-    ):
-        least = ".".join(map(str, SERVER_VERSION_MIN))
-        raise BrokerUnfit(f"nats-server {version} is too old: install {least} or newer.")
+def check_version(version: ServerVersion) -> None:
+    """Raise BrokerUnfit for a server that is too old, or whose version is unknown."""
+    least = ".".join(map(str, SERVER_VERSION_MIN))
+    try:
+        found = version.major, version.minor
+    except ValueError as error:
+        raise BrokerUnfit(f"nats-server's version {error}: install {least} or newer.") from None
+    if found < SERVER_VERSION_MIN:
+        raise BrokerUnfit(
+            f"nats-server {found[0]}.{found[1]} is too old: install {least} or newer."
+        )
 
 
 def stored_message(answer: dict[str, Any], what: str) -> StoredMessage | None:

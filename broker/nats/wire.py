@@ -3,6 +3,11 @@
 nats-py notices a broken connection by reading, a moment after it broke. Sending in between would
 raise the event loop's own errors, which would end the process as a bug. Any message can be lost at
 any time, and callers that must know wait for an answer.
+
+This is the only module that uses private attributes of nats-py, which has no public hooks for the
+transport, the reply subjects or the server's greeting: `_transport`, `_io_writer`, `_nuid`,
+`_process_info` and `_current_server`. If a release renamed one, our override would silently stop
+working, so `pyproject.toml` caps the version and a test checks each name.
 """
 
 import asyncio

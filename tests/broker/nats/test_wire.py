@@ -13,11 +13,12 @@ from urllib.parse import urlparse
 
 import pytest
 import uvloop
-from nats.aio.client import Client
+from nats.aio.client import Client, ServerVersion
 
 from broker.nats.broker import NatsBroker
+from broker.nats.streams import check_version
 from broker.nats.wire import Wire, ended_within
-from broker.port import Disconnected
+from broker.port import BrokerUnfit, Disconnected
 from tests.connecting import DEADLINE_S
 
 RESET = struct.pack("ii", 1, 0)
@@ -179,3 +180,9 @@ async def test_a_connection_attempt_that_swallows_its_cancellation_ends() -> Non
     with pytest.raises(TimeoutError):
         await ended_within(0, connect())
     assert swallowed == 2
+
+
+@pytest.mark.parametrize("version", ["2.9.25", "1.99.0", "unknown"])
+def test_a_server_that_is_too_old_or_of_unknown_version_is_rejected(version: str) -> None:
+    with pytest.raises(BrokerUnfit, match=r"install 2\.\d+ or newer"):
+        check_version(ServerVersion(version))

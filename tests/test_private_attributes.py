@@ -1,0 +1,48 @@
+"""The private attributes of nats-py and aiohttp that the server relies on still exist.
+
+If one of these tests fails after an upgrade, adapt the module that it names.
+"""
+
+import ast
+import inspect
+from types import ModuleType
+
+import pytest
+from aiohttp import web
+from nats.aio.client import Client
+from nats.aio.transport import TcpTransport
+
+from broker.nats import wire
+from proxy.http import connection
+
+
+
+def attributes_read_by(kind: type) -> set[str]:
+    nodes = ast.walk(ast.parse(inspect.getsource(kind)))
+    return {
+        node.attr
+        for node in nodes
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load)
+    }
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs", "names"),
+    [
+        (wire, Client, {"_transport", "_nuid", "_process_info", "_current_server"}),
+        (wire, TcpTransport, {"_io_writer"}),
+        (connection, web.RequestHandler, {"_request_count"}),
+    ],
+    ids=["nats-py client", "nats-py transport", "aiohttp"],
+)
+def test_the_library_still_uses_the_private_attributes_that_we_rely_on(
+    ours: ModuleType, theirs: type, names: set[str]
+) -> None:
+    assert names <= attributes_read_by(theirs), f"adapt {ours.__name__}"
+
+
+def test_our_override_of_the_greeting_has_the_parameters_of_nats_py() -> None:
+    ours, theirs = (
+        inspect.signature(vars(kind)["_process_info"]).parameters for kind in (wire.Client, Client)
+    )
+    assert list(ours) == list(theirs)
