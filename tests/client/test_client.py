@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
-from ewallet_client._retries import is_retryable
+from ewallet_client._retries import Backoff, is_retryable
 from ewallet_client._transport import wait_s
 
 DONE = {
@@ -51,6 +51,7 @@ class Wallet:
     choices: list[str | None] = field(default_factory=list)
     """`Wallet-Coordination` of each request."""
     url: str = ""
+    rate_limit_s: int = 0
 
     async def answer(self, request: web.Request) -> web.Response:
         body = await request.json() if request.can_read_body else None
@@ -61,6 +62,8 @@ class Wallet:
             assert request.transport is not None
             request.transport.abort()
         headers = {"Retry-After": "0"} if status == 503 else {}
+        if status == 429 and self.rate_limit_s:
+            headers["Retry-After"] = str(self.rate_limit_s)
         return web.json_response(document, status=status, headers=headers)
 
 
@@ -238,3 +241,19 @@ async def test_a_client_that_asks_too_often_waits_and_asks_again(wallet: Wallet)
     async with AsyncWalletClient(wallet.url, timeout_s=0.2) as client:
         with pytest.raises(UnavailableError, match="too_many_requests"):
             await client.account("a")
+
+
+async def test_a_batch_waits_for_the_rate_limit_beyond_its_timeout(wallet: Wallet) -> None:
+    outcome = {"transaction_id": "t1", "status": "completed"}
+    wallet.script = [(429, {"detail": "Wait.", "code": "too_many_requests"}), (200, [outcome])]
+    wallet.rate_limit_s = 2
+    rows: Any = [{"transaction_id": "t1", "from_account_id": "a", "to_account_id": "b"}]
+    async with AsyncWalletClient(wallet.url, timeout_s=2) as client:
+        assert [each async for each in client.transfer_many(rows)] == [outcome]
+
+
+async def test_a_rate_limit_that_never_ends_postpones_the_deadline_only_a_few_times() -> None:
+    backoff = Backoff(0, extensions=2)
+    for _ in range(5):
+        backoff.rate_limited(1_000)
+    assert 1_000 < backoff.remaining_s <= 2_000

@@ -9,6 +9,10 @@ from ewallet_client._transport import Transport, Write
 from ewallet_client.errors import WalletError
 from ewallet_client.types import FieldProblem, TransferOutcome
 
+_RATE_LIMIT_WAITS_MAX: Final = 10
+"""Waits for the rate limit that don't count towards a batch's deadline. Each transfer counts as a
+request, so one batch can make the next one wait for minutes although the wallet is healthy."""
+
 _AMOUNT_NOT_POSITIVE: Final[FieldProblem] = {
     "field": "amount_minor",
     "code": "amount_not_positive",
@@ -24,8 +28,8 @@ async def transfer_batch(
     Only the first request can raise. After it money may have moved, so a failed retry must not
     hide the outcomes that are known; its transfers stay pending.
     """
-    backoff = Backoff(transport.timeout_s)
-    outcomes = await _send(transport, batch, coordination)
+    backoff = Backoff(transport.timeout_s, extensions=_RATE_LIMIT_WAITS_MAX)
+    outcomes = await _send(transport, batch, coordination, backoff)
     with suppress(WalletError):
         while backoff.remaining_s:
             pending = [index for index, each in enumerate(outcomes) if each["status"] == "pending"]
@@ -34,7 +38,7 @@ async def transfer_batch(
             await backoff.wait()
             if transport.is_closed:
                 return outcomes
-            retried = await _send(transport, batch.take(pending), coordination)
+            retried = await _send(transport, batch.take(pending), coordination, backoff)
             for index, outcome in zip(pending, retried, strict=True):
                 outcomes[index] = outcome
     with suppress(WalletError):
@@ -43,10 +47,10 @@ async def transfer_batch(
 
 
 async def _send(
-    transport: Transport, batch: Batch, coordination: str | None
+    transport: Transport, batch: Batch, coordination: str | None, backoff: Backoff | None = None
 ) -> list[TransferOutcome]:
     request = Write("POST", "/wallet/transfers", batch.encode(), batch.content_type, coordination)
-    outcomes: list[TransferOutcome] = await transport.write(request, batch.parse)
+    outcomes: list[TransferOutcome] = await transport.write(request, batch.parse, backoff)
     return outcomes
 
 

@@ -19,9 +19,13 @@ def is_retryable(status: int) -> bool:
 
 
 class Backoff:
-    """Exponential backoff with jitter, up to a deadline."""
+    """Exponential backoff with jitter, up to a deadline.
 
-    def __init__(self, timeout_s: float) -> None:
+    The first `extensions` waits that a rate limit demands don't count towards the deadline.
+    """
+
+    def __init__(self, timeout_s: float, *, extensions: int = 0) -> None:
+        self._extensions = extensions
         self._clock = asyncio.get_running_loop().time
         self._deadline_s = self._clock() + timeout_s
         self._delay_s = BACKOFF_S_FIRST
@@ -30,6 +34,12 @@ class Backoff:
     def remaining_s(self) -> float:
         """The time until the deadline, at least 0."""
         return max(0.0, self._deadline_s - self._clock())
+
+    def rate_limited(self, retry_after_s: float | None) -> None:
+        """Note a `429`, and postpone the deadline by its `Retry-After` if an extension is left."""
+        if retry_after_s and self._extensions:
+            self._extensions -= 1
+            self._deadline_s += retry_after_s
 
     async def wait(self, retry_after_s: float | None = None) -> None:
         """Sleep until the next attempt: for `Retry-After` if the wallet sent one."""

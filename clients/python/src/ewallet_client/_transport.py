@@ -110,9 +110,9 @@ class Transport:
             response = await self._send("GET", path, remaining_s, params=parameters)
         return _result(response, parse)
 
-    async def write(self, request: Write, parse: Parser) -> Any:
+    async def write(self, request: Write, parse: Parser, backoff: Backoff | None = None) -> Any:
         """Retry a write until its outcome is known. Raise RejectedError or UnknownOutcomeError."""
-        backoff = Backoff(self.timeout_s)
+        backoff = backoff or Backoff(self.timeout_s)
         failure: UnavailableError | None = None
         is_in_doubt = False
         while remaining_s := backoff.remaining_s:
@@ -126,7 +126,10 @@ class Transport:
                     raise _unknown_outcome("", error) from error
                 raise
             except UnavailableError as error:
-                is_in_doubt = is_in_doubt or error.status != HTTPStatus.TOO_MANY_REQUESTS
+                if error.status == HTTPStatus.TOO_MANY_REQUESTS:
+                    backoff.rate_limited(retry_after_s)
+                else:
+                    is_in_doubt = True
                 # A timeout at the deadline says less than the failure before it.
                 if backoff.remaining_s or failure is None:
                     failure = error
