@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Any
 
 import click
-import msgspec
 
+from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.requests import Wallet, asks_wallet
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
@@ -86,7 +86,7 @@ def watch_accounts(wallet: Wallet, *, account_ids: tuple[str, ...]) -> None:
         click.echo(watch_header(width))
 
     def show(news: AccountUpdate) -> None:
-        click.echo(msgspec.json.encode(news) if wallet.as_json else watch_line(news, width))
+        click.echo(json_line(news) if wallet.as_json else watch_line(news, width))
 
     with suppress(KeyboardInterrupt):
         wallet.ask(lambda client: watch(client, account_ids, show))
@@ -123,7 +123,7 @@ def change_text(news: AccountUpdate) -> str:
     """Return what happened, in a few words."""
     if news["type"] == "change":
         change = f"{news['direction']} {news['amount']} {news['currency']}"
-        reference = f": {news['reference']}" if news.get("reference") else ""
+        reference = f": {escape_line(news['reference'])}" if news.get("reference") else ""
         return f"{change}, {news['transaction_id']}{reference}"
     status = news.get("status", "open")
     return f"{news['currency']}, account {status}"

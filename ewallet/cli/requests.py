@@ -9,9 +9,9 @@ from typing import Any, Final, TypeVar
 
 import aiohttp
 import click
-import msgspec
 from msgspec import Struct
 
+from ewallet.cli.escaping import escape_text, json_line
 from ewallet.cli.options import Function, setting
 from ewallet_client import AsyncWalletClient, UnknownOutcomeError, WalletError
 
@@ -49,7 +49,7 @@ class Wallet(Struct, frozen=True):
         except WalletError as fault:
             is_open = isinstance(fault, UnknownOutcomeError)
             kind = UnknownOutcome if is_open else click.ClickException
-            raise kind(f"{fault}{_hint(fault)}") from fault
+            raise kind(escape_text(f"{fault}{_hint(fault)}")) from fault
 
     def show(
         self,
@@ -58,7 +58,7 @@ class Wallet(Struct, frozen=True):
     ) -> None:
         """Ask, and print the answer: its text, or the JSON document with --json."""
         answer = self.ask(question)
-        click.echo(msgspec.json.encode(answer) if self.as_json else text_of(answer))
+        click.echo(json_line(answer) if self.as_json else text_of(answer))
 
 
 def _hint(error: BaseException | None) -> str:

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from ewallet.cli.escaping import escape_line
+
 ACCOUNT_FIELDS: Final = (
     *("account_id", "currency", "balance", "held", "available", "overdraft_limit"),
     *("owner", "status", "partition", "sequence", "as_of"),
@@ -12,10 +14,10 @@ ACCOUNT_FIELDS: Final = (
 def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     """Return lines of columns two spaces apart. Columns of whole numbers are right-aligned.
 
-    A cell that is None is shown as "-".
+    A cell that is None is shown as "-". Control characters are escaped.
     """
     body = [list(row) for row in rows]
-    texts = [list(header), *([_text(cell) for cell in row] for row in body)]
+    texts = [[_text(cell) for cell in row] for row in (header, *body)]
     widths = [max(len(line[column]) for line in texts) for column in range(len(header))]
     is_number = [_is_number_column(body, column) for column in range(len(header))]
     return "\n".join(
@@ -46,4 +48,4 @@ def _is_number_column(rows: Sequence[Sequence[object]], column: int) -> bool:
 
 
 def _text(cell: object) -> str:
-    return "-" if cell is None else str(cell)
+    return "-" if cell is None else escape_line(str(cell))

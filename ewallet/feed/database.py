@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from tempfile import NamedTemporaryFile
+from tempfile import TemporaryFile
 from typing import Any, Final
 
 import duckdb
@@ -92,11 +92,12 @@ class _Copy:
             return
         table = self._database.table("events")
         columns = dict(zip(table.columns, map(str, table.types), strict=True))
-        with NamedTemporaryFile() as file:
+        with TemporaryFile() as file:  # has no name, so a crash leaves no account data behind
             file.write(piece)
-            file.flush()
+            file.seek(0)
             piece.clear()
-            lines = self._database.read_json(file.name, columns=columns, format="newline_delimited")
+            path = f"/dev/fd/{file.fileno()}"
+            lines = self._database.read_json(path, columns=columns, format="newline_delimited")
             lines.insert_into("events")
 
 

@@ -1,6 +1,7 @@
 """The copy of `ewallet sql` has every event once, and never mixes two wallets."""
 
 import asyncio
+import json
 import subprocess
 import sys
 from decimal import Decimal
@@ -146,5 +147,45 @@ def test_without_duckdb_the_command_says_how_to_get_it(monkeypatch: pytest.Monke
 def test_amounts_have_the_decimals_of_their_currency(capsys: pytest.CaptureFixture[str]) -> None:
     amounts = [("2.5000", "USD"), ("1500.0000", "KRW"), ("0.1250", "KWD"), ("3.0000", None)]
     rows = [(Decimal(amount), currency) for amount, currency in amounts]
-    show(iter([("amount", "currency"), *rows]), as_csv=True, as_json=False)
+    show(iter([("amount", "currency"), *rows]), sys.stdout, as_csv=True, as_json=False)
     assert capsys.readouterr().out == "amount,currency\n2.50,USD\n1500,KRW\n0.125,KWD\n3.00,\n"
+
+
+@pytest.mark.parametrize(
+    ("value", "cell"),
+    [
+        ("=1+1", "'=1+1"),
+        (" @SUM(A1)", "' @SUM(A1)"),
+        ("-A1", "'-A1"),  # a valid account id
+        ("+1", "'+1"),
+        ("\uff1d1", "'\uff1d1"),
+        ("a;=1+1", "a;'=1+1"),
+        (["a;=1"], '"[""a;\'=1""]"'),
+        ("\r=1\x1b[2J", r"\u000d=1\u001b[2J"),
+        ("1+1=2", "1+1=2"),
+        (Decimal("-2.5000"), "-2.50"),
+        (-3, "-3"),
+    ],
+)
+def test_csv_has_no_live_formulas(
+    value: object, cell: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    show(iter([("=name",), (value,)]), sys.stdout, as_csv=True, as_json=False)
+    assert capsys.readouterr().out == f"'=name\n{cell}\n"
+
+
+def test_json_keeps_columns_that_share_a_name(capsys: pytest.CaptureFixture[str]) -> None:
+    show(iter([("a", "a", "a_1", "a"), (1, 2, 3, 4)]), sys.stdout, as_csv=False, as_json=True)
+    assert json.loads(capsys.readouterr().out) == {"a": 1, "a_2": 2, "a_1": 3, "a_3": 4}
+
+
+@pytest.mark.parametrize("form", ["table", "csv", "json"])
+def test_no_format_passes_control_characters_to_the_terminal(
+    form: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = "\x1b]0;\x07\x9b2J\x7f\r\u202e\u5c71"
+    show(iter([(text,), (text,)]), sys.stdout, as_csv=form == "csv", as_json=form == "json")
+    shown = capsys.readouterr().out
+    assert shown.replace("\n", "").isprintable()
+    assert "\u5c71" in shown
+    assert form != "json" or json.loads(shown) == {text: text}

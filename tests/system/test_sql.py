@@ -8,6 +8,7 @@ from datetime import datetime
 from decimal import Decimal
 from functools import partial
 from itertools import product
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -138,3 +139,17 @@ def test_answers_can_be_piped_and_mistakes_are_explained(wallet: Stack) -> None:
     mistaken = sql(wallet, "SELECT amont FROM transfers")
     assert mistaken.returncode == 1
     assert 'Referenced column "amont" not found' in mistaken.stderr
+
+
+def test_files_with_account_data_are_private_and_never_half_written(
+    wallet: Stack, tmp_path: Path
+) -> None:
+    output = tmp_path / "out.csv"
+    options = ("--database", str(tmp_path / "copy.duckdb"), "--csv", "--output", str(output))
+    export = f"COPY transfers TO '{tmp_path}/all.parquet'; SELECT 1 AS one"
+    assert sql(wallet, export, *options).returncode == 0
+    fails_late = "SELECT if(i < 300000, i, error('late')) FROM range(400000) AS numbers(i)"
+    assert "late" in sql(wallet, fails_late, *options).stderr
+    assert output.read_text() == "one\n1\n"
+    modes = {each.name: each.stat().st_mode & 0o777 for each in tmp_path.iterdir()}
+    assert modes == {"copy.duckdb": 0o600, "all.parquet": 0o600, "out.csv": 0o600}

@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from broker.port import Broker
+from ewallet.cli.escaping import escape_json
 from ewallet.cli.operator.connecting import (
     marks_folder,
     names_servers,
@@ -102,6 +103,6 @@ class _Output:
 
 
 def _write_all(lines: bytes) -> None:
-    rest = memoryview(lines)
+    rest = memoryview(escape_json(lines))
     while rest:
         rest = rest[os.write(_STDOUT, rest) :]

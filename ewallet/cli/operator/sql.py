@@ -1,18 +1,22 @@
 """`ewallet sql`: questions about accounts, transfers and entries, answered by DuckDB."""
 
 import csv
+import os
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 from decimal import Decimal
-from itertools import chain
+from io import TextIOWrapper
+from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, TextIO
 
 import click
 import msgspec
 
 from contracts.money import DECIMALS
+from ewallet.cli.escaping import csv_cell, escape_text, json_line
 from ewallet.cli.operator.connecting import (
     marks_folder,
     names_servers,
@@ -22,6 +26,9 @@ from ewallet.cli.operator.connecting import (
 )
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
+from ewallet.embedded.data_folder import new_private_file
+
+_EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
 
 
 @click.command(context_settings={"ignore_unknown_options": True})  # a query may begin with "--"
@@ -33,15 +40,30 @@ from ewallet.cli.tables import render_table
 )
 @click.option("--csv", "as_csv", is_flag=True, help="Print lines of CSV.")
 @click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each row.")
+@click.option(
+    "--output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Write to this file instead of stdout: atomically, and readable only by its owner.",
+)
 @setting("--partitions", type=click.IntRange(min=1), help="Number of partitions of the wallet.")
 @names_servers
-def sql(*, query: str, database: Path | None, as_csv: bool, as_json: bool, **servers: Any) -> None:
+def sql(
+    *,
+    query: str,
+    database: Path | None,
+    output: Path | None,
+    as_csv: bool,
+    as_json: bool,
+    **servers: Any,
+) -> None:
     """Answer a QUERY in SQL.
 
     The tables are accounts, transfers and entries. "describe transfers" lists the columns of a
     table. The command first copies new events to a DuckDB file.
     That takes some seconds for each million, and needs only the readers' password.
     """
+    if as_csv and as_json:
+        raise click.UsageError("Give --csv or --json, not both.")
     try:
         from ewallet.feed import database as copy  # noqa: PLC0415  # DuckDB is optional
     except ModuleNotFoundError as missing:
@@ -50,31 +72,89 @@ def sql(*, query: str, database: Path | None, as_csv: bool, as_json: bool, **ser
         ) from missing
     path = database or servers["data_dir"] / "sql.duckdb"
     partition_count = reader_settings(servers).partition_count
+    if output is not None and output.resolve() == path.resolve():
+        raise click.UsageError("--output must not be the database file.")
     try:
-        run_work(
-            read_as_reader(
-                lambda broker: copy.catch_up(path, broker, partition_count, marks_folder(servers)),
-                servers,
-                name="sql",
-                go_on="Start the command again",
+        with _private_files():
+            run_work(
+                read_as_reader(
+                    lambda broker: copy.catch_up(
+                        path, broker, partition_count, marks_folder(servers)
+                    ),
+                    servers,
+                    name="sql",
+                    go_on="Start the command again",
+                )
             )
-        )
-        show(copy.answer(path, query), as_csv=as_csv, as_json=as_json)
+            with _opened(output) as stream:
+                show(copy.answer(path, query), stream, as_csv=as_csv, as_json=as_json)
     except copy.DatabaseFault as fault:
-        raise click.ClickException(str(fault)) from fault
+        raise click.ClickException(escape_text(str(fault))) from fault  # it may quote values
 
 
-def show(rows: Iterator[tuple[Any, ...]], *, as_csv: bool, as_json: bool) -> None:
-    """Print rows after the names of their columns. Only a table has to wait for the last row."""
+@contextmanager
+def _private_files() -> Iterator[None]:
+    """Make new files private: DuckDB's database, its WAL, spilled data and the targets of COPY."""
+    previous = os.umask(0o077)
+    try:
+        yield
+    finally:
+        os.umask(previous)
+
+
+@contextmanager
+def _opened(output: Path | None) -> Iterator[TextIO]:
+    """Yield stdout, or a file that appears only once it is complete."""
+    if output is None:
+        yield sys.stdout
+        return
+    if output.exists() and (output.is_symlink() or not output.is_file()):
+        raise click.UsageError(f"{output} is not a regular file. Redirect stdout to it instead.")
+    try:
+        with new_private_file(output) as file:
+            text = TextIOWrapper(file, encoding="utf-8", newline="")
+            try:
+                yield text
+            finally:
+                text.detach()
+    except OSError as error:
+        raise click.ClickException(f"{output} was not written: {error}") from error
+
+
+def show(rows: Iterator[tuple[Any, ...]], stream: TextIO, *, as_csv: bool, as_json: bool) -> None:
+    """Write a result, whose first row holds the column names. Only a table is buffered."""
     names = next(rows)
-    texts = (_texts(names, row) for row in rows)
     if as_json:
-        for row in texts:
-            click.echo(msgspec.json.encode(dict(zip(names, row, strict=True))))
+        keys = _unique(names)
+        for row in rows:
+            line = json_line(dict(zip(keys, _texts(names, row), strict=True)))
+            print(line.decode(), file=stream)
     elif as_csv:
-        csv.writer(sys.stdout, lineterminator="\n").writerows(chain([names], texts))
+        writer = csv.writer(stream, lineterminator="\n")
+        writer.writerow(map(csv_cell, names))
+        writer.writerows(map(_csv_value, row, _texts(names, row)) for row in rows)
+    elif names == _EXPLAIN_COLUMNS:  # a drawing of several lines
+        for _, plan in rows:
+            print(escape_text(str(plan)), file=stream)
     else:
-        click.echo(render_table(names, texts))
+        print(render_table(names, (_texts(names, row) for row in rows)), file=stream)
+
+
+def _unique(names: Sequence[str]) -> list[str]:
+    """Rename repeated columns as DuckDB does: `amount`, `amount_1`, `amount_2`."""
+    unique: list[str] = []
+    for name in names:
+        numbered = (f"{name}_{number}" for number in count(1))
+        free = (each for each in numbered if each not in names and each not in unique)
+        unique.append(next(free) if name in unique else name)
+    return unique
+
+
+def _csv_value(value: Any, shown: Any) -> Any:
+    """Return a cell. Numbers keep their minus sign, and nested values are written as JSON."""
+    if value is None or isinstance(value, int | float | Decimal):
+        return shown
+    return csv_cell(shown if isinstance(shown, str) else json_line(shown).decode())
 
 
 def _texts(names: Sequence[str], row: Sequence[Any]) -> list[Any]:
