@@ -1,70 +1,165 @@
-"""`ewallet transfer --file`: make the transfers of a file, and report those that failed."""
+"""`ewallet transfer --file`: validate a payment file, check its control totals, and pay it."""
 
-import csv
 import sys
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from importlib.util import find_spec
-from itertools import count, islice
-from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any
 
 import click
-import msgspec
+from msgspec import Struct
 
-from contracts.money import parse_amounts
+from contracts.money import DECIMALS, format_amount, parse_amount
+from ewallet.cli.escaping import escape_line, json_line
+from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError
+from ewallet.cli.payment_file.loader import CsvOptions, PaymentFile, load
+from ewallet.cli.payment_file.validation import Batch
 from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, UnknownOutcome, Wallet
-from ewallet_client import ArrowTable, AsyncWalletClient
+from ewallet_client import ArrowTable, AsyncWalletClient, RejectedError
 from ewallet_client.errors import describe_problem
 
-_FIELDS: Final = {
-    "transaction_id": "transaction_id",
-    "from": "from_account_id",
-    "to": "to_account_id",
-    "amount": "amount",
-    "currency": "currency",
-    "reference": "reference",
-}
-"""Columns of a CSV file, each with its field of the API."""
-_OPTIONAL: Final = {"reference"}
 
-_PART_ROWS: Final = 20_000
-"""Transfers that are in memory at a time: those of a request, if they are a table."""
+class FileRejected(click.ClickException):
+    """Ends the command before anything is sent."""
+
+    exit_code = click.UsageError.exit_code
+
+
+class FileOptions(Struct, frozen=True):
+    """The command's options for a payment file."""
+
+    csv: CsvOptions = CsvOptions()
+    dry_run: bool = False
+    expected_count: int | None = None
+    expected_totals_minor: Mapping[str, int] = {}
+    """Empty if no totals were stated. Otherwise the file must have exactly these currencies."""
+
+
+def parse_totals(totals: Iterable[tuple[str, str]]) -> dict[str, int]:
+    """Return minor units by currency for (amount, currency) pairs. Raise click.BadParameter."""
+    parsed = {}
+    for amount, code in totals:
+        currency = code.upper()
+        minor = parse_amount(amount, currency) if currency in DECIMALS else None
+        if not isinstance(minor, int):
+            raise click.BadParameter(f"{amount} {code} is not a total such as 2500.00 USD.")
+        if currency in parsed:
+            raise click.BadParameter(f"{currency} is given twice.")
+        parsed[currency] = minor
+    return parsed
+
+
+def transfer_file(
+    wallet: Wallet, source: IO[bytes], options: FileOptions, coordination: str | None
+) -> None:
+    """Pay a file if all of it is valid, and exit with the report's code."""
+    try:
+        with load(source, options.csv, lambda text: click.echo(text, err=True)) as file:
+            _check_expected(file, options)
+            if options.dry_run:
+                _show_summary(file, as_json=wallet.as_json)
+            else:
+                _pay(wallet, file, coordination)
+    except InvalidFileError as error:
+        raise FileRejected(f"{error}\nNothing was sent.") from error
+
+
+def _check_expected(file: PaymentFile, options: FileOptions) -> None:
+    if options.expected_count not in {None, file.count}:
+        raise InvalidFileError(
+            f"The file has {_count_text(file.count)}, but --expect-count is"
+            f" {options.expected_count:,}."
+        )
+    if options.expected_totals_minor and options.expected_totals_minor != dict(file.totals_minor):
+        raise InvalidFileError(
+            f"The file totals {_totals_text(file.totals_minor)}, but --expect-total is"
+            f" {_totals_text(options.expected_totals_minor)}."
+        )
+
+
+def _show_summary(file: PaymentFile, *, as_json: bool) -> None:
+    if as_json:
+        click.echo(json_line({"count": file.count, "totals": _totals(file.totals_minor)}))
+    else:
+        click.echo(f"{_count_text(file.count)}, total {_totals_text(file.totals_minor)}")
+        click.echo("The file is valid. Nothing was sent.")
+
+
+def _count_text(count: int) -> str:
+    return "1 transfer" if count == 1 else f"{count:,} transfers"
+
+
+def _totals(totals_minor: Mapping[str, int]) -> dict[str, str]:
+    return {code: format_amount(minor, code) for code, minor in sorted(totals_minor.items())}
+
+
+def _totals_text(totals_minor: Mapping[str, int]) -> str:
+    return " and ".join(f"{total} {code}" for code, total in _totals(totals_minor).items()) or "0"
 
 
 class Report:
-    """The outcomes of a file: how many there are of each, and every transfer without success.
+    """Counts the outcomes of a file, and keeps those of the transfers that did not complete.
 
-    `unit` is what the file has for each transfer: a line or a row. All are pending at first.
+    A transfer is `unprocessed` until it is sent, and `pending` from then until it has an outcome.
     """
 
     def __init__(self, unit: str, size: int) -> None:
         self._unit = unit
-        self._counts = Counter(completed=0, refused=0, pending=size)
+        self._counts = Counter(completed=0, refused=0, pending=0, unprocessed=size)
+        self._replayed = Counter[str]()
+        self._in_flight = 0
         self._problems: list[dict[str, Any]] = []
-        """For each the number in the file, and the outcome of the API."""
 
     @property
     def exit_code(self) -> int:
-        """0 if every transfer was completed, 1 after a refusal, 75 if an outcome is not known."""
+        """0 if every transfer completed, 1 after a rejection, 75 if an outcome is unknown."""
         return EXIT_UNKNOWN_OUTCOME if self._counts["pending"] else int(self._counts["refused"] > 0)
 
+    def sending(self, count: int) -> None:
+        """Note that transfers are about to be sent."""
+        self._counts["unprocessed"] -= count
+        self._counts["pending"] += count
+        self._in_flight += count
+
+    def request_rejected(self) -> None:
+        """Note that the wallet rejected a request as a whole, so it processed none of it."""
+        self.sending(-self._in_flight)
+
     def add(self, number: int, outcome: Mapping[str, Any]) -> None:
-        """Count an outcome."""
+        """Count the outcome of the transfer in a line or row."""
+        status = outcome["status"]
+        self._in_flight -= 1
         self._counts["pending"] -= 1
-        self._counts[outcome["status"]] += 1
-        if outcome["status"] != "completed":
+        self._counts[status] += 1
+        if outcome.get("replayed"):
+            self._replayed[status] += 1
+        if status != "completed":
             self._problems.append({self._unit: number, **outcome})
 
     def show(self, *, as_json: bool) -> None:
-        """Print a line for each transfer without success, and the counts."""
+        """Print a line for each transfer that did not complete, and the counts."""
+        replayed = self._replayed.total()
         if as_json:
-            click.echo(msgspec.json.encode({**self._counts, "problems": self._problems}))
+            click.echo(
+                json_line({**self._counts, "replayed": replayed, "problems": self._problems})
+            )
             return
         for each in self._problems:
-            name = each["transaction_id"] or "no id"
-            click.echo(f"{self._unit} {each[self._unit]}: {name}: {_reason(each)}")
-        click.echo(", ".join(f"{count:,} {status}" for status, count in self._counts.items()))
+            where = f"{self._unit} {each[self._unit]}"
+            click.echo(escape_line(f"{where}: {each['transaction_id']}: {_reason(each)}"))
+        if replayed:
+            click.echo(
+                f"The wallet had already decided {_count_text(replayed)}, and replayed the"
+                " outcome without moving money again. New payments need new transaction ids."
+            )
+        click.echo(", ".join(self._count_texts()))
+
+    def _count_texts(self) -> Iterator[str]:
+        for status, count in self._counts.items():
+            if replayed := self._replayed[status]:
+                yield f"{count:,} {status} ({replayed:,} replayed)"
+            elif count or status != "unprocessed":
+                yield f"{count:,} {status}"
 
 
 def _reason(outcome: Mapping[str, Any]) -> str:
@@ -73,27 +168,24 @@ def _reason(outcome: Mapping[str, Any]) -> str:
     return describe_problem(outcome)
 
 
-_Part = tuple[Collection[int], Iterable[Mapping[str, str]] | ArrowTable]
-"""The line or row of each transfer, and the transfers: a part of a file."""
+def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
+    report = Report(file.unit, file.count)
 
-
-def transfer_file(wallet: Wallet, path: Path, coordination: str | None) -> None:
-    """Make the transfers of a file, and end the command with the exit code of the report."""
-    read, unit = (_read_parquet, "row") if path.suffix == ".parquet" else (_read_csv, "line")
-    # All of it is checked first, so that no wrong line stops it halfway.
-    size = sum(len(numbers) for numbers, _ in read(path))
-    report = Report(unit, size)
-
-    async def make(client: AsyncWalletClient) -> None:
-        for numbers, transfers in read(path):
-            rest = iter(numbers)
-            async for outcome in client.transfer_many(transfers, coordination=coordination):
-                report.add(next(rest), outcome)
-            bar.update(len(numbers))
+    async def send(client: AsyncWalletClient) -> None:
+        for batch in file.batches():
+            numbers, transfers = iter(batch.numbers), _payload(batch)
+            report.sending(len(batch.numbers))
+            try:
+                async for outcome in client.transfer_many(transfers, coordination=coordination):
+                    report.add(next(numbers), outcome)
+            except RejectedError:
+                report.request_rejected()
+                raise
+            bar.update(len(batch.numbers))
 
     try:
-        with click.progressbar(length=size, label="transfers", file=sys.stderr) as bar:
-            wallet.ask(make)
+        with click.progressbar(length=file.count, label="transfers", file=sys.stderr) as bar:
+            wallet.ask(send)
     except KeyboardInterrupt:
         raise UnknownOutcome("Stopped. Run the command again to make all transfers.") from None
     finally:
@@ -101,66 +193,20 @@ def transfer_file(wallet: Wallet, path: Path, coordination: str | None) -> None:
     sys.exit(report.exit_code)
 
 
-def _read_parquet(path: Path) -> Iterator[_Part]:
-    """Yield the transfers of a Parquet file. Raise UsageError if it is none."""
-    try:
+def _payload(batch: Batch) -> list[dict[str, str]] | ArrowTable:
+    """Return a full batch as an Arrow table, which takes the wallet half as long as JSON.
+
+    For fewer transfers, importing pyarrow would cost more than it saves.
+    """
+    if len(batch.numbers) == BATCH_ROWS and find_spec("pyarrow"):
         import pyarrow as pa  # noqa: PLC0415 - optional
-        from pyarrow import parquet  # noqa: PLC0415
-    except ModuleNotFoundError as missing:
-        raise click.UsageError(
-            "Parquet files need pyarrow. Install it with: pip install pyarrow"
-        ) from missing
-    rows = count(1)
-    try:
-        for batch in parquet.ParquetFile(path).iter_batches(_PART_ROWS):
-            yield list(islice(rows, len(batch))), batch
-    except (pa.ArrowException, OSError) as fault:
-        raise click.UsageError(f"{path} is not a Parquet file: {fault}.") from fault
 
-
-def _read_csv(path: Path) -> Iterator[_Part]:
-    """Yield the transfers of a CSV file. Raise UsageError if it is no such file.
-
-    The wallet checks the values.
-    """
-    with path.open(encoding="utf-8-sig", newline="") as file:  # Excel writes a mark at the start
-        reader = csv.reader(file, strict=True)
-        try:
-            columns = next(reader, [])
-            if sorted(columns) not in (sorted(_FIELDS), sorted(_FIELDS.keys() - _OPTIONAL)):
-                raise click.UsageError(
-                    f"The first line of {path} must name these columns: {','.join(_FIELDS)}. Only"
-                    " the last is optional."
-                )
-            fields = [_FIELDS[column] for column in columns]
-            rows = ((reader.line_num, cells) for cells in reader if cells)  # an empty line has none
-            while part := dict(islice(rows, _PART_ROWS)):
-                if wrong := [line for line, cells in part.items() if len(cells) != len(fields)]:
-                    raise click.UsageError(
-                        f"Line {wrong[0]} has more or fewer cells than the first line."
-                    )
-                yield part, _transfers(fields, part.values())
-        except (csv.Error, UnicodeDecodeError) as fault:
-            raise click.UsageError(
-                f"{path} is not CSV in UTF-8, after line {reader.line_num}: {fault}."
-            ) from fault
-
-
-def _transfers(
-    fields: Sequence[str], rows: Collection[Sequence[str]]
-) -> Iterable[Mapping[str, str]] | ArrowTable:
-    """Return many transfers as a table, which takes the wallet half the time.
-
-    Return dicts if there are few, because the import of pyarrow would take longer, or if it is not
-    installed. Also return them if an amount is wrong: then the wallet says what is wrong with it.
-    """
-    if len(rows) == _PART_ROWS and find_spec("pyarrow"):
-        columns = dict(zip(fields, zip(*rows, strict=True), strict=True))
-        amounts_minor = parse_amounts(columns.pop("amount"), columns["currency"])
-        if amounts_minor is not None:
-            import pyarrow as pa  # noqa: PLC0415 - optional
-
-            table: ArrowTable = pa.table({**columns, "amount_minor": amounts_minor})
-            return table
-    # The wallet reads lists much faster without empty references.
-    return [{field: cell for field, cell in zip(fields, row, strict=True) if cell} for row in rows]
+        table: ArrowTable = pa.table({**batch.texts, "amount_minor": batch.amounts_minor})
+        return table
+    amounts = map(format_amount, batch.amounts_minor, batch.texts["currency"])
+    fields = [*batch.texts, "amount"]
+    # An explicit empty reference would take the request off the wallet's fast path.
+    return [
+        {field: cell for field, cell in zip(fields, row, strict=True) if cell}
+        for row in zip(*batch.texts.values(), amounts, strict=True)
+    ]

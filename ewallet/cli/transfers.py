@@ -1,15 +1,16 @@
 """`ewallet transfer` moves money; `ewallet transfers` shows what became of it."""
 
 import secrets
-from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import click
 
+from ewallet.cli.escaping import escape_line
 from ewallet.cli.options import COORDINATION, IDENTIFIER, setting
+from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, asks_wallet
 from ewallet.cli.tables import page_text, render_documents
-from ewallet.cli.transfer_file import transfer_file
+from ewallet.cli.transfer_file import FileOptions, parse_totals, transfer_file
 from ewallet_client.types import UnfinishedTransfers
 
 STEP_FIELDS: Final = ("name", "partition", "sequence", "at", "code")
@@ -32,11 +33,40 @@ UNFINISHED_FIELDS: Final = (
 @click.argument("currency", required=False)
 @click.option(
     "--file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=click.File("rb"),
     help=(
-        "Make the transfers of a CSV file instead. Its columns are transaction_id, from, to,"
-        " amount, currency and, if you like, reference. A .parquet file has the API's columns."
+        "Pay a CSV or Parquet file instead, or - for stdin. Its columns are transaction_id, from,"
+        " to, amount, currency and, optionally, reference."
     ),
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Validate the file and print its count and totals; send nothing.",
+)
+@click.option(
+    "--expect-count",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help="Send nothing unless the file has exactly N transfers.",
+)
+@click.option(
+    "--expect-total",
+    type=(str, str),
+    multiple=True,
+    metavar="AMOUNT CURRENCY",
+    callback=lambda _context, _option, totals: parse_totals(totals),
+    help="Send nothing unless the file has exactly this total. Repeat it for each currency.",
+)
+@click.option(
+    "--decimal-comma/--decimal-point",
+    default=None,
+    help="Whether the file writes amounts as 10,50 or as 10.50. A comma is never assumed.",
+)
+@click.option(
+    "--encoding",
+    callback=lambda _context, _option, name: _checked_encoding(name),
+    help="Encoding of a CSV file that is neither UTF-8 nor UTF-16, such as cp1252.",
 )
 @click.option(
     "--transaction-id", type=IDENTIFIER, help="Names the transfer; made up and shown if unset."
@@ -49,7 +79,7 @@ UNFINISHED_FIELDS: Final = (
 )
 @asks_wallet
 def transfer(
-    wallet: Wallet, *, file: Path | None, coordination: str | None, **order: str | None
+    wallet: Wallet, *, file: IO[bytes] | None, coordination: str | None, **order: Any
 ) -> None:
     """Move money from account FROM to account TO.
 
@@ -58,14 +88,25 @@ def transfer(
     Exit code 75 means that the outcome is not known: run the command again with the same
     --transaction-id.
 
-    After a --file, exit code 1 means that a transfer was refused. Running the command again is
-    always safe: no transfer is made twice.
+    With --file, exit code 1 means that a transfer was rejected, and 2 that the file is invalid and
+    nothing was sent. Running the command again is always safe: no transfer is made twice.
     """
+    separator = {True: ",", False: ".", None: None}[order.pop("decimal_comma")]
+    options = FileOptions(
+        CsvOptions(order.pop("encoding"), separator),
+        order.pop("dry_run"),
+        order.pop("expect_count"),
+        order.pop("expect_total"),
+    )
     if file is not None:
         if any(order.values()):
             raise click.UsageError("Give either --file or a single transfer.")
-        transfer_file(wallet, file, coordination)
+        transfer_file(wallet, file, options, coordination)
         return
+    if options != FileOptions():
+        raise click.UsageError(
+            "--dry-run, --expect-*, --decimal-* and --encoding need --file. Nothing was sent."
+        )
     if order["currency"] is None:  # the last argument
         raise click.UsageError("Missing argument: give FROM TO AMOUNT CURRENCY, or --file.")
     if order["transaction_id"] is None:
@@ -74,6 +115,14 @@ def transfer(
         click.echo(f"transaction id {order['transaction_id']}", err=True)
     given: dict[str, Any] = {**order, "coordination": coordination}
     wallet.show(lambda client: client.transfer(**given), transfer_text)
+
+
+def _checked_encoding(name: str | None) -> str | None:
+    try:
+        "a".encode(name or "utf-8")
+    except LookupError:
+        raise click.BadParameter(f"{name} is not a known text encoding.") from None
+    return name
 
 
 @click.group()
@@ -111,7 +160,7 @@ def transfer_text(found: Any) -> str:
     """
     reason = f" ({found['code']})" if "code" in found else ""
     balance = f", new balance {found['balance']}" if "balance" in found else ""
-    reference = f", reference: {found['reference']}" if found.get("reference") else ""
+    reference = f", reference: {escape_line(found['reference'])}" if found.get("reference") else ""
     at = found.get("completed_at") or found.get("rejected_at") or found["started_at"]
     text = (
         f"{found['status']}{reason}: {found['amount']} {found['currency']} from "

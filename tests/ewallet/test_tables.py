@@ -38,6 +38,12 @@ def test_empty_table_is_its_header_and_nothing_is_a_dash() -> None:
     assert render_table(("a", "b"), [(None, "x")]).splitlines()[1] == "-  x"
 
 
+def test_account_data_can_neither_forge_a_row_nor_drive_the_terminal() -> None:
+    assert render_table(("a",), [("x\ny\x1b",)]) == "a\nx\\u000ay\\u001b"
+    shown = transfer_text(recorded("completed", [], completed_at="T1", reference="\x9b2J"))
+    assert shown.endswith(r"reference: \u009b2J")
+
+
 def partition(
     number: int, sequence: int | None = None, readers: tuple[str, ...] = ()
 ) -> PartitionOverview:

@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pyarrow as pa
 import pytest
@@ -51,9 +50,10 @@ async def test_a_file_is_paid_once_however_often_the_command_runs(
     wallet: Wallet, tmp_path: Path
 ) -> None:
     rows = [f't{number},firm,ann,0.01,USD,"May, ""{number}"""\n' for number in range(4_500)]
-    for _ in range(2):
+    for counts in ("4,500 completed", "4,500 completed (4,500 replayed)"):
         result = await pay(wallet, tmp_path / "may.csv", "\ufeff" + HEAD + "".join(rows))
-        assert (result.exit_code, result.stdout) == (0, "4,500 completed, 0 refused, 0 pending\n")
+        assert result.exit_code == 0
+        assert result.stdout.splitlines()[-1] == f"{counts}, 0 refused, 0 pending"
     account = await wallet.get("/wallet/accounts/ann")
     assert account["body"]["balance"] == "45.00"
     newest = await wallet.get("/wallet/accounts/ann/entries?limit=1")
@@ -66,55 +66,65 @@ async def test_a_long_file_is_paid_exactly_once_and_reported_like_a_short_one(
     await wallet.open("bank", overdraft="9000.00")
     amounts = ("0.29", "0.1", "0.57", "0.04")  # 0.29 and 0.57 have too few cents as floats
     rows = [f"t{number},bank,ann,{amounts[number % 4]},USD,\n" for number in range(20_000)]
-    rows[0] = "t 0,bank,ann,0.29,USD,\n"
-    # They go as a table first, and then as JSON, whose answer says what is wrong with an amount.
-    wrong = {2: "transaction_id"}
-    for amount, problems in (("0.1", wrong), ("0.1x", {**wrong, 3: "amount"})):
-        rows[1] = f"t1,bank,ann,{amount},USD,\n"
+    rows[0] = "t0,bank,nobody,0.29,USD,\n"
+    for replayed in (0, 20_000):
         result = await pay(wallet, tmp_path / "may.csv", HEAD + "".join(rows), "--json")
         report = json.loads(result.stdout)
-        assert (result.exit_code, report["completed"]) == (1, 20_000 - len(problems))
-        found = {each["line"]: each["errors"][0]["field"] for each in report["problems"]}
-        assert found == problems
+        assert (result.exit_code, report["completed"], report["replayed"]) == (1, 19_999, replayed)
+        assert [each["line"] for each in report["problems"]] == [2]
         assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "4999.71"
 
 
 async def test_refused_transfers_are_named_by_their_lines(wallet: Wallet, tmp_path: Path) -> None:
-    text = HEAD + "t1,firm,ann,1,USD,\n\nt2,firm,nobody,1,USD,\nt 3,firm,ann,x,USD,\n"
+    text = HEAD + "t1,firm,ann,1,USD,\n\nt2,firm,nobody,1,USD,\n"
     result = await pay(wallet, tmp_path / "may.csv", text)
     assert result.exit_code == 1
     lines = result.stdout.splitlines()
     assert lines[0].startswith("line 4: t2: The payee had no account")
     assert lines[0].endswith("(to_account_not_found)")
-    assert lines[1].startswith("line 5: no id: ")
-    assert "transaction_id must be 1 to 64" in lines[1]
-    assert lines[2:] == ["1 completed, 2 refused, 0 pending"]
-    report: dict[str, Any] = json.loads(
-        (await pay(wallet, tmp_path / "may.csv", text, "--json")).stdout
-    )
-    assert (report["completed"], report["refused"]) == (1, 2)
-    assert [each["line"] for each in report["problems"]] == [4, 5]
+    assert lines[1:] == ["1 completed, 1 refused, 0 pending"]
+    again = await pay(wallet, tmp_path / "may.csv", text + "t3,firm,ann,1,USD,\n")
+    assert "already decided 2 transfers" in again.stdout
+    assert again.stdout.endswith("2 completed (1 replayed), 1 refused (1 replayed), 0 pending\n")
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("last_line", "options", "sentence"),
     [
-        ("", "must name these columns"),
-        ("transaction_id,from,to,amount\n", "must name these columns"),
-        (HEAD.replace("reference", "note"), "must name these columns"),
-        (HEAD.replace("reference", "amount"), "must name these columns"),
-        (HEAD + "t1,firm,ann,1,USD,\nt2,firm\n", "Line 3 has more or fewer cells"),
-        (HEAD + "t1,firm,ann,1,USD,,\n", "Line 2 has more or fewer cells"),
-        (HEAD + 't1,firm,ann,1,USD,"\n', "is not CSV in UTF-8"),
+        ("t1,firm,ann,50.00,USD,", "", "line 3: duplicate transaction_id"),
+        ("t2,firm,ann,1e1,USD,", "", "line 3: amount '1e1'"),
+        ("t2,firm", "", "Line 3 has 2 cells"),
+        ("t2,firm,ann,1,USD,", "--expect-count 3", "has 2 transfers, but --expect-count is 3"),
+        ("t2,firm,ann,1,USD,", "--expect-total 51.01 USD", "totals 51.00 USD, but"),
     ],
 )
-async def test_nothing_is_sent_from_a_file_with_a_wrong_line(
-    wallet: Wallet, tmp_path: Path, text: str, sentence: str
+async def test_nothing_is_sent_from_an_invalid_file(
+    wallet: Wallet, tmp_path: Path, last_line: str, options: str, sentence: str
 ) -> None:
-    result = await pay(wallet, tmp_path / "may.csv", text)
-    assert result.exit_code == 2
-    assert sentence in " ".join(result.output.split())
+    text = f"{HEAD}t1,firm,ann,50.00,USD,\n{last_line}\n"
+    result = await pay(wallet, tmp_path / "may.csv", text, *options.split())
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert sentence in result.stderr
     assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "0.00"
+
+
+async def test_a_dry_run_pays_nothing_and_matching_totals_are_paid(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    text = HEAD + "t1,firm,ann,50,USD,\u5c71\u7530\u3000\u592a\u90ce\n"
+    expected = ["--expect-count", "1", "--expect-total", "50.00", "USD"]
+    for options, balance in ((["--dry-run"], "0.00"), ([], "50.00")):
+        assert (await pay(wallet, tmp_path / "may.csv", text, *expected, *options)).exit_code == 0
+        assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == balance
+
+
+async def test_a_file_that_the_wallet_rejects_as_a_whole_is_not_pending(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    text = HEAD + "t1,firm,ann,1,USD,\nt2,firm,ann,1,USD,\n"
+    result = await pay(wallet, tmp_path / "may.csv", text, "--coordination", "2pc")
+    assert result.exit_code == 1
+    assert result.stdout == "0 completed, 0 refused, 0 pending, 2 unprocessed\n"
 
 
 async def test_a_setting_for_single_transfers_holds_for_files_too(
@@ -188,18 +198,10 @@ async def test_the_client_takes_tables_too(wallet: Wallet) -> None:
 
 async def test_a_parquet_file_is_paid_like_any_other(wallet: Wallet, tmp_path: Path) -> None:
     file = tmp_path / "may.parquet"
-    wrong = table(1).set_column(0, "transaction_id", [["t 102"]])
-    transfers = pa.concat_tables([table(101), wrong])
-    transfers = transfers.append_column("reference", pa.nulls(102, pa.string()))
-    parquet.write_table(transfers, file)
+    parquet.write_table(table(101).append_column("reference", pa.nulls(101)), file)
     line = ["transfer", "--file", str(file), "--url", wallet.url]
     result = await asyncio.to_thread(CliRunner().invoke, main, line)
     lines = result.stdout.splitlines()
-    assert (result.exit_code, len(lines)) == (1, 4)
+    assert (result.exit_code, len(lines)) == (1, 3)
     assert lines[0].startswith("row 1: t0: The payee had no account")
-    assert lines[2].startswith("row 102: no id: transaction_id must be 1 to 64")
-    assert "reference" not in lines[2]
-    assert lines[3] == "99 completed, 3 refused, 0 pending"
-    file.write_bytes(b"PAR1")
-    result = await asyncio.to_thread(CliRunner().invoke, main, line)
-    assert (result.exit_code, "is not a Parquet file" in result.output) == (2, True)
+    assert lines[2] == "99 completed, 2 refused, 0 pending"

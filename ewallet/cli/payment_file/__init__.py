@@ -1,0 +1,1 @@
+"""Payment files: read CSV or Parquet, and validate every transfer before any is sent."""

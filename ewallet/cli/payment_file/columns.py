@@ -1,0 +1,104 @@
+"""The columns of a payment file, and what the readers of all formats have in common. Pure."""
+
+from collections.abc import Sequence
+from difflib import SequenceMatcher
+from typing import Final, NamedTuple
+
+BATCH_ROWS: Final = 20_000
+"""Transfers that are in memory at a time."""
+
+_FIELDS: Final = {
+    "transactionid": "transaction_id",
+    "from": "from_account_id",
+    "fromaccountid": "from_account_id",
+    "to": "to_account_id",
+    "toaccountid": "to_account_id",
+    "amount": "amount",
+    "amountminor": "amount_minor",
+    "currency": "currency",
+    "reference": "reference",
+}
+"""The API field for each normalised column name."""
+
+_REQUIRED: Final = ("transaction_id", "from", "to", "amount", "currency")
+_SIMILARITY_MIN: Final = 0.75
+_QUOTED_LENGTH_MAX: Final = 70
+_QUOTED_COLUMNS_MAX: Final = 30
+
+
+class InvalidFileError(Exception):
+    """The file cannot be paid. The message says what was found and what to do."""
+
+
+class RawBatch(NamedTuple):
+    """Consecutive transfers of a file, not validated yet."""
+
+    numbers: list[int]
+    """The line or row number of each transfer, from 1."""
+    cells: dict[str, Sequence[str]]
+    """One column per API field. Exactly one of `amount` and `amount_minor` is present."""
+
+
+class Header(NamedTuple):
+    """The meaning of a file's columns."""
+
+    indexes: dict[str, int]
+    """The column index of each API field."""
+    ignored: list[str]
+    """The names of the other columns, except empty ones."""
+
+
+def field_of(name: str) -> str | None:
+    """Return the API field that a column name stands for, ignoring case and punctuation."""
+    return _FIELDS.get(_normalised(name))
+
+
+def parse_header(names: Sequence[str]) -> Header:
+    """Map column names to API fields. Raise InvalidFileError if one is missing or ambiguous."""
+    header = Header({}, [])
+    for index, name in enumerate(names):
+        field = field_of(name)
+        if field is None:
+            header.ignored.extend([name.strip()] if name.strip() else [])
+            continue
+        for rival in ("amount", "amount_minor") if field.startswith("amount") else (field,):
+            if rival in header.indexes:
+                raise InvalidFileError(
+                    f"The columns {quoted(names[header.indexes[rival]])} and {quoted(name)} give"
+                    " the same field. Remove or rename one of them."
+                )
+        header.indexes[field] = index
+    present = {field.removesuffix("_minor") for field in header.indexes}
+    if missing := [name for name in _REQUIRED if field_of(name) not in present]:
+        raise InvalidFileError(
+            f"Missing columns: {', '.join(missing)}. The header has {listed(names)}. A payment file"
+            f" needs {', '.join(_REQUIRED)}, and may have reference."
+        )
+    # Ignoring a misspelt column would pay without references, and payments cannot be amended.
+    if "reference" not in present and (similar := [*filter(_resembles_reference, header.ignored)]):
+        raise InvalidFileError(
+            f"The column {quoted(similar[0])} looks like 'reference'. Rename it to 'reference' to"
+            " send it, or to something unrelated to ignore it."
+        )
+    return header
+
+
+def quoted(text: str) -> str:
+    """Return text from a file for an error message: quoted, escaped and truncated."""
+    return repr(text[:_QUOTED_LENGTH_MAX]) + ("…" if len(text) > _QUOTED_LENGTH_MAX else "")
+
+
+def listed(texts: Sequence[str]) -> str:
+    """Return several texts from a file for an error message."""
+    shown = ", ".join(map(quoted, texts[:_QUOTED_COLUMNS_MAX]))
+    return shown + (", …" if len(texts) > _QUOTED_COLUMNS_MAX else "")
+
+
+def _normalised(name: str) -> str:
+    return "".join(filter(str.isalnum, name.casefold()))
+
+
+def _resembles_reference(name: str) -> bool:
+    name = _normalised(name)
+    similarity = SequenceMatcher(None, name, "reference").ratio()
+    return name in {"ref", "refs"} or "reference" in name or similarity >= _SIMILARITY_MIN

@@ -1,0 +1,84 @@
+"""Read Parquet. Importing this module needs pyarrow."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from decimal import Decimal
+from typing import IO, Any, Final
+
+import pyarrow as pa
+from pyarrow import parquet
+
+from ewallet.cli.payment_file.columns import (
+    BATCH_ROWS,
+    InvalidFileError,
+    RawBatch,
+    parse_header,
+    quoted,
+)
+
+_EXACT_TYPES: Final = (
+    pa.types.is_string,
+    pa.types.is_large_string,
+    pa.types.is_string_view,
+    pa.types.is_integer,
+    pa.types.is_decimal,
+)
+
+
+class ParquetReader:
+    """The transfers of a Parquet file. The constructor and `batches` raise InvalidFileError."""
+
+    unit: Final = "row"
+    delimiter: Final = None
+
+    def __init__(self, file: IO[bytes]) -> None:
+        """Read the schema of a seekable file."""
+        with _as_invalid_file():
+            self._file = parquet.ParquetFile(file)
+            self._names = self._file.schema_arrow.names
+        self.header = parse_header(self._names)
+
+    def batches(self) -> Iterator[RawBatch]:
+        """Yield the transfers in order."""
+        names = {field: self._names[index] for field, index in self.header.indexes.items()}
+        first = 1
+        with _as_invalid_file():
+            for batch in self._file.iter_batches(BATCH_ROWS, columns=list(names.values())):
+                yield RawBatch(
+                    list(range(first, first + len(batch))),
+                    {field: _texts(name, batch[name]) for field, name in names.items()},
+                )
+                first += len(batch)
+
+
+@contextmanager
+def _as_invalid_file() -> Iterator[None]:
+    try:
+        yield
+    except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
+        raise InvalidFileError(f"The Parquet file is damaged or truncated: {error}") from error
+
+
+def _texts(name: str, column: Any) -> list[str]:
+    """Return a column as text, with empty strings for nulls."""
+    if pa.types.is_dictionary(column.type):
+        column = column.dictionary_decode()
+    if column.null_count == len(column):  # pandas stores an empty column as float64
+        return [""] * len(column)
+    if not any(is_type(column.type) for is_type in _EXACT_TYPES):
+        raise InvalidFileError(
+            f"The column {quoted(name)} has the type {column.type}. Use strings, integers or"
+            " decimals, which are exact."
+        )
+    if pa.types.is_decimal(column.type):
+        return ["" if each is None else _plain(each) for each in column.to_pylist()]
+    texts: list[str] = (
+        column.cast(pa.string()).fill_null("").to_numpy(zero_copy_only=False).tolist()
+    )
+    return texts
+
+
+def _plain(number: Decimal) -> str:
+    """Drop the zeros that only fill up the column's scale."""
+    whole, _, fraction = f"{number:f}".partition(".")
+    return f"{whole}.{fraction.rstrip('0')}".removesuffix(".")

@@ -1,0 +1,139 @@
+"""Validate the values of a payment file by the rules of the API. Pure.
+
+An amount is never guessed: `1.000` is one dinar in Kuwait and a thousand in a German spreadsheet.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+import numpy as np
+from msgspec import Struct
+
+from contracts.identifiers import are_identifiers, is_identifier
+from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
+from contracts.money import DECIMALS, AmountProblem, parse_amount, parse_amounts
+from contracts.references import is_reference, reference_problem
+from ewallet.cli.payment_file.columns import RawBatch, quoted
+
+Problem = tuple[int, str]
+"""A line or row number, and what is wrong there."""
+
+_IDS: Final = ("transaction_id", "from_account_id", "to_account_id")
+_SWAP_SEPARATORS: Final = str.maketrans(",.", ".,")
+_MINOR_UNITS: Final = re.compile(r"[0-9]{1,19}")
+_MAYBE_THOUSANDS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
+_MAYBE_DECIMAL: Final = re.compile(r"[0-9]+,[0-9]+")
+
+
+class Batch(Struct, frozen=True):
+    """Consecutive valid transfers of a file, as columns."""
+
+    numbers: list[int]
+    """The line or row number of each transfer."""
+    texts: dict[str, list[str]]
+    """One column per API field, except the amount. `reference` is absent if none has one."""
+    amounts_minor: list[int]
+
+    def keys(self) -> Iterator[tuple[str, str]]:
+        """Yield the idempotency key of each transfer: its payer and transaction id."""
+        return zip(self.texts["from_account_id"], self.texts["transaction_id"], strict=True)
+
+
+def validate(raw: RawBatch, decimal_separator: str | None) -> Batch | list[Problem]:
+    """Return the transfers of a batch, or its problems in order.
+
+    `decimal_separator` is None if it is probably a point, but a point may also group thousands.
+    """
+    texts = {field: list(map(str.strip, raw.cells[field])) for field in _IDS}
+    texts["currency"] = currencies = [each.strip().upper() for each in raw.cells["currency"]]
+    references = raw.cells.get("reference", ())
+    if any(references):
+        texts["reference"] = list(references)
+    amount_field = "amount" if "amount" in raw.cells else "amount_minor"
+    cells = list(map(str.strip, raw.cells[amount_field]))
+    amounts: Sequence[int | str] | None = None
+    if amount_field == "amount_minor":
+        amounts = list(map(_minor_units, cells))
+    elif decimal_separator == ".":
+        amounts = parse_amounts(cells, currencies)  # the usual case, several times faster
+    if amounts is None or 0 in amounts:
+        amounts = list(map(partial(_amount, decimal_separator), cells, currencies))
+    amounts_minor = [each for each in amounts if isinstance(each, int)]
+    if (
+        len(amounts_minor) == len(amounts)
+        and all(are_identifiers(texts[field]) for field in _IDS)
+        and DECIMALS.keys() >= set(currencies)
+        and all(map(is_reference, set(references)))
+    ):
+        return Batch(raw.numbers, texts, amounts_minor)
+    problems = []
+    for index, number in enumerate(raw.numbers):
+        for field, column in texts.items():
+            if problem := _text_problem(field, column[index]):
+                problems.append((number, f"{field} {quoted(column[index])} {problem}"))
+        if isinstance(amount := amounts[index], str) and currencies[index] in DECIMALS:
+            problems.append((number, f"{amount_field} {quoted(cells[index])} {amount}"))
+    return problems
+
+
+def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterator[Problem]:
+    """Yield a problem for each transfer that reuses the idempotency key of an earlier one.
+
+    The first pass keeps only a 64-bit hash per transfer. The second compares the keys whose hashes
+    occur more than once.
+    """
+    parts = [np.fromiter(map(hash, batch.keys()), np.int64) for batch in batches()]
+    hashes = np.sort(np.concatenate(parts)) if parts else np.zeros(0, np.int64)
+    suspects = set(hashes[1:][hashes[1:] == hashes[:-1]].tolist())
+    first_numbers: dict[tuple[str, str], int] = {}
+    for batch in batches() if suspects else ():
+        for number, key in zip(batch.numbers, batch.keys(), strict=True):
+            if hash(key) in suspects and (first := first_numbers.setdefault(key, number)) != number:
+                used = f"is already used for the payer {key[0]!r} in {unit} {first}"
+                yield number, f"duplicate transaction_id: {key[1]!r} {used}"
+
+
+def _text_problem(field: str, text: str) -> str | None:
+    if field == "reference":
+        return reference_problem(text)
+    if field == "currency":
+        return None if text in DECIMALS else "must be an ISO 4217 currency code such as USD"
+    return (
+        None if is_identifier(text) else f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -"
+    )
+
+
+def _minor_units(text: str) -> int | str:
+    if _MINOR_UNITS.fullmatch(text) and 0 < int(text) <= AMOUNT_MINOR_MAX:
+        return int(text)
+    return f"must be a whole number from 1 to {AMOUNT_MINOR_MAX}"
+
+
+def _amount(decimal_separator: str | None, text: str, currency: str) -> int | str:
+    """Return an amount in minor units, or what is wrong with it."""
+    if currency not in DECIMALS:
+        return "has no valid currency"
+    if decimal_separator == ",":
+        text = text.translate(_SWAP_SEPARATORS)
+    amount = parse_amount(text, currency)
+    if isinstance(amount, AmountProblem):
+        return _amount_problem(amount, decimal_separator or ".", text, currency)
+    if decimal_separator is None and _MAYBE_THOUSANDS.fullmatch(text):
+        return "may have a thousands separator. If the point is a decimal one, use --decimal-point"
+    return amount or "must be above zero"
+
+
+def _amount_problem(problem: AmountProblem, separator: str, text: str, currency: str) -> str:
+    if problem is AmountProblem.DECIMALS:
+        return f"has more than the {DECIMALS[currency]} decimals of {currency}"
+    if problem is AmountProblem.RANGE:
+        return "is too large"
+    rule = (
+        f"must be a plain number such as 1234{separator}50, without thousands separators, sign,"
+        " symbol, exponent or leading zeros"
+    )
+    if separator == "." and _MAYBE_DECIMAL.fullmatch(text):
+        return f"{rule}. If the comma is a decimal one, use --decimal-comma"
+    return rule
