@@ -224,6 +224,12 @@ SEQUENCE_NOT_REACHED: Final = ProblemKind(
     409,
     "The account's partition has not reached this sequence. Ask again, or for a lower sequence.",
 )
+HISTORY_REPLACED: Final = ProblemKind(
+    "history_replaced",
+    409,
+    "The cursor or page token names an event that this wallet does not have, most likely because"
+    " it was restored from a backup. Discard what you have read, and start again without it.",
+)
 MOMENT_NOT_OVER: Final = ProblemKind(
     "moment_not_over", 409, "By the wallet's clock, that time is in the future. Ask again later."
 )
@@ -378,4 +384,5 @@ BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.MOMENT: BEFORE_OPENING,
     Missing.SEQUENCE: SEQUENCE_NOT_REACHED,
     Missing.LATER_EVENT: MOMENT_NOT_OVER,
+    Missing.HISTORY: HISTORY_REPLACED,
 }

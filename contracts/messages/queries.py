@@ -43,6 +43,8 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     """Leave out entries before this time, Unix ms."""
     at_ms: int | None = None
     """Leave out entries after this time, Unix ms. The answer never changes: see AccountQuery."""
+    before_ms: int | None = None
+    """Time that the client knows of the event `before_sequence`. The reader verifies it."""
 
 
 class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
@@ -83,6 +85,8 @@ class Gap(Struct, frozen=True, array_like=True):
     after_sequence: int | None
     owner: str | None = None
     """See AccountQuery."""
+    after_ms: int | None = None
+    """Time that the client knows of the event `after_sequence`. The reader verifies it."""
 
 
 class ChangesQuery(Struct, frozen=True, array_like=True, tag=6):
@@ -154,6 +158,8 @@ class Missing(IntEnum):
     """No event is later than the time in the query, so more may still happen before it."""
     VISIBLE_TRANSFER = 6
     """The caller does not own the payer's account, and made no such transfer while it did."""
+    HISTORY = 7
+    """The event that a cursor names is not in this history, as after a restore from a backup."""
 
 
 class NotFound(Struct, frozen=True, array_like=True, tag=1):
@@ -296,6 +302,8 @@ class AccountChanges(Struct, frozen=True, array_like=True):
     """Oldest first. Changes of terms are left out, because the present terms are here."""
     owner: str = ""
     status: AccountStatus = AccountStatus.OPEN
+    is_replaced: bool = False
+    """Whether the gap begins after an event that is not in this history."""
 
 
 class ChangesAnswer(Struct, frozen=True, array_like=True, tag=7):

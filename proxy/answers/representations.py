@@ -10,6 +10,7 @@ from typing import Annotated, Literal, TypedDict
 from msgspec import Meta
 
 from contracts.coordination import COORDINATION_NAMES
+from contracts.cursors import EventCursor
 from contracts.messages.commands import ChangeAccount, OpenAccount, Transfer
 from contracts.messages.queries import (
     AccountAnswer,
@@ -249,7 +250,9 @@ def account_state(account_id: str, found: AccountAnswer) -> AccountState:
 
 def statement(query: EntriesQuery, answer: EntriesAnswer) -> Statement:
     """Describe a page of a statement."""
-    currency, following = answer.currency, answer.next_before_sequence
+    currency, token = answer.currency, None
+    if answer.next_before_sequence is not None:
+        token = str(EventCursor(answer.entries[-1].sequence, answer.entries[-1].at_ms))
     return {
         "account_id": query.account_id,
         "currency": currency,
@@ -268,7 +271,7 @@ def statement(query: EntriesQuery, answer: EntriesAnswer) -> Statement:
             }
             for entry in answer.entries
         ],
-        "next_page_token": None if following is None else str(following),
+        "next_page_token": token,
     }
 
 

@@ -1,4 +1,4 @@
-// One account, live over a WebSocket. After a reconnect it sends the last sequence that it has seen, so
+// One account, live over a WebSocket. After a reconnect it sends the last cursor that it has seen, so
 // no change is missed or shown twice.
 //
 //   resting                                  the connection is not wanted
@@ -23,7 +23,7 @@ export class AccountLine {
   #pinging = 0;
   #timer = 0; // until the silence is too long, or until the next attempt
   #pause = PAUSE_FIRST_MS;
-  #seen = null; // the last sequence
+  #seen = null; // the last cursor
 
   /** `take` is called with the account's state, and then with each change. An `error` is the last call.
    * `onState(state)` is called with each new state of the connection. */
@@ -58,7 +58,7 @@ export class AccountLine {
 
   #subscribe() {
     const places = this.#seen === null ? {} : { [this.#accountId]: this.#seen };
-    this.#say({ op: "subscribe", accounts: [this.#accountId], from_sequence: places });
+    this.#say({ op: "subscribe", accounts: [this.#accountId], from_cursor: places });
   }
 
   #listen() {
@@ -71,12 +71,12 @@ export class AccountLine {
     this.#pause = PAUSE_FIRST_MS;
     this.#become("up");
     if (message.type === "pong") return;
-    if (message.code === "sequence_not_reached" && this.#seen !== null) {
+    if (["history_replaced", "sequence_not_reached"].includes(message.code) && this.#seen !== null) {
       this.#seen = null; // the wallet was restored from a backup: start again
       this.#subscribe();
       return;
     }
-    this.#seen = message.sequence ?? null;
+    this.#seen = message.cursor ?? null;
     this.#take(message);
   }
 

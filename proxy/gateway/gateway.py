@@ -54,7 +54,7 @@ from proxy.gateway.closed import Closed
 from proxy.gateway.commands import Commands
 from proxy.gateway.past import Past
 from proxy.gateway.readers import Readers
-from proxy.problems import Problem
+from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
 
 _log = logging.getLogger(__name__)
@@ -215,6 +215,8 @@ class Gateway:
         found: list[_T] = []
         for partition in range(self.slots.partition_count):
             answer = await self.ask_partition(partition, query)
+            if isinstance(answer, NotFound):
+                raise Problem(BY_MISSING[answer.missing])
             assert isinstance(answer, kind)
             found.append(answer)
         return found

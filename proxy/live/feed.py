@@ -39,6 +39,8 @@ class Watch(Struct, Generic[L], eq=False):
     account_id: str
     after: int | None
     """The listener has all changes up to this sequence; None if it wants no past."""
+    after_ms: int | None = None
+    """The time that the listener claims for that event, until a reader has verified it."""
     terms: AccountChanges | None = None
     """The answer that made it live, without changes; None while it is not live."""
 
@@ -74,10 +76,12 @@ class Feed(Generic[L]):
         """Whether `next_gaps` would return any."""
         return self.seen is not None and bool(self._waiting)
 
-    def subscribe(self, listener: L, account_id: str, from_sequence: int | None) -> None:
+    def subscribe(
+        self, listener: L, account_id: str, after: int | None, after_ms: int | None = None
+    ) -> None:
         """Let a listener watch an account, after a sequence or from its present state on."""
         self.unsubscribe(listener, account_id)
-        watch = Watch(listener, account_id, from_sequence)
+        watch = Watch(listener, account_id, after, after_ms)
         self._accounts.setdefault(account_id, {})[listener] = watch
         self._waiting[watch] = None
 
@@ -117,7 +121,8 @@ class Feed(Generic[L]):
             return []
         found: defaultdict[Gap, list[Watch[L]]] = defaultdict(list)
         for watch in self._waiting:
-            found[Gap(watch.account_id, watch.after, self._owner_of(watch.listener))].append(watch)
+            owner = self._owner_of(watch.listener)
+            found[Gap(watch.account_id, watch.after, owner, watch.after_ms)].append(watch)
         self._waiting.clear()
         known, ahead = list[OpenGap[L]](), list[OpenGap[L]]()
         for gap, watches in found.items():
@@ -150,6 +155,8 @@ class Feed(Generic[L]):
     ) -> list[AccountMessage]:
         """Return what the waiting listeners of a gap get. Those that miss nothing more are live."""
         after, changed = gap.after_sequence or 0, self._changed.get(gap.account_id, 0)
+        if found is not None and found.is_replaced:
+            return self._refuse(watches, Missing.HISTORY)
         if after > answer.sequence:
             is_unknown = after > max(self.seen or 0, self._answered)
             return self._refuse(watches, Missing.SEQUENCE) if is_unknown else []
@@ -158,7 +165,7 @@ class Feed(Generic[L]):
             return self._refuse(watches, Missing.ACCOUNT) if is_certain else []
         terms = structs.replace(found, changes=[])
         for watch in watches:
-            watch.after = answer.sequence
+            watch.after, watch.after_ms = answer.sequence, None
             if changed <= answer.sequence:
                 watch.terms = terms
                 del self._waiting[watch]

@@ -7,6 +7,7 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from contracts.cursors import EventCursor
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesAnswer
 from contracts.money import format_amount
@@ -44,14 +45,9 @@ class _AccountNews(TypedDict):
     held: Text
     available: Text
     partition: PartitionNumber
-    sequence: Annotated[
-        int,
-        Meta(
-            description=(
-                "Sequence in the account's partition. To go on after it, send the last one as"
-                " `from_sequence`."
-            )
-        ),
+    sequence: Annotated[int, Meta(description="Sequence in the account's partition.")]
+    cursor: Annotated[
+        str, Meta(description="Opaque. To resume after this message, send it in `from_cursor`.")
     ]
     at: Moment
     conflated: Annotated[
@@ -169,6 +165,7 @@ def _account_news(
         "available": format_amount(available_minor, terms.currency),
         "partition": partition,
         "sequence": change.sequence,
+        "cursor": str(EventCursor(change.sequence, change.at_ms)),
         "at": format_instant(change.at_ms),
         "conflated": is_conflated,
     }

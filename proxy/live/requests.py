@@ -5,17 +5,18 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
+from contracts.cursors import CURSOR_LENGTH_MAX, parse_cursor
 from contracts.identifiers import is_identifier
 from proxy.problems import INVALID_REQUEST, NOT_JSON, Problem
 from proxy.requests.examination import printable
-from proxy.requests.fields import SEQUENCE_MAX, Identifier, invalid
+from proxy.requests.fields import Identifier, invalid
 from proxy.requests.forms import TransferForm
 
 MESSAGE_ACCOUNTS_MAX: Final = 200
 """Accounts in one message. A connection may send any number of messages."""
 
-MESSAGE_BYTES_MAX: Final = 32 * 1_024
-"""The largest valid message has under 32,000 bytes."""
+MESSAGE_BYTES_MAX: Final = 36 * 1_024
+"""The largest valid message has under 35,000 bytes."""
 
 AccountIds = Annotated[list[Identifier], Meta(min_length=1, max_length=MESSAGE_ACCOUNTS_MAX)]
 
@@ -24,12 +25,13 @@ class Subscribe(Struct, frozen=True, forbid_unknown_fields=True, tag_field="op",
     """Watch accounts. An account that is already watched begins again."""
 
     accounts: AccountIds
-    from_sequence: Annotated[
-        dict[str, Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]],
+    from_cursor: Annotated[
+        dict[str, str],
         Meta(
             description=(
-                "The last sequence that the client saw of each account. It first gets all changes"
-                " since. Without a sequence, an account begins with its present state."
+                "The `cursor` of the last message that the client saw about each account. It first"
+                " gets all changes since, or the error `history_replaced` if a restore has undone"
+                " that message. Without a cursor, an account begins with its present state."
             )
         ),
     ] = {}
@@ -72,7 +74,7 @@ Operation = Subscribe | Unsubscribe | Ping
 
 _OPERATIONS: Final[msgspec.json.Decoder[Operation]] = msgspec.json.Decoder(Operation)
 
-assert MESSAGE_ACCOUNTS_MAX * (2 * (64 + 4) + 20) + 128 <= MESSAGE_BYTES_MAX
+assert MESSAGE_ACCOUNTS_MAX * (2 * (64 + 4) + CURSOR_LENGTH_MAX + 2) + 128 <= MESSAGE_BYTES_MAX
 
 
 def parse_operation(text: str) -> Operation:
@@ -91,9 +93,14 @@ def parse_operation(text: str) -> Operation:
         if not is_identifier(account_id)
     ][:1]
     if isinstance(operation, Subscribe):
-        strange = operation.from_sequence.keys() - set(operation.accounts)
+        strange = operation.from_cursor.keys() - set(operation.accounts)
         errors += [
-            invalid("unknown_field").of(f"from_sequence.{printable(each)}") for each in strange
+            invalid("unknown_field").of(f"from_cursor.{printable(each)}") for each in strange
+        ]
+        errors += [
+            invalid("invalid_cursor").of(f"from_cursor.{printable(each)}")
+            for each, text in operation.from_cursor.items()
+            if parse_cursor(text) is None
         ]
     if errors:
         raise Problem(INVALID_REQUEST, errors=errors)

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 from broker.port import Broker, Disconnected
+from contracts.cursors import EventCursor
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_EVERY_MS, REPLAY_CHANGES_MAX
 from contracts.messages.frames import CHANGE_FRAME, Undecodable
 from contracts.messages.queries import Answer, ChangesAnswer, ChangesQuery, NotFound, Query
@@ -62,10 +63,10 @@ class Watches:
         self._new_feeds: asyncio.Queue[Feed[Listener]] = asyncio.Queue()
         self._has_gaps = asyncio.Event()
 
-    def watch(self, listener: Listener, account_id: str, from_sequence: int | None) -> None:
+    def watch(self, listener: Listener, account_id: str, cursor: EventCursor | None) -> None:
         """Tell a listener the state of an account, then every change. Raise Problem.
 
-        With a sequence, the listener first gets all changes after it.
+        With a cursor, the listener first gets all changes after it.
         """
         if self._count >= WATCHES_MAX or not listener.quota.watches.try_acquire():
             raise Problem(NO_ROOM_TO_WATCH)
@@ -75,7 +76,7 @@ class Watches:
         if feed is None:
             feed = self._feeds[partition] = Feed(partition, attrgetter("identity.owner"))
             self._new_feeds.put_nowait(feed)
-        feed.subscribe(listener, account_id, from_sequence)
+        feed.subscribe(listener, account_id, *(cursor or (None, None)))
         self._has_gaps.set()
 
     def unwatch(self, listener: Listener, account_id: str) -> None:

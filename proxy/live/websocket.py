@@ -12,6 +12,7 @@ from typing import Final
 import orjson
 from aiohttp import WSCloseCode, WSMsgType, web
 
+from contracts.cursors import parse_cursor
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.answers.outcomes import TransferOutcome
@@ -39,8 +40,8 @@ HEARTBEAT_S: Final = 20.0
 _STUCK: Final = 4_008
 """Close code for a client that reads nothing. Codes from 4000 on are free to use."""
 
-_STUCK_REASON: Final = b"too slow: nothing was read for 10 s; come back with from_sequence"
-_GOING_AWAY_REASON: Final = b"ended by the wallet; come back with from_sequence"
+_STUCK_REASON: Final = b"too slow: nothing was read for 10 s; come back with from_cursor"
+_GOING_AWAY_REASON: Final = b"ended by the wallet; come back with from_cursor"
 
 _CLOSE: Final = 0x88
 
@@ -151,8 +152,9 @@ class WebSocketListener:
             if len(self._accounts) >= CONNECTION_ACCOUNTS_MAX:
                 self._refuse(Problem(TOO_MANY_ACCOUNTS), account_id)
                 continue
+            cursor = parse_cursor(operation.from_cursor.get(account_id, ""))
             try:
-                self._watches.watch(self, account_id, operation.from_sequence.get(account_id))
+                self._watches.watch(self, account_id, cursor)
             except Problem as problem:
                 self._refuse(problem, account_id)
             else:

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
+from contracts.cursors import EventCursor, parse_cursor
 from contracts.identifiers import ID_PATTERN, is_identifier
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
@@ -162,6 +163,7 @@ FIELD_FAULTS: Final = {
     "invalid_number": "must be a whole number in digits",
     "number_out_of_range": "is out of range",
     "invalid_page_token": "must be the next_page_token of the previous page",
+    "invalid_cursor": "must be the cursor of an earlier message",
     "conflicting_fields": "at and sequence exclude each other",
     "unknown_coordination": "must be one of the ways that clients may choose, and only one",
 }
@@ -210,10 +212,9 @@ def _whole_number(smallest: int, largest: int) -> Callable[[str], int | InvalidV
     return rule
 
 
-def _page_token(text: str) -> int | InvalidValue:
-    """Return the sequence below which a page of entries begins. That is all its token holds."""
-    found = _whole_number(1, SEQUENCE_MAX)(text)
-    return invalid("invalid_page_token") if isinstance(found, InvalidValue) else found
+def _page_token(text: str) -> EventCursor | InvalidValue:
+    """Return the entry before which a page of a statement begins."""
+    return parse_cursor(text) or invalid("invalid_page_token")
 
 
 _RANK: Final = re.compile(r"([0-9]{1,15})-([0-9]{1,4})-([0-9]{1,18})")
@@ -249,7 +250,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "at_sequence": _whole_number(1, SEQUENCE_MAX),
     "min_sequence": _whole_number(0, SEQUENCE_MAX),
     "limit": _whole_number(1, PAGE_ENTRIES_MAX),
-    "before_sequence": _page_token,
+    "before_entry": _page_token,
     "after_account_id": _text(is_identifier, "invalid_page_token"),
     "before": _rank_token,
     "key": _checked_later,

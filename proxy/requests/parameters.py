@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import PAGE_ENTRIES_DEFAULT
-from contracts.messages.queries import AccountsQuery
+from contracts.messages.queries import AccountsQuery, EntriesQuery
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.examination import Values
 from proxy.requests.fields import (
@@ -82,7 +82,7 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
         | UnsetType
     ) = field(default=UNSET, name="until")
     limit: Annotated[PageLimit, Meta(description="Entries per page.")] = PAGE_ENTRIES_DEFAULT
-    before_sequence: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    before_entry: _PageToken | UnsetType = field(default=UNSET, name="page_token")
     min_sequence: _Demanded = 0
 
 
@@ -154,6 +154,13 @@ def split_query(query: str) -> Pairs:
     """
     pairs = (part.partition("=") for part in query.split("&") if part)
     return [(unquote(name), unquote(value)) for name, _, value in pairs]
+
+
+def entries_query(values: Values, owner: str | None) -> EntriesQuery:
+    """Return the query for a page of a statement."""
+    fields = dict(values)
+    sequence, at_ms = fields.pop("before_entry") or (None, None)
+    return EntriesQuery(**fields, owner=owner, before_sequence=sequence, before_ms=at_ms)
 
 
 def accounts_query(values: Values, owner: str | None) -> AccountsQuery:

@@ -10,9 +10,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, assert_never
 
+from msgspec import structs
+
 from broker.port import BrokerFault
+from contracts.cursors import EventCursor
 from contracts.limits import REPLAY_CHANGES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.queries import (
+    AccountChanges,
     AccountQuery,
     AccountsQuery,
     Answer,
@@ -24,6 +28,7 @@ from contracts.messages.queries import (
     NotFound,
     OutcomesQuery,
     Query,
+    Rank,
     TooBusy,
     TransferQuery,
     TransfersQuery,
@@ -93,12 +98,48 @@ class Answering:
 
     async def answer(self, query: Query) -> Answer:
         """Answer a query when the sequence that it demands is reached."""
+        if cursor := self._page_cursor(query):
+            owner = query.owner if isinstance(query, EntriesQuery) else None
+            if missing := await self._verify(cursor, owner):
+                return self._missing(missing)
         is_up_to_date = await _in_time(self._get_ready(query))
         if self._projected.reached < _demanded(query):
             return self._missing(Missing.SEQUENCE)
         if not (is_up_to_date or isinstance(query, ChangesQuery)) and self._is_unknown(query):
             return self._missing(Missing.SEQUENCE)
         return await self._answer_now(query, is_up_to_date=is_up_to_date)
+
+    def _page_cursor(self, query: Query) -> EventCursor | None:
+        """Return the event of this partition with which the client's previous page ended."""
+        match query:
+            case EntriesQuery(before_sequence=int(sequence), before_ms=int(at_ms)):
+                return EventCursor(sequence, at_ms)
+            case TransfersQuery(before=Rank() as rank) if rank.partition == self._partition:
+                return EventCursor(rank.sequence, rank.at_ms)
+            case _:
+                return None
+
+    async def _verify(self, cursor: EventCursor, owner: str | None) -> Missing | None:
+        """Wait for the event of a cursor, and return what is wrong with it, if anything."""
+        if cursor.at_ms >= self._projection.at_ms:  # another reader may be ahead of this one
+            with suppress(TimeoutError):
+                async with asyncio.timeout(QUERY_WAIT_S):
+                    await self._projected.reach(cursor.sequence)
+        tip = self._tip()
+        if await self._look_ups.in_past(lambda: self._is_replaced(cursor, tip), owner):
+            return Missing.HISTORY
+        return Missing.SEQUENCE if cursor.sequence > tip.sequence else None
+
+    def _tip(self) -> EventCursor:
+        return EventCursor(self._projection.cursor.tip.sequence, self._projection.at_ms)
+
+    def _is_replaced(self, cursor: EventCursor, tip: EventCursor) -> bool:
+        """Return whether a cursor is of another history. This reads files if it is before `tip`."""
+        if cursor.sequence > tip.sequence:
+            return cursor.at_ms < tip.at_ms  # a journal's time never runs backwards
+        if cursor.sequence == tip.sequence:
+            return cursor.at_ms != tip.at_ms
+        return cursor.sequence < 1 or cursor.at_ms != self._past.time_of(cursor.sequence)
 
     async def _get_ready(self, query: Query) -> bool:
         """Wait for the sequence that a query demands, and for the journal's end if that is needed.
@@ -167,15 +208,23 @@ class Answering:
 
     async def _answer_changes(self, query: ChangesQuery, *, is_up_to_date: bool) -> Answer:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
-        tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
-        limit = min(max(query.limit, 1), REPLAY_CHANGES_MAX)
-        if all(gap.after_sequence is None or gap.after_sequence >= tip for gap in query.gaps):
-            accounts = changed_accounts(None, gaps, tip, limit)
+        tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
+
+        def look(past: History | None) -> list[AccountChanges | None]:
+            accounts = changed_accounts(past, gaps, tip.sequence, limit)
+            for at, (gap, found) in enumerate(zip(query.gaps, accounts, strict=False)):
+                if found is None or gap.after_sequence is None or gap.after_ms is None:
+                    continue
+                if self._is_replaced(EventCursor(gap.after_sequence, gap.after_ms), tip):
+                    accounts[at] = structs.replace(found, changes=[], is_replaced=True)
+            return accounts
+
+        afters = (gap.after_sequence for gap in query.gaps)
+        if all(after is None or after >= tip.sequence for after in afters):
+            accounts = look(None)
         else:
-            accounts = await self._look_ups.in_past(
-                lambda: changed_accounts(self._past, gaps, tip, limit)
-            )
-        return ChangesAnswer(self._partition, tip, at_ms, accounts, is_up_to_date)
+            accounts = await self._look_ups.in_past(lambda: look(self._past))
+        return ChangesAnswer(self._partition, *tip, accounts, is_up_to_date)
 
     def _missing(self, missing: Missing) -> NotFound:
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)

@@ -90,6 +90,7 @@ def account(sequence: int, balance: str) -> dict[str, Any]:
         "overdraft_limit": "0.00",
         "partition": 0,
         "sequence": sequence,
+        "cursor": f"{sequence}-1",
         "at": "2026-01-02T03:04:05.000Z",
         "conflated": False,
         "of a newer wallet": True,

@@ -104,14 +104,15 @@ async def test_a_state_comes_first_and_then_every_change(wallet: LiveWallet) -> 
     )
 
 
-async def test_from_sequence_brings_later_changes_and_then_the_state(wallet: LiveWallet) -> None:
-    paid = [await wallet.pay("ann", f"t{number}") for number in range(3)]
+async def test_from_cursor_brings_later_changes_and_then_the_state(wallet: LiveWallet) -> None:
+    cursor = await wallet.cursor()
+    paid = [await wallet.pay("ann", f"t{number}") for number in range(2)]
     async with (
         AsyncWalletClient(wallet.url, timeout_s=30) as client,
-        client.subscribe("ann", "bob", from_sequence={"ann": paid[0]}) as live,
+        client.subscribe("ann", "bob", from_cursor={"ann": cursor}) as live,
     ):
         news = [each for each in await take(live, 4) if each["account_id"] == "ann"]
-    assert sequences(news) == paid[1:]
+    assert sequences(news) == paid
     assert news[-1]["type"] == "state"
 
 
@@ -178,7 +179,7 @@ async def test_after_a_proxy_is_stopped_its_successor_continues(
             relay.target = successor.url
             sequence = await successor.pay("ann", "t1")
             assert (await waiting)["sequence"] == sequence
-    assert "come back with from_sequence (1001)" in losses.reasons[0]
+    assert "come back with from_cursor (1001)" in losses.reasons[0]
 
 
 async def test_a_silent_connection_is_replaced(
@@ -227,9 +228,9 @@ async def test_a_place_in_the_future_is_refused(
     monkeypatch.setattr("proxy.live.watches.LISTEN_EVERY_MS", 50)
     async with (
         AsyncWalletClient(wallet.url, timeout_s=30) as client,
-        client.subscribe("ann", from_sequence={"ann": 1_000_000}) as live,
+        client.subscribe("ann", from_cursor={"ann": "1000000-1"}) as live,
     ):
-        with pytest.raises(RejectedError, match="sequence_not_reached"):
+        with pytest.raises(RejectedError, match="history_replaced"):
             await anext(live)
 
 

@@ -65,8 +65,8 @@ async def test_after_a_close_with_a_reason_the_subscription_continues(
         told = [(await anext(live))["sequence"] for _ in range(5)]
     assert told == [4, 7, 9, 10, 11]
     assert asked == [
-        {"op": "subscribe", "accounts": ["ann"], "from_sequence": {}},
-        {"op": "subscribe", "accounts": ["ann"], "from_sequence": {"ann": 7}},
+        {"op": "subscribe", "accounts": ["ann"], "from_cursor": {}},
+        {"op": "subscribe", "accounts": ["ann"], "from_cursor": {"ann": "7-1"}},
     ]
     assert server.losses == [f"{server.url.rstrip('/')} closed the connection: too slow (4008)"]
 
@@ -95,7 +95,7 @@ async def test_a_lagging_reader_is_asked_again(server: Server, client: AsyncWall
         await socket.state(5)
 
     async def catch_up(socket: Socket) -> None:
-        assert (await socket.asked())["from_sequence"] == {"ann": 5}
+        assert (await socket.asked())["from_cursor"] == {"ann": "5-1"}
         await socket.change(6, "1.00")
         await socket.stay()
 

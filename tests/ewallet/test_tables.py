@@ -197,6 +197,7 @@ def test_watched_changes_stand_under_their_header() -> None:
         "direction": "hold",
         "amount": "2.50",
         "reference": "",
+        "cursor": "7-1",
         "conflated": True,
     }
     header = "at                        account     balance        held   available  change"

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from contracts.messages.queries import AccountAnswer, AccountQuery, EntriesAnswer, EntriesQuery
+from contracts.messages.queries import AccountAnswer, AccountQuery, EntriesAnswer
 from proxy import problems
 from proxy.access.identity import Scope
 from proxy.access.rights import check_change, check_opening, check_reads_all
@@ -38,6 +38,7 @@ from proxy.requests.parameters import (
     EntriesParameters,
     NamedAccount,
     accounts_query,
+    entries_query,
 )
 
 
@@ -94,7 +95,7 @@ async def account(app: App, request: Request) -> WholeResponse:
 
 async def entries(app: App, request: Request) -> WholeResponse:
     """Show an account's statement, newest entries first."""
-    query = EntriesQuery(**request.values, owner=request.identity.owner)
+    query = entries_query(request.values, request.identity.owner)
     return json_response(200, statement(query, await ask(app, query, EntriesAnswer)))
 
 
@@ -172,7 +173,7 @@ ACCOUNTS: Final = CallGroup(
             Scope.READ,
             parameters=EntriesParameters,
             replies=(Reply(200, "A page of entries.", (Statement,)),),
-            problems=_PAST_QUERIES,
+            problems=(*_PAST_QUERIES, problems.HISTORY_REPLACED),
         ),
     ),
 )

@@ -188,6 +188,7 @@ TRANSFERS: Final = CallGroup(
             Scope.READ,
             parameters=TransfersParameters,
             replies=(Reply(200, "A page of transfers.", (TransferPage,)),),
+            problems=(problems.SEQUENCE_NOT_REACHED, problems.HISTORY_REPLACED),
         ),
         Call(
             "GET",

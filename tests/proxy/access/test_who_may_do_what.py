@@ -158,9 +158,9 @@ async def test_accounts_of_others_can_not_be_watched(stage: Stage) -> None:
     wallet = stage.wallet
     bob, bank = with_key("stranger", BOB), with_key("bank", BANK)
     async with wallet.socket(headers=bob.headers) as socket:
-        for from_sequence in (None, 1):
-            foreign = await socket.subscribe("ann", from_sequence)
-            unknown = await socket.subscribe(NEAR, from_sequence)
+        for from_cursor in (None, "1-1"):
+            foreign = await socket.subscribe("ann", from_cursor)
+            unknown = await socket.subscribe(NEAR, from_cursor)
             assert (foreign["code"], foreign["account_id"]) == ("account_not_found", "ann")
             assert foreign == unknown | {"account_id": "ann"}
         wallet.client.headers.update(bank.headers)

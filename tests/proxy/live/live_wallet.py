@@ -61,6 +61,11 @@ class LiveWallet:
             assert answer.status == 201, body
             return int(body["sequence"])
 
+    async def cursor(self) -> str:
+        """Return the cursor of a client that has just seen ann's state."""
+        async with self.socket() as client:
+            return str((await client.subscribe("ann"))["cursor"])
+
     def use_small_buffers(self) -> None:
         """Let the kernel buffer little, so that the server soon notices slow clients."""
         for listening in self.open_port.sockets:
@@ -95,8 +100,8 @@ class Socket:
         assert set(heard) == set(account_ids), messages
         return heard
 
-    async def subscribe(self, account_id: str, from_sequence: int | None = None) -> dict[str, Any]:
-        places = {} if from_sequence is None else {"from_sequence": {account_id: from_sequence}}
+    async def subscribe(self, account_id: str, from_cursor: str | None = None) -> dict[str, Any]:
+        places = {} if from_cursor is None else {"from_cursor": {account_id: from_cursor}}
         await self.say(op="subscribe", accounts=[account_id], **places)
         return await self.hear()
 

@@ -51,6 +51,7 @@ def test_changes_are_as_described(direction: Direction) -> None:
         "available": "1.50",
         "partition": 0,
         "sequence": 7,
+        "cursor": "7-1700000000000",
         "at": "2023-11-14T22:13:20.000Z",
         "transaction_id": "t1",
         "direction": direction.name.lower(),
@@ -89,7 +90,7 @@ def test_pings_are_as_described() -> None:
 
 def test_the_longest_message_fits() -> None:
     ids = [f"{number:064}" for number in range(MESSAGE_ACCOUNTS_MAX)]
-    operation = Subscribe(ids, dict.fromkeys(ids, 2**63 - 1))
+    operation = Subscribe(ids, dict.fromkeys(ids, f"{10**18 - 1}-{10**15 - 1}"))
     text = msgspec.json.encode(operation)
     assert len(text) <= MESSAGE_BYTES_MAX
     assert parse_operation(text.decode()) == operation

@@ -123,10 +123,11 @@ async def test_what_waits_for_room_is_told_whole_while_it_is_not_too_much(
         original(outbox)
 
     monkeypatch.setattr(ClientOutbox, "pause", pause)
+    cursor = await wallet.cursor()
     for at in range(0, 900, 100):
         await asyncio.gather(*(wallet.pay("ann", f"t{at + n}", "0.01") for n in range(100)))
     async with slow_socket(wallet) as slow:
-        slow.say(op="subscribe", accounts=["ann"], from_sequence={"ann": 1})
+        slow.say(op="subscribe", accounts=["ann"], from_cursor={"ann": cursor})
         heard = [await slow.hear_message() for _ in range(901)]
     assert paused, "there was room all the time"
     assert [each["type"] for each in heard] == ["change"] * 900 + ["state"]
@@ -178,7 +179,7 @@ async def test_a_client_that_reads_nothing_is_cut_off_and_told_why(
             heard.append(orjson.loads(data)["sequence"])
             kind, data = await slow.hear()
     assert (kind, data[:2]) == (8, (4_008).to_bytes(2, "big"))
-    assert b"from_sequence" in data
+    assert b"from_cursor" in data
     assert heard == sorted(set(heard))
 
 

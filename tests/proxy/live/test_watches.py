@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from contracts.cursors import EventCursor
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTENS_UNTIL_MS
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
@@ -169,7 +170,7 @@ async def test_a_sequence_of_the_future_is_refused_and_delays_no_other(world: Wo
         async with watches(world, gateway) as made:
             watcher = Watcher()
             for account_id in far:
-                made.watch(watcher, account_id, 2**53)
+                made.watch(watcher, account_id, EventCursor(2**53, 2**53))
             made.watch(watcher, honest, None)
             await watcher.until(lambda told: len(told) == 21)
     first, *others = watcher.heard

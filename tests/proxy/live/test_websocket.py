@@ -30,7 +30,7 @@ async def test_first_comes_the_present_state_and_then_every_change(wallet: LiveW
         state = await client.subscribe("ann")
         sequence = await wallet.pay("ann", "t1", "10.50")
         change = await client.hear()
-    assert state | {"at": "", "sequence": 0} == {
+    assert state | {"cursor": "", "at": "", "sequence": 0} == {
         "type": "state",
         "account_id": "ann",
         "currency": "USD",
@@ -42,11 +42,12 @@ async def test_first_comes_the_present_state_and_then_every_change(wallet: LiveW
         "status": "open",
         "partition": 0,
         "sequence": 0,
+        "cursor": "",
         "at": "",
         "conflated": False,
     }
     assert state["sequence"] < sequence
-    assert change | {"at": ""} == {
+    assert change | {"cursor": "", "at": ""} == {
         "type": "change",
         "account_id": "ann",
         "currency": "USD",
@@ -55,6 +56,7 @@ async def test_first_comes_the_present_state_and_then_every_change(wallet: LiveW
         "available": "10.50",
         "partition": 0,
         "sequence": sequence,
+        "cursor": "",
         "at": "",
         "transaction_id": "t1",
         "direction": "credit",
@@ -116,17 +118,16 @@ async def test_a_ping_is_answered_and_changes_nothing(wallet: LiveWallet) -> Non
 
 
 async def test_a_client_that_reconnects_misses_nothing(wallet: LiveWallet) -> None:
-    async with wallet.socket() as client:
-        place = (await client.subscribe("ann"))["sequence"]
+    place = await wallet.cursor()
     sequences = [await wallet.pay("ann", f"t{number}") for number in range(5)]
     async with wallet.socket() as client:
-        await client.say(op="subscribe", accounts=["ann"], from_sequence={"ann": place})
+        await client.say(op="subscribe", accounts=["ann"], from_cursor={"ann": place})
         heard = [await client.hear() for _ in range(6)]
         assert [each["type"] for each in heard] == ["change"] * 5 + ["state"]
         assert [each["sequence"] for each in heard[:5]] == sequences
         assert [each["balance"] for each in heard] == [f"{n}.00" for n in (1, 2, 3, 4, 5, 5)]
     async with wallet.socket() as client:
-        state = await client.subscribe("ann", heard[-1]["sequence"])
+        state = await client.subscribe("ann", heard[-1]["cursor"])
         assert (state["type"], state["conflated"]) == ("state", False), "nothing was missed"
 
 
@@ -134,10 +135,11 @@ async def test_a_client_that_missed_too_much_gets_a_conflated_state(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.live.watches.REPLAY_CHANGES_MAX", 3)
+    cursor = await wallet.cursor()
     for number in range(4):
         await wallet.pay("ann", f"t{number}")
     async with wallet.socket() as client:
-        state = await client.subscribe("ann", 1)
+        state = await client.subscribe("ann", cursor)
         assert (state["type"], state["conflated"], state["balance"]) == ("state", True, "4.00")
 
 
@@ -179,9 +181,9 @@ async def test_what_is_wrong_is_said_and_the_connection_goes_on(wallet: LiveWall
         ('{"op":"subscribe","accounts":[]}', "invalid_request"),
         ('{"op":"subscribe","accounts":["a b"]}', "invalid_request"),
         ('{"op":"subscribe","accounts":["ann"],"more":1}', "invalid_request"),
-        ('{"op":"subscribe","accounts":["ann"],"from_sequence":{"bob":1}}', "invalid_request"),
-        ('{"op":"subscribe","accounts":["ann"],"from_sequence":{"ann":-1}}', "invalid_request"),
-        ('{"op":"subscribe","accounts":["ann"],"from_sequence":{"ann":true}}', "invalid_request"),
+        ('{"op":"subscribe","accounts":["ann"],"from_cursor":{"bob":"1-1"}}', "invalid_request"),
+        ('{"op":"subscribe","accounts":["ann"],"from_cursor":{"ann":"7"}}', "invalid_request"),
+        ('{"op":"subscribe","accounts":["ann"],"from_cursor":{"ann":true}}', "invalid_request"),
         ('{"op":"subscribe","accounts":["nobody"]}', "account_not_found"),
     ]
     async with wallet.socket() as client:
@@ -199,7 +201,7 @@ async def test_what_is_wrong_is_said_and_the_connection_goes_on(wallet: LiveWall
 
 async def test_the_future_is_refused(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
-        error = await client.subscribe("ann", 1_000_000)
+        error = await client.subscribe("ann", "1000000-9000000000000")
         assert (error["code"], error["account_id"]) == ("sequence_not_reached", "ann")
 
 

@@ -23,6 +23,7 @@ from proxy.requests.parameters import (
     TransfersParameters,
     UnfinishedParameters,
     accounts_query,
+    entries_query,
     split_query,
 )
 
@@ -108,7 +109,7 @@ def test_a_bad_identifier_in_the_path_is_named(account_id: str) -> None:
         ("", EntriesQuery("ann", limit=50)),
         ("limit=1", EntriesQuery("ann", limit=1)),
         ("limit=500&min_sequence=3", EntriesQuery("ann", limit=500, min_sequence=3)),
-        ("page_token=77", EntriesQuery("ann", limit=50, before_sequence=77)),
+        ("page_token=77-5", EntriesQuery("ann", limit=50, before_sequence=77, before_ms=5)),
         ("from=1970-01-01T00:00:01Z", EntriesQuery("ann", limit=50, from_ms=1_000)),
         (
             "until=1970-01-01T00:00:02Z&from=1970-01-01T00:00:00Z",
@@ -117,10 +118,10 @@ def test_a_bad_identifier_in_the_path_is_named(account_id: str) -> None:
     ],
 )
 def test_entries_are_asked_for_by_the_page(query: str, expected: EntriesQuery) -> None:
-    assert EntriesQuery(**valid(EntriesParameters, ANN + split_query(query))) == expected
+    assert entries_query(valid(EntriesParameters, ANN + split_query(query)), None) == expected
 
 
-@pytest.mark.parametrize("token", ["", "0", "-1", "\u00e9", "77\n", str(2**63)])
+@pytest.mark.parametrize("token", ["", "77", "0-5", "-1", "\u00e9", "77-5\n", f"{2**63}-5"])
 def test_a_bad_page_is_refused(token: str) -> None:
     found = errors_of(EntriesParameters, [*ANN, ("page_token", token)])
     assert found == [("page_token", "invalid_page_token")]

@@ -211,16 +211,18 @@ class AsyncWalletClient:
     def subscribe(
         self,
         *account_ids: str,
-        from_sequence: Mapping[str, int] | None = None,
+        from_cursor: Mapping[str, str] | None = None,
         on_loss: Callable[[str], object] | None = None,
     ) -> AsyncSubscription:
         """Subscribe to live balances: the state of each account, and then every change.
 
-        `from_sequence` maps accounts to the last sequence that you have seen of them. `on_loss` is
-        called with the reason before each attempt to reconnect. The subscription occupies one of
-        the client's connections, and `timeout_s` limits each outage.
+        `from_cursor` maps accounts to the `cursor` of the last update that you have seen of them.
+        If a restore from a backup has undone that update, iterating raises RejectedError with the
+        code `history_replaced`. `on_loss` is called with the reason before each attempt to
+        reconnect. The subscription occupies one of the client's connections, and `timeout_s` limits
+        each outage.
         """
-        accounts = WatchedAccounts(account_ids, from_sequence or {})
+        accounts = WatchedAccounts(account_ids, from_cursor or {})
         return AsyncSubscription(self._transport, accounts, on_loss)
 
     async def status(self) -> WalletStatus:

@@ -115,14 +115,14 @@ class WalletClient:
     def subscribe(
         self,
         *account_ids: str,
-        from_sequence: Mapping[str, int] | None = None,
+        from_cursor: Mapping[str, str] | None = None,
         on_loss: Callable[[str], object] | None = None,
     ) -> "Subscription":
         """Subscribe to live balances: the state of each account, and then every change.
 
         See `AsyncWalletClient.subscribe`.
         """
-        subscribe = partial(self._client().subscribe, *account_ids, from_sequence=from_sequence)
+        subscribe = partial(self._client().subscribe, *account_ids, from_cursor=from_cursor)
         return Subscription(self, subscribe, on_loss)
 
     def _client(self) -> AsyncWalletClient:

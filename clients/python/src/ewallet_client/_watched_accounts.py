@@ -25,17 +25,17 @@ NOT_REACHED: Final = "sequence_not_reached"
 
 
 class WatchedAccounts:
-    """The accounts of a subscription, and the sequence of the latest update about each."""
+    """The accounts of a subscription, and the cursor of the latest update about each."""
 
-    def __init__(self, account_ids: Iterable[str], sequences: Mapping[str, int]) -> None:
-        """Resume accounts after their `sequences`. Raise RejectedError for a malformed id."""
-        self._sequences = {each: sequences.get(each) for each in account_ids}
-        """Sequence of the latest update about each account. None: no history is wanted."""
+    def __init__(self, account_ids: Iterable[str], cursors: Mapping[str, str]) -> None:
+        """Resume accounts after their `cursors`. Raise RejectedError for a malformed id."""
+        self._cursors = {each: cursors.get(each) for each in account_ids}
+        """Cursor of the latest update about each account. None: no history is wanted."""
         self._started: set[str] = set()
         """Accounts with an update on any connection."""
         self._unconfirmed: set[str] = set()
         """Accounts without an update on this connection."""
-        for account_id in self._sequences:
+        for account_id in self._cursors:
             if not re.fullmatch(ID_PATTERN, account_id):
                 raise invalid_request(f"{account_id!r} is not the id of an account")
 
@@ -45,13 +45,13 @@ class WatchedAccounts:
         return not self._unconfirmed
 
     def subscribe_messages(self) -> Iterator[str]:
-        """Yield the messages that subscribe to all accounts, each after its sequence."""
-        self._unconfirmed = set(self._sequences)
-        account_ids = list(self._sequences)
+        """Yield the messages that subscribe to all accounts, each after its cursor."""
+        self._unconfirmed = set(self._cursors)
+        account_ids = list(self._cursors)
         for start in range(0, len(account_ids), MESSAGE_ACCOUNTS_MAX):
             some = account_ids[start : start + MESSAGE_ACCOUNTS_MAX]
-            known = {each: last for each in some if (last := self._sequences[each]) is not None}
-            message = {"op": "subscribe", "accounts": some, "from_sequence": known}
+            known = {each: last for each in some if (last := self._cursors[each]) is not None}
+            message = {"op": "subscribe", "accounts": some, "from_cursor": known}
             yield msgspec.json.encode(message).decode()
 
     def receive(self, message: Any) -> AccountUpdate | None:
@@ -59,7 +59,7 @@ class WatchedAccounts:
         if message["type"] in {"state", "change"}:
             update: AccountUpdate = message
             account_id = update["account_id"]
-            self._sequences[account_id] = update["sequence"]
+            self._cursors[account_id] = update["cursor"]
             self._started.add(account_id)
             self._unconfirmed.discard(account_id)
             return update
@@ -76,6 +76,6 @@ class WatchedAccounts:
         is_lagging = problem["code"] == NOT_REACHED and account_id in self._started
         if is_lagging or problem["code"] == AT_CAPACITY:
             raise UnavailableError(text, problem=problem)
-        del self._sequences[account_id]
+        del self._cursors[account_id]
         self._unconfirmed.discard(account_id)
         raise RejectedError(text, problem=problem)

@@ -200,6 +200,7 @@ class _AccountMessage(TypedDict):
     available: str
     partition: int
     sequence: int
+    cursor: str
     at: str
     conflated: bool
 

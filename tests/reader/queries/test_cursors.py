@@ -1,0 +1,112 @@
+"""A reader accepts every cursor that it has given out, and none of another history."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from contracts.messages.changes import Change
+from contracts.messages.queries import (
+    ChangesAnswer,
+    ChangesQuery,
+    EntriesQuery,
+    Gap,
+    Missing,
+    NotFound,
+    Rank,
+    TransfersAnswer,
+    TransfersQuery,
+)
+from reader.core.projection import COLUMNS_MIN
+from reader.queries.answering import Answering
+from reader.queries.look_ups import LookUps
+from runtime.waiting import Progress
+from tests.drawing import examples
+from tests.reader.desk import Desk
+from tests.reader.histories import issuer_and_anna, transfer, written, written_frames
+from tests.reader.journal_writer import Writer
+from tests.reader.running import Journals, Running
+
+
+async def is_replaced(answering: Answering, account_id: str, sequence: int, at_ms: int) -> bool:
+    """Return whether a cursor is refused. Statements, lists and live balances must agree."""
+    entries = await answering.answer(EntriesQuery(account_id, 1, sequence, before_ms=at_ms))
+    transfers = await answering.answer(TransfersQuery(1, Rank(at_ms, 0, sequence)))
+    live = await answering.answer(ChangesQuery([Gap(account_id, sequence, None, at_ms)], 1))
+    assert isinstance(live, ChangesAnswer)
+    assert live.accounts[0] is not None
+    for page in (entries, transfers):
+        is_refused = isinstance(page, NotFound) and page.missing is Missing.HISTORY
+        assert is_refused == live.accounts[0].is_replaced
+    return live.accounts[0].is_replaced
+
+
+async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> None:
+    desk, changes = Desk(folder), list[Change]()
+    for number, frame in enumerate(writer.frames, 1):
+        desk.take(frame, changes)
+        if number == stored_frames:
+            desk.store_pending()
+
+    async def end() -> int:
+        return 0
+
+    with ThreadPoolExecutor(1) as thread:
+        answering = Answering(
+            0,
+            desk.projection,
+            Progress(writer.tip.sequence),
+            Progress(0),
+            end,
+            past=desk.history,
+            look_ups=LookUps(thread),
+            on_damage=lambda _: None,
+        )
+        for change in changes[:: 1 + len(changes) // 20]:
+            cursor = change.account_id, change.sequence
+            assert not await is_replaced(answering, *cursor, change.at_ms)
+            assert await is_replaced(answering, *cursor, change.at_ms - 1)
+        page = await answering.answer(TransfersQuery(20))
+        assert isinstance(page, TransfersAnswer)
+        for each in page.transfers:
+            assert isinstance(await answering.answer(TransfersQuery(1, each.rank)), TransfersAnswer)
+        for sequence, fact in list(enumerate(writer.facts, 1))[-20:]:  # as in a `state` message
+            query = TransfersQuery(1, Rank(fact.at_ms, 0, sequence))
+            assert isinstance(await answering.answer(query), TransfersAnswer)
+
+
+@examples(40)
+@given(written_frames, st.integers(0, 6))
+def test_a_cursor_is_valid_only_with_the_time_of_its_event(frames: Any, stored_frames: int) -> None:
+    with TemporaryDirectory() as folder:
+        asyncio.run(check_cursors(written(frames), stored_frames, Path(folder)))
+
+
+async def test_cursors_within_a_long_batch_are_valid(tmp_path: Path) -> None:
+    writer = issuer_and_anna()
+    batch = [transfer("issuer", "anna", 1, f"t{number}") for number in range(COLUMNS_MIN)]
+    writer.write_list("p1", 1, batch)
+    for stored_frames in (0, len(writer.frames)):
+        await check_cursors(writer, stored_frames, tmp_path / str(stored_frames))
+
+
+async def test_a_cursor_beyond_the_tip_is_awaited_unless_the_journal_is_past_its_time(
+    tmp_path: Path,
+) -> None:
+    journals, writer = Journals(), issuer_and_anna()
+    await journals.append(writer.frames)
+    before, earlier_ms = writer.tip.sequence, writer.tip.at_ms - 1
+    frame = writer.write([("p1", 1, [transfer("issuer", "anna", 7, name) for name in "xy"])])
+    tip = writer.tip
+    async with Running(journals, tmp_path) as reader:
+        lost = await reader.ask(EntriesQuery("anna", 10, tip.sequence, before_ms=earlier_ms))
+        assert lost == NotFound(0, before, Missing.HISTORY)
+        query = EntriesQuery("anna", 10, tip.sequence, before_ms=tip.at_ms)
+        waiting = asyncio.create_task(reader.ask(query))
+        await reader.ask(EntriesQuery("anna", 10))
+        await journals.append([frame])
+        assert await waiting == writer.books.entries("anna", 10, tip.sequence, tip=tip.sequence)

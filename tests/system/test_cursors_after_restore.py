@@ -1,0 +1,122 @@
+"""After a restore, every stored cursor into the lost events is refused, and older ones go on."""
+
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from ewallet_client import RejectedError, WalletClient
+from history.party import history_folder
+from tests.system.bank import STALL_S_MAX
+from tests.system.commands import ewallet, run
+from tests.system.embedded_stack import Stack
+
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("restored wallet")]
+
+
+class Cursors(NamedTuple):
+    """What consumers have stored at one moment."""
+
+    lines: str
+    live: str
+    entries: str | None
+    transfers: str | None
+
+
+class Restored(NamedTuple):
+    """A wallet that made three transfers of 1.00 in place of three lost ones of 100.00."""
+
+    stack: Stack
+    client: WalletClient
+    old_data: Path
+    kept: Cursors
+    """From the moment of the backup."""
+    lost: Cursors
+    """From after the lost transfers."""
+
+
+def pay(client: WalletClient, amount: str, count: int) -> None:
+    for number in range(count):
+        client.transfer("a", "b", amount, "USD", f"t{amount[:-3]}-{number}")
+
+
+def cursors_of(stack: Stack, client: WalletClient) -> Cursors:
+    with client.subscribe("b") as live:
+        return Cursors(
+            ewallet("follow", "--from-start", "--until-now", "--data-dir", stack.data),
+            next(live)["cursor"],
+            client.entries("b", limit=1)["next_page_token"],
+            client.transfers(limit=1)["next_page_token"],
+        )
+
+
+@pytest.fixture(scope="module")
+def restored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restored]:
+    folder = tmp_path_factory.mktemp("restore")
+    old, new = Stack(folder / "old", EWALLET_SNAPSHOT_EVENTS="1"), Stack(folder / "new")
+    try:
+        with WalletClient(old.start().url, timeout_s=STALL_S_MAX) as client:
+            for account_id in "ab":
+                client.open_account(account_id, "USD", overdraft_limit="1000.00")
+            pay(client, "5.00", 2)
+            kept = cursors_of(old, client)
+            ewallet("backup", folder / "backup", "--data-dir", old.data)
+            pay(client, "100.00", 3)
+            lost = cursors_of(old, client)
+            ewallet("sql", "from accounts", "--data-dir", old.data)
+        old.stop()
+        ewallet("restore", folder / "backup", "--data-dir", new.data)
+        with WalletClient(new.start().url, timeout_s=STALL_S_MAX) as client:
+            pay(client, "1.00", 3)
+            yield Restored(new, client, old.data, kept, lost)
+    finally:
+        old.end()
+        new.end()
+
+
+def test_follow_resumes_only_within_the_backup(restored: Restored) -> None:
+    command = ("follow", "--resume", "-", "--until-now", "--data-dir", restored.stack.data)
+    ended = run(*command, stdin=restored.lost.lines)
+    assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
+    assert "Partition 0 was read up to sequence 8, but its journal has another" in ended.stderr
+    lines = ewallet(*command, stdin=restored.kept.lines).splitlines()
+    assert [json.loads(line)["amount"] for line in lines] == 3 * ["1.00"]
+
+
+def test_sql_refuses_its_copy_of_the_lost_events(restored: Restored) -> None:
+    copy = restored.old_data / "sql.duckdb"
+    ended = run("sql", "from accounts", "--database", copy, "--data-dir", restored.stack.data)
+    assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
+    assert "restored from an older backup" in ended.stderr
+
+
+def test_live_balances_resume_only_within_the_backup(restored: Restored) -> None:
+    with (
+        restored.client.subscribe("b", from_cursor={"b": restored.lost.live}) as live,
+        pytest.raises(RejectedError, match="history_replaced"),
+    ):
+        next(live)
+    with restored.client.subscribe("b", from_cursor={"b": restored.kept.live}) as live:
+        assert [next(live)["balance"] for _ in range(3)] == ["11.00", "12.00", "13.00"]
+
+
+def test_pages_go_on_only_within_the_backup(restored: Restored) -> None:
+    client = restored.client
+    with pytest.raises(RejectedError, match="history_replaced"):
+        client.entries("b", page_token=restored.lost.entries)
+    with pytest.raises(RejectedError, match="history_replaced"):
+        client.transfers(page_token=restored.lost.transfers)
+    (entry,) = client.entries("b", page_token=restored.kept.entries)["entries"]
+    (transfer,) = client.transfers(page_token=restored.kept.transfers)["transfers"]
+    assert entry["transaction_id"] == transfer["transaction_id"] == "t5-0"
+
+
+@pytest.mark.parametrize("role", ["writer", "reader"])
+def test_files_of_the_lost_history_are_refused(restored: Restored, role: str, stack: Stack) -> None:
+    ewallet("restore", restored.old_data.parent / "backup", "--data-dir", stack.data)
+    shutil.copytree(history_folder(restored.old_data, 0, role), history_folder(stack.data, 0, role))
+    assert "held events up to sequence" in stack.refuses_to_start()
