@@ -16,7 +16,6 @@ from broker.nats import wire
 from proxy.http import connection
 
 
-
 def attributes_read_by(kind: type) -> set[str]:
     nodes = ast.walk(ast.parse(inspect.getsource(kind)))
     return {

@@ -44,6 +44,11 @@ def verified(
     return frames, ""
 
 
+def with_forged_epoch(journal: Sequence[bytes]) -> list[bytes]:
+    """Replace the last frame but one, so that the last one looks fenced."""
+    return [*journal[:-2], *frames_after(tip_after(journal[-3]), "Forged"), journal[-1]]
+
+
 def mark_at_end(journal: Sequence[bytes]) -> Witnessed:
     return Witnessed(tip_after(journal[-1]).sequence, frame_hash(journal[-1]), len(journal))
 

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from broker.port import BrokerUnfit
+from broker.verifier import BrokenChainError
 from broker.witness import WitnessInUse, read_witness, witness_path
 from contracts.messages.frames import frame_hash
 from contracts.messages.lists import COMPLETED
@@ -20,6 +21,7 @@ from history.party import PartyHistory, history_folder
 from reader.bootstrap import serve_on
 from runtime.journal_check import JournalInDoubt
 from runtime.settings import JournalSettings
+from tests.broker.test_verifier import with_forged_epoch
 from tests.reader.desk import stored_rows
 from tests.reader.histories import busy_writer, opened_writer, transfer
 from tests.reader.journal_writer import Writer
@@ -185,6 +187,19 @@ async def test_a_journal_with_another_history_is_refused(tmp_path: Path) -> None
     await journals.append(other.frames[-1:])
     await _refused(journals, settings, "Now it is another one")
     assert stored_rows(history_folder(tmp_path, 0, "reader")) == before
+
+
+async def test_a_chain_that_does_not_lead_to_the_witness_is_refused(tmp_path: Path) -> None:
+    journals, forged, writer = Journals(), Journals(), busy_writer(70)
+    await journals.append(writer.frames)
+    async with Running(journals, tmp_path) as reader:
+        settings = reader.settings
+    shutil.rmtree(tmp_path / "history")
+    await forged.append(with_forged_epoch(writer.frames))
+    with pytest.raises(ExceptionGroup) as refusal:
+        await serve_on(forged.server.connect(), settings, asyncio.Event(), pytest.fail)
+    words = f"Partition 0: .* high-water mark, which is sequence {writer.tip.sequence}"
+    assert refusal.group_contains(BrokenChainError, match=words)
 
 
 async def test_a_journal_that_loses_frames_that_were_read_stops_the_reader(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from broker.verifier import BrokenChainError
 from contracts.chain import Tip
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
@@ -23,6 +25,7 @@ from history import party
 from history.party import PartyHistory
 from runtime.journal_check import JournalInDoubt
 from simulation.audit.states import state_of
+from tests.broker.test_verifier import with_forged_epoch
 from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneMandate, World, transfer
 from writer.core.machine import Machine
 
@@ -234,6 +237,21 @@ async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_witness_is_da
         with pytest.raises(JournalInDoubt, match=r"its history in .*w shows"):
             await task
     assert len(world.events()) == cut_short
+
+
+async def test_no_epoch_is_opened_on_a_chain_that_does_not_lead_to_the_witness(
+    world: World,
+) -> None:
+    await worked(world, 3)
+    journal = [message.data for message in world.server.streams[JOURNAL].messages]
+    world.server.lose_tail(JOURNAL, 2)
+    for data in with_forged_epoch(journal)[-2:]:
+        world.server.publish(journal_subject(0), data)
+    shutil.rmtree(world.folder_of("w"))
+    async with world.writer() as task:
+        with pytest.raises(BrokenChainError, match=r"Partition 0: .* the high-water mark"):
+            await task
+    assert len(world.server.streams[JOURNAL].messages) == len(journal)
 
 
 # --- when they are written ---
