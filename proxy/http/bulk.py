@@ -32,6 +32,11 @@ _PARSED_AT_ONCE: Final = 256
 """Transfers that are parsed one by one without letting other requests go on: about a
 millisecond."""
 
+_REPLAYS_PER_REQUEST: Final = 100
+"""Replays that count as one request against the rate limit. At full price, a client that resumes a
+long file would spend its limit on the part that is already paid. They aren't free, because writers
+and readers still handle each one."""
+
 _NO_ARROW: Final = (
     "This wallet can't read Arrow streams, because pyarrow is not installed. An operator can add it"
     " with: pip install pyarrow. Or send JSON."
@@ -67,9 +72,9 @@ async def submit_list(app: App, request: Request, coordination: Coordination) ->
             given = await (_read_arrow if is_arrow else _read_json)(app, request, coordination)
             wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
             result = await app.gateway.submit_all(given.valid, wait_ms=wait_ms)
-            # Replays are free, or a client that resumes a long file would spend its whole limit
-            # on the part that is already paid. The request itself has been counted.
-            quota.charge(given.size - int(np.count_nonzero(result.replayed)) - 1)
+            replays = int(np.count_nonzero(result.replayed))
+            cost = given.size - replays + replays // _REPLAYS_PER_REQUEST
+            quota.charge(cost - 1)  # the request itself has been counted
             return given.answer(result)
     finally:
         share.release()

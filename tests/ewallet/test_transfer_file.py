@@ -14,6 +14,8 @@ from pyarrow import parquet
 
 from ewallet.cli.main import main
 from ewallet_client import AsyncWalletClient
+from proxy.access.callers import Callers
+from proxy.access.quota import Limits
 from tests.proxy.conftest import Wallet, run_wallet
 
 pytestmark = pytest.mark.server
@@ -205,3 +207,12 @@ async def test_a_parquet_file_is_paid_like_any_other(wallet: Wallet, tmp_path: P
     assert (result.exit_code, len(lines)) == (1, 3)
     assert lines[0].startswith("row 1: t0: The payee had no account")
     assert lines[2] == "99 completed, 2 refused, 0 pending"
+
+
+async def test_a_file_that_exceeds_the_rate_limit_is_paid_in_one_run(tmp_path: Path) -> None:
+    text = HEAD + "".join(f"t{number},firm,ann,0.01,USD,\n" for number in range(4_001))
+    async with run_wallet(callers=Callers(Limits(requests_per_s=700))) as wallet:  # 3,500 in 5 s
+        await wallet.open("firm", overdraft="100.00")
+        await wallet.open("ann")
+        result = await pay(wallet, tmp_path / "may.csv", text, "--json")
+        assert (result.exit_code, json.loads(result.stdout)["completed"]) == (0, 4_001)

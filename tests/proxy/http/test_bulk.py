@@ -272,7 +272,7 @@ async def test_a_batch_counts_as_many_requests_and_retry_after_says_how_long_the
 
 
 async def test_replays_do_not_use_up_the_rate_limit(open_wallet: Any) -> None:
-    async with open_wallet(callers=Callers(Limits(requests_per_s=1))) as wallet:
+    async with open_wallet(callers=Callers(Limits(requests_per_s=10))) as wallet:  # 50 in 5 s
         items = [payment(f"t{number}") for number in range(1_000)]
         body = json.dumps(items).encode()
         earlier = parse_transfers(body, Coordination.CHOREOGRAPHY, None, is_lines=False)
