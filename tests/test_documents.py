@@ -9,7 +9,7 @@ from docs.generate import FOLDER, PAGES
 
 ROOT = Path(__file__).parents[1]
 SERVICES = ("broker", "ewallet", "history", "proxy", "reader", "runtime", "writer")
-PAGES_OF_TEXT = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
+PAGES_OF_TEXT = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("clients/*/*.md")]
 LINK = re.compile(r"\]\(([^)#:]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')
 """Where a string goes on in the next line."""
@@ -36,7 +36,7 @@ def _anchor(title: str) -> str:
 
 
 def test_documents_name_files_that_exist() -> None:
-    folders = {*SERVICES, "contracts", "simulation", "tests"}
+    folders = {*SERVICES, "clients", "contracts", "simulation", "tests"}
     named = {
         path
         for page in PAGES_OF_TEXT

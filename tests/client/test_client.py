@@ -257,3 +257,44 @@ async def test_a_rate_limit_that_never_ends_postpones_the_deadline_only_a_few_ti
     for _ in range(5):
         backoff.rate_limited(1_000)
     assert 1_000 < backoff.remaining_s <= 2_000
+
+
+async def send_batch(wallet: Wallet, timeout_s: float = 10.0) -> list[str]:
+    async with AsyncWalletClient(wallet.url, timeout_s=timeout_s) as client:
+        batch = [{"transaction_id": "t1"}, {"transaction_id": "t2"}]
+        return [outcome["status"] async for outcome in client.transfer_many(batch)]
+
+
+HALF_DONE = (200, [{"status": "completed"}, {"status": "pending"}])
+
+
+async def test_only_the_pending_transfers_of_a_batch_are_sent_again(wallet: Wallet) -> None:
+    wallet.script = [HALF_DONE, (200, [{"status": "completed"}])]
+    assert await send_batch(wallet) == ["completed", "completed"]
+    assert wallet.requests[1][2] == [{"transaction_id": "t2"}]
+
+
+async def test_a_rejected_retry_neither_hides_payments_nor_rejects_pending_ones(
+    wallet: Wallet,
+) -> None:
+    wallet.script = [HALF_DONE, (401, UNKNOWN_CLIENT)]
+    assert await send_batch(wallet) == ["completed", "pending"]
+
+
+async def test_a_response_with_too_few_outcomes_settles_nothing(wallet: Wallet) -> None:
+    wallet.script = [(200, [{"status": "completed"}])]
+    with pytest.raises(UnknownOutcomeError):
+        await send_batch(wallet, timeout_s=0.2)
+
+
+@pytest.mark.parametrize("denial", [(403, {"code": "not_allowed"}), (404, "from a load balancer")])
+async def test_a_denial_is_a_rejection_only_if_no_earlier_attempt_can_have_paid(
+    wallet: Wallet, denial: tuple[int, Any]
+) -> None:
+    wallet.script = [(429, {}), denial]
+    with pytest.raises(RejectedError):
+        await transfer(wallet)
+    wallet.script = [(CUT, {}), denial]
+    with pytest.raises(UnknownOutcomeError) as unknown:
+        await transfer(wallet)
+    assert unknown.value.status == denial[0]

@@ -4,13 +4,34 @@ import asyncio
 import os
 import selectors
 import threading
-from collections.abc import Coroutine
-from concurrent.futures import Future
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
 from typing import Any, Final, TypeVar
 
 from ewallet_client._async_client import AsyncWalletClient
 
 T = TypeVar("T")
+
+
+class _DaemonExecutor(ThreadPoolExecutor):
+    """Runs each DNS lookup on a thread of its own.
+
+    The standard pool rejects work once the main thread has ended, while other threads still run.
+    """
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def work() -> None:
+            try:
+                future.set_result(fn(*args, **kwargs))
+            except Exception as error:  # noqa: BLE001 - raised where the future is awaited
+                future.set_exception(error)
+
+        threading.Thread(target=work, daemon=True).start()
+        return future
 
 
 class BackgroundLoop:
@@ -20,8 +41,10 @@ class BackgroundLoop:
         # Unlike epoll, poll has no kernel state that a forked child would share with its parent.
         selector = getattr(selectors, "PollSelector", selectors.SelectSelector)()
         self._loop = asyncio.SelectorEventLoop(selector)
+        self._loop.set_default_executor(_DaemonExecutor())
         self.clients: dict[object, AsyncWalletClient] = {}
         """The asyncio client of each synchronous client that this process has used."""
+        threading.Thread(target=self._serve, name="ewallet-client", daemon=True).start()
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start a coroutine without waiting for it."""
@@ -35,13 +58,13 @@ class BackgroundLoop:
         finally:
             future.cancel()
 
-    def serve(self) -> None:
-        """Run the loop on this thread until the process ends."""
-        self._loop.run_forever()
+    def stop(self) -> None:
+        """End the thread of a loop that is not needed."""
+        self._loop.call_soon_threadsafe(self._loop.stop)
 
-    def discard(self) -> None:
-        """Release a loop that was never started."""
-        self._loop.close()
+    def _serve(self) -> None:
+        with closing(self._loop):
+            self._loop.run_forever()
 
 
 _BY_PID: Final[dict[int, BackgroundLoop]] = {}
@@ -61,10 +84,8 @@ def background_loop() -> BackgroundLoop:
     if (loop := started_loop()) is None:
         new = BackgroundLoop()
         loop = _BY_PID.setdefault(os.getpid(), new)
-        if loop is new:
-            threading.Thread(target=new.serve, name="ewallet-client", daemon=True).start()
-        else:
-            new.discard()
+        if loop is not new:
+            new.stop()
     return loop
 
 

@@ -101,11 +101,14 @@ def _normalised(transfer: Mapping[str, object]) -> dict[str, object]:
         raise TypeError(
             f"Transfers must be dicts or a table, but one is of type {type(transfer).__name__}."
         )
-    return {
+    normalised = {
         field: value if type(value) is str else _json_value(field, value)
         for field, value in transfer.items()
         if type(value) is str or not _is_missing(value)
     }
+    if normalised.get("reference") == "":
+        del normalised["reference"]  # the same transfer, which the wallet parses much faster
+    return normalised
 
 
 def _is_missing(value: object) -> bool:

@@ -99,7 +99,8 @@ def _find(table: Any) -> dict[str, int]:
     if repeated := [name for name in found if names.count(name) > 1]:
         raise _rejected(f"it has more than one column {repeated[0]}. {has}")
     if missing := [name for name in _REQUIRED if name not in found]:
-        raise _rejected(f"it lacks {', '.join(missing)}. {has}")
+        advice = ". For a pandas index, call reset_index()" if table.schema.pandas_metadata else ""
+        raise _rejected(f"it lacks {', '.join(missing)}. {has}{advice}")
     if sum(name in found for name in _AMOUNTS) != 1:
         raise _rejected(f"it needs either amount or amount_minor. {has}")
     if "reference" not in found and (typos := get_close_matches("reference", names, cutoff=0.8)):

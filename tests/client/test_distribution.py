@@ -1,0 +1,100 @@
+"""The client as a distribution of its own, and its agreement with the server's API."""
+
+import inspect
+import pickle
+import re
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddict
+
+import pytest
+
+from contracts.identifiers import ID_PATTERN
+from ewallet_client import (
+    AsyncSubscription,
+    AsyncWalletClient,
+    RejectedError,
+    Subscription,
+    WalletClient,
+    _watched_accounts,
+    types,
+)
+from proxy.answers import outcomes, overview, recorded, representations
+from proxy.live import messages
+
+ROOT = Path(__file__).parents[2]
+CLIENT = ROOT / "clients" / "python"
+
+
+def methods(kind: type) -> dict[str, list[inspect.Parameter]]:
+    return {
+        name: list(inspect.signature(method).parameters.values())
+        for name, method in vars(kind).items()
+        if not name.startswith("_")
+    }
+
+
+def test_both_clients_have_the_same_methods_and_arguments() -> None:
+    assert methods(WalletClient) == methods(AsyncWalletClient)
+    assert inspect.signature(WalletClient) == inspect.signature(AsyncWalletClient)
+    assert methods(Subscription) == methods(AsyncSubscription)
+
+
+def shape(kind: Any) -> Any:
+    """Return a type's structure, without names and descriptions."""
+    if is_typeddict(kind):
+        hints = get_type_hints(kind)
+        return {name: (name in kind.__required_keys__, shape(hints[name])) for name in hints}
+    origin = Union if get_origin(kind) is UnionType else get_origin(kind)
+    return (origin, [shape(each) for each in get_args(kind)]) if origin else kind
+
+
+@pytest.mark.parametrize(
+    ("declared", "sent"),
+    [
+        (types.AccountOpened, representations.AccountOpened),
+        (types.AccountPage, representations.AccountPage),
+        (types.Statement, representations.Statement),
+        (types.TransferCompleted, representations.TransferCompleted),
+        (types.TransferOutcome, outcomes.TransferOutcome),
+        (types.RecordedCompleted, recorded.RecordedCompleted),
+        (types.RecordedRejected, recorded.RecordedRejected),
+        (types.RecordedPending, recorded.RecordedPending),
+        (types.TransferPage, recorded.TransferPage),
+        (types.UnfinishedTransfers, recorded.UnfinishedTransfers),
+        (types.StateMessage, messages.StateMessage),
+        (types.ChangeMessage, messages.ChangeMessage),
+        (types.WalletStatus, overview.Overview),
+    ],
+)
+def test_the_clients_types_describe_what_the_server_sends(declared: type, sent: type) -> None:
+    assert shape(declared) == shape(sent), "update ewallet_client/types.py"
+
+
+def test_client_and_server_accept_the_same_account_ids() -> None:
+    assert _watched_accounts.ID_PATTERN == ID_PATTERN
+
+
+def test_the_servers_lock_file_pins_what_the_client_needs() -> None:
+    """The Makefile and the Dockerfile install the client without its dependencies."""
+    needed = tomllib.loads((CLIENT / "pyproject.toml").read_text())["project"]["dependencies"]
+    server = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    names = [{re.split(r"[<>=]", each)[0] for each in listed} for listed in (needed, server)]
+    assert names[0] <= names[1]
+
+
+def test_an_application_with_its_own_contracts_module_can_import_the_client(tmp_path: Path) -> None:
+    for name in ("contracts", "proxy", "ewallet", "numpy", "pyarrow"):
+        (tmp_path / f"{name}.py").write_text(f"raise SystemExit('{name} was imported')")
+    program = "from ewallet_client import WalletClient; WalletClient('http://127.0.0.1:9').close()"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+
+
+def test_errors_keep_their_data_when_a_task_queue_pickles_them() -> None:
+    problem: types.Problem = {"code": "insufficient_funds", "title": "", "detail": ""}
+    sent = pickle.dumps(RejectedError("Too little.", status=422, problem=problem))
+    error = pickle.loads(sent)  # noqa: S301 - our own bytes
+    assert (str(error), error.status, error.code) == ("Too little.", 422, "insufficient_funds")

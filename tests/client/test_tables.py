@@ -1,0 +1,150 @@
+"""Tables with the Arrow types that pandas, Polars and pyarrow produce, against a real wallet."""
+
+from collections.abc import AsyncIterator
+from decimal import Decimal
+from typing import Any
+from uuid import UUID
+
+import numpy as np
+import pyarrow as pa
+import pytest
+
+from ewallet_client import AsyncWalletClient, RejectedError
+from tests.proxy.conftest import run_wallet
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture
+async def wallet() -> AsyncIterator[AsyncWalletClient]:
+    async with run_wallet() as served, AsyncWalletClient(served.url) as client:
+        await served.open("shop", overdraft="1000.00")
+        await served.open("42")
+        yield client
+
+
+def table(**changed: Any) -> pa.Table:
+    """Return two transfers of 10.50 and 1.00. None removes a column."""
+    columns = {
+        "transaction_id": ["1", "2"],
+        "from_account_id": ["shop", "shop"],
+        "to_account_id": ["42", "42"],
+        "amount_minor": [1050, 100],
+        "currency": ["USD", "USD"],
+    } | changed
+    return pa.table({name: column for name, column in columns.items() if column is not None})
+
+
+def categorical(values: list[str], kind: Any = None) -> Any:
+    return pa.DictionaryArray.from_arrays(pa.array([0, 0], pa.uint8()), pa.array(values, kind))
+
+
+async def send(wallet: AsyncWalletClient, transfers: Any) -> list[Any]:
+    return [outcome async for outcome in wallet.transfer_many(transfers)]
+
+
+ORDINARY = {
+    "filtered pandas frame": table(__index_level_0__=[3, 7]),
+    "extra columns": table(index=[0, 1], due=[1.5, None]),
+    "capitalised names": table(currency=None, Currency=["USD", "USD"]),
+    "null references": table(reference=pa.nulls(2)),
+    "null references of pandas": table(reference=pa.nulls(2, pa.float64())),
+    "large strings": table(currency=pa.array(["USD"] * 2, pa.large_string())),
+    "string views": table(currency=pa.array(["USD"] * 2, pa.string_view())),
+    "categorical of Polars": table(currency=categorical(["USD"], pa.string_view())),
+    "many unused categories": table(currency=categorical(["USD", *map(str, range(100_001))])),
+    "integer ids": table(transaction_id=[1, 2], to_account_id=pa.array([42, 42], pa.uint8())),
+    "narrow amounts": table(amount_minor=pa.array([1050, 100], pa.int32())),
+    "minor amounts from a database": table(amount_minor=[Decimal("1050.0"), Decimal(100)]),
+    "decimal amounts": table(amount_minor=None, amount=[Decimal("10.5000"), Decimal(1)]),
+    "amounts as strings": table(amount_minor=None, amount=["10.50", "1"], reference=["", None]),
+    "record batch": table().to_batches()[0],
+    "reader": table().to_reader(max_chunksize=1),
+    "series of record batches": table().to_batches(max_chunksize=1),
+    "records of pandas": [
+        {**row, "transaction_id": np.int64(number), "reference": missing}
+        for number, missing, row in zip(
+            (1, 2),
+            (float("nan"), None),
+            table(amount_minor=None, amount=[Decimal("10.500"), Decimal(1)]).to_pylist(),
+            strict=True,
+        )
+    ],
+}
+
+
+async def test_every_ordinary_form_of_a_table_is_the_same_transfers(
+    wallet: AsyncWalletClient,
+) -> None:
+    paid = [{"transaction_id": each, "status": "completed"} for each in "12"]
+    assert await send(wallet, table()) == paid
+    for name, transfers in ORDINARY.items():
+        assert await send(wallet, transfers) == [{**each, "replayed": True} for each in paid], name
+    assert (await wallet.account("42"))["balance"] == "11.50"
+
+
+async def test_uuids_and_numeric_references_arrive_as_python_prints_them(
+    wallet: AsyncWalletClient,
+) -> None:
+    ids = [UUID(int=1), UUID(int=2)]
+    column = pa.array([each.bytes for each in ids], pa.uuid())
+    await send(wallet, table(transaction_id=column, reference=[20310203004711.0, None]))
+    records = [await wallet.recorded_transfer("shop", str(each)) for each in ids]
+    assert [each["reference"] for each in records] == ["20310203004711", ""]
+
+
+async def test_a_table_of_1500_chunks_is_paid(wallet: AsyncWalletClient) -> None:
+    rows = table(amount_minor=[1, 1]).take([0] * 1_500)
+    rows = rows.set_column(0, "transaction_id", [range(1_500)])
+    whole = pa.Table.from_batches(rows.to_batches(max_chunksize=1))
+    assert {each["status"] for each in await send(wallet, whole)} == {"completed"}
+    assert (await wallet.account("42"))["balance"] == "15.00"
+
+
+async def test_empty_input_has_no_outcomes_and_needs_no_wallet() -> None:
+    async with AsyncWalletClient("http://127.0.0.1:9") as nowhere:
+        for empty in (table()[:0], pa.table({}), table()[:0].to_reader(), iter(())):
+            assert await send(nowhere, empty) == []
+
+
+UNUSABLE = {
+    "amount_minor is of type double": table(amount_minor=[1050.0, 100.0]),
+    "amount is of type double": table(amount_minor=None, amount=[10.5, 1.0]),
+    "amount is of type int64": table(amount_minor=None, amount=[1050, 100]),
+    "transaction_id is of type double": table(transaction_id=[1.0, 2.0]),
+    "reference is of type double": table(reference=[1.0, 1e20]),
+    "amount_minor can't be converted": table(amount_minor=[Decimal(1), Decimal("10.5")]),
+    "can't be converted to int64": table(amount_minor=pa.array([1, 2**63], pa.uint64())),
+    "either amount or amount_minor": table(amount=["1", "1"]),
+    "lacks to_account_id. Its columns are .*, to": table(to_account_id=None, to=["42", "42"]),
+    "more than one column currency": table(CURRENCY=["EUR", "EUR"]),
+    "referance would be ignored": table(referance=["May", "May"]),
+}
+
+
+@pytest.mark.parametrize("reason", UNUSABLE)
+async def test_an_unusable_table_is_rejected_before_anything_is_sent(reason: str) -> None:
+    async with AsyncWalletClient("http://127.0.0.1:9") as nowhere:
+        with pytest.raises(RejectedError, match=reason) as rejected:
+            await send(nowhere, UNUSABLE[reason])
+    assert rejected.value.code == "invalid_request"
+
+
+async def test_a_float_amount_in_a_dict_is_rejected(wallet: AsyncWalletClient) -> None:
+    outcomes = await send(wallet, table(amount_minor=None, amount=[10.5, 1.0]).to_pylist())
+    assert [each["errors"][0]["code"] for each in outcomes] == ["wrong_type"] * 2
+
+
+async def test_invalid_rows_name_their_wrong_fields_and_are_not_paid(
+    wallet: AsyncWalletClient,
+) -> None:
+    outcomes = await send(wallet, table(amount_minor=[None, 100], currency=["USD", "usd"]))
+    fields = [[error["field"] for error in each["errors"]] for each in outcomes]
+    assert fields == [["amount_minor"], ["currency"]]
+    assert (await wallet.account("42"))["balance"] == "0.00"
+
+
+async def test_a_batch_that_the_wallet_rejects_as_a_whole_raises(wallet: AsyncWalletClient) -> None:
+    with pytest.raises(RejectedError) as rejected:
+        await anext(wallet.transfer_many(table(), coordination="unheard-of"))
+    assert (rejected.value.status, rejected.value.code) == (400, "invalid_request")
