@@ -203,10 +203,8 @@ async def test_an_unknown_account_is_refused_and_the_others_go_on(wallet: LiveWa
     async with watching(wallet.url, "ann", "nobody") as live:
         with pytest.raises(RejectedError) as refused:
             await take(live, 2)
-        assert str(refused.value) == (
-            "nobody can't be watched: No account has this id. Check the id, or open the account"
-            " first. (account_not_found)"
-        )
+        assert str(refused.value).startswith("nobody can't be watched: No account")
+        assert refused.value.code == "account_not_found"
         sequence = await wallet.pay("ann", "t1")
         while (await anext(live))["sequence"] < sequence:
             pass

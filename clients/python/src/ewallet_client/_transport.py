@@ -107,7 +107,12 @@ class Transport:
             await backoff.wait(response.retry_after_s)
             if not (remaining_s := backoff.remaining_s):
                 break
-            response = await self._send("GET", path, remaining_s, params=parameters)
+            try:
+                response = await self._send("GET", path, remaining_s, params=parameters)
+            except UnavailableError as error:
+                if not isinstance(error.__cause__, TimeoutError):
+                    raise
+                break  # the rate limit used up the time, so report that
         return _result(response, parse)
 
     async def write(self, request: Write, parse: Parser, backoff: Backoff | None = None) -> Any:
