@@ -19,7 +19,7 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.messages.lists import Numbers
-from contracts.postings import IN_TRANSIT, Postings
+from contracts.postings import IN_TRANSIT, TO_PAYEE, TO_PAYER, Postings
 
 _CHUNK_ACCOUNTS: Final = 1_024
 
@@ -176,26 +176,27 @@ class Accounts:
     def post(self, postings: Postings) -> None:
         """Apply the postings of one event. The writer has checked that they fit."""
         for posting in postings:
-            account_id, change = posting.account_id, posting.posted_minor
-            if account_id is IN_TRANSIT:
-                in_transit = self.in_transit_minor
-                in_transit[posting.currency] = in_transit.get(posting.currency, 0) + change
+            if posting.account_id is IN_TRANSIT:
+                before = self.in_transit_minor.get(posting.currency, 0)
+                self.in_transit_minor[posting.currency] = before + posting.posted_minor
                 continue
-            number = self.numbers[account_id]
-            self.posted_minor[number] += change
-            if posting.held_minor or posting.incoming_minor:
-                self._reserve(number, posting.held_minor, posting.incoming_minor)
-            elif self._checks_limits:
-                left = self.available_minor(number) if change < 0 else self.room_minor(number)
-                assert left >= 0, "no account passes a limit"
+            number = self.numbers[posting.account_id]
+            self.posted_minor[number] += posting.posted_minor
+            self.held_minor[number] = held = self.held_minor[number] + posting.held_minor
+            incoming = self.incoming_minor[number] + posting.incoming_minor
+            self.incoming_minor[number] = incoming
+            assert held >= 0 <= incoming, "only amounts that were set aside are released"
+            if self._checks_limits:
+                available, room = self.available_minor(number), self.room_minor(number)
+                assert available >= 0 <= room, "no account passes a limit"
 
-    def _reserve(self, number: int, held_minor: int, incoming_minor: int) -> None:
-        self.held_minor[number] = held = self.held_minor[number] + held_minor
-        self.incoming_minor[number] = incoming = self.incoming_minor[number] + incoming_minor
-        assert held >= 0 <= incoming, "only amounts that were set aside are released"
+    def post_transfer(self, payer: int, payee: int, amount_minor: int) -> None:
+        """Apply `transfer_postings` without allocating them, which would cost readers a fifth."""
         if self._checks_limits:
-            available, room = self.available_minor(number), self.room_minor(number)
-            assert available >= 0 <= room, "no account passes a limit"
+            assert payer != payee, "a transfer has two accounts"
+            assert 0 < amount_minor <= self.available_minor(payer), "no account passes its limit"
+        self.posted_minor[payer] += TO_PAYER * amount_minor
+        self.posted_minor[payee] += TO_PAYEE * amount_minor
 
     # --- many accounts at once ---
 

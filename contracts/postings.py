@@ -18,7 +18,6 @@ from msgspec import Struct
 from numpy.typing import NDArray
 
 from contracts.coordination import CREDIT_STEPS, Step
-from contracts.messages.commands import Transfer
 from contracts.messages.events import (
     Event,
     StepRefused,
@@ -62,20 +61,25 @@ class PostingColumn(NamedTuple):
 
 # --- transfers within a partition ---
 
+TO_PAYER: Final = -1
+TO_PAYEE: Final = +1
+"""What a completed transfer posts to each of its accounts, in units of its amount."""
 
-def transfer_postings(transfer: TransferCompleted | Transfer) -> Postings:
-    """Return the debit and the credit of a completed transfer."""
-    payer, payee, amount = transfer.from_account_id, transfer.to_account_id, transfer.amount_minor
-    assert payer != payee, "a transfer has two accounts"
-    assert amount > 0, "a transfer has a positive amount"
-    return Posting(payer, transfer.currency, -amount), Posting(payee, transfer.currency, amount)
+
+def transfer_postings(transfer: TransferCompleted) -> Postings:
+    """Return the debit and the credit of a transfer. See also `Accounts.post_transfer`."""
+    return (
+        Posting(transfer.from_account_id, transfer.currency, TO_PAYER * transfer.amount_minor),
+        Posting(transfer.to_account_id, transfer.currency, TO_PAYEE * transfer.amount_minor),
+    )
 
 
 def batch_postings(
     payers: NDArray[np.integer], payees: NDArray[np.integer], amounts_minor: Numbers
 ) -> tuple[PostingColumn, PostingColumn]:
     """Return `transfer_postings` as columns. Pass an amount of 0 for what was not completed."""
-    return PostingColumn(payers, -amounts_minor), PostingColumn(payees, amounts_minor)
+    debits, credits_ = TO_PAYER * amounts_minor, TO_PAYEE * amounts_minor
+    return PostingColumn(payers, debits), PostingColumn(payees, credits_)
 
 
 def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers:

@@ -28,7 +28,6 @@ from contracts.messages.events import (
 from contracts.messages.frames import DecidedList, EventFrame
 from contracts.messages.lists import numbers_of
 from contracts.messages.results import Result, repeated_transfer
-from contracts.postings import transfer_postings
 from contracts.rejections import NOT_REMEMBERED, Rejection
 from reader.core.changes import changes_of
 from reader.core.context import Applier, Context
@@ -230,9 +229,9 @@ class Projection:
     ) -> Result:
         # The hot path: every transfer pays for every line here.
         accounts, at_ms, transaction_id = self.accounts, context.at_ms, event.transaction_id
-        accounts.post(transfer_postings(event))
         payer = accounts.numbers[event.from_account_id]
         payee = accounts.numbers[event.to_account_id]
+        accounts.post_transfer(payer, payee, event.amount_minor)
         payer_balance = accounts.posted_minor[payer]
         row = TransferRow(
             sequence,

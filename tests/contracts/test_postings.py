@@ -159,16 +159,23 @@ def test_a_batch_posts_what_its_completed_transfers_post_one_by_one(
     ids = "abcd"
     transfers = [(order[0], order[1], amount * done) for order, amount, done in drawn]
     columns = batch_postings(*np.array(transfers, np.int64).T)
-    by_rows, by_columns = opened(*ids), opened(*ids)
+    by_rows, by_numbers, by_columns = opened(*ids), opened(*ids), opened(*ids)
     for at, (payer, payee, amount) in enumerate(transfers):
         rows = [Posting(ids[each[at]], "USD", int(posted[at])) for each, posted in columns]
         if amount:
             event = TransferCompleted(ids[payer], ids[payee], amount, "USD", "t")
             assert rows == [*transfer_postings(event)]
             by_rows.post(transfer_postings(event))
+            by_numbers.post_transfer(payer, payee, amount)
     by_columns.post_net(np.arange(len(ids)), net_changes(columns, len(ids)))
-    assert by_columns.posted_minor == by_rows.posted_minor
+    assert by_columns.posted_minor == by_rows.posted_minor == by_numbers.posted_minor
     assert sum(by_columns.posted_minor) == 0
+
+
+@pytest.mark.parametrize(("payee", "amount"), [(1, 8), (1, 0), (1, -1), (0, 1)])
+def test_a_transfer_that_should_have_been_rejected_is_a_bug(payee: int, amount: int) -> None:
+    with pytest.raises(AssertionError):
+        opened("ann", "ben", limit_minor=7).post_transfer(0, payee, amount)
 
 
 @pytest.mark.parametrize(

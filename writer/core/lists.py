@@ -29,7 +29,7 @@ from contracts.messages.lists import (
     commands_of,
     numbers_of,
 )
-from contracts.postings import batch_postings, net_changes, transfer_postings
+from contracts.postings import batch_postings, net_changes
 from contracts.rejections import NOT_REMEMBERED
 from writer.core.fingerprints import Words
 from writer.core.idempotency import Records
@@ -204,7 +204,9 @@ def _decide_new(accounts: Accounts, command: Transfer) -> int:
     """Decide a transfer whose name is new and whose caller may debit the payer. Return its code."""
     reason = rejection_within(accounts, command)
     if reason is None:
-        accounts.post(transfer_postings(command))
+        numbers = accounts.numbers
+        payer, payee = numbers[command.from_account_id], numbers[command.to_account_id]
+        accounts.post_transfer(payer, payee, command.amount_minor)
     return reason or COMPLETED
 
 

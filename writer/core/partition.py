@@ -44,7 +44,6 @@ from contracts.messages.events import (
 from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
 from contracts.parties import COORDINATOR
 from contracts.partitioning import SlotMap
-from contracts.postings import transfer_postings
 from contracts.protocols import WAYS
 from contracts.protocols.lifecycle import SideState
 from contracts.rejections import NOT_REMEMBERED, Rejection
@@ -144,7 +143,9 @@ class Partition:
         """Apply an event to the state. This never refuses."""
         match event:
             case TransferCompleted():
-                self.accounts.post(transfer_postings(event))
+                numbers = self.accounts.numbers
+                payer, payee = numbers[event.from_account_id], numbers[event.to_account_id]
+                self.accounts.post_transfer(payer, payee, event.amount_minor)
                 self.outcomes.remember(event, sequence, None)
             case StepTaken():
                 self.sides.apply_step(event, sequence, at_ms)
