@@ -29,6 +29,7 @@ def run(*words: object, stdin: str = "", **settings: str) -> subprocess.Complete
             timeout=COMMAND_S_MAX,
             check=False,
         )
+        assert "Traceback" not in ended.stderr, ended.stderr  # a crash exits with 1 as well
         if ended.returncode != 1:
             return ended
         if time.monotonic() > deadline_s:

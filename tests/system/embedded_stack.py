@@ -68,7 +68,11 @@ class Stack:
         assert number == signal.SIGKILL or code == 0, self.errors()
 
     def end(self) -> None:
-        """End every process, whatever happened before."""
+        """End every process, whatever happened before. Fail if an assertion failed in one.
+
+        The wallet restarts such a process, so a test would see only a delay, or a timeout that CI
+        retries.
+        """
         if self._process is not None:
             if "COVERAGE_PROCESS_CONFIG" in os.environ:  # a killed process saves no coverage data
                 self._process.terminate()
@@ -76,6 +80,9 @@ class Stack:
                     self._process.wait(STOP_S_MAX)
             self._process.kill()
             self._wait()
+        for log in filter(Path.is_file, [self._stderr, *self.data.glob("logs/*")]):
+            before, found, after = log.read_text(errors="replace").partition("AssertionError")
+            assert not found, f"{log}:\n{before[-3_000:]}{found}{after[:500]}"
 
     def kill(self, role: str, number: signal.Signals = signal.SIGKILL) -> None:
         """Signal the first child of a role."""
