@@ -51,5 +51,5 @@ class LazyGroup(click.Group):
 def main() -> None:
     """Run an e-wallet on this machine, or use one.
 
-    Every option is also a setting: --http-port is EWALLET_HTTP_PORT.
+    Options whose help names an env var are also settings: --http-port is EWALLET_HTTP_PORT.
     """

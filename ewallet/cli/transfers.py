@@ -33,7 +33,9 @@ UNFINISHED_FIELDS: Final = (
 @click.argument("currency", required=False)
 @click.option(
     "--file",
+    "files",
     type=click.File("rb"),
+    multiple=True,  # otherwise click would silently drop all but the last
     help=(
         "Pay a CSV or Parquet file instead, or - for stdin. Its columns are transaction_id, from,"
         " to, amount, currency and, optionally, reference."
@@ -79,7 +81,7 @@ UNFINISHED_FIELDS: Final = (
 )
 @asks_wallet
 def transfer(
-    wallet: Wallet, *, file: IO[bytes] | None, coordination: str | None, **order: Any
+    wallet: Wallet, *, files: tuple[IO[bytes], ...], coordination: str | None, **order: Any
 ) -> None:
     """Move money from account FROM to account TO.
 
@@ -98,10 +100,10 @@ def transfer(
         order.pop("expect_count"),
         order.pop("expect_total"),
     )
-    if file is not None:
-        if any(order.values()):
-            raise click.UsageError("Give either --file or a single transfer.")
-        transfer_file(wallet, file, options, coordination)
+    if files:
+        if len(files) > 1 or any(order.values()):
+            raise click.UsageError("Give either one --file or a single transfer.")
+        transfer_file(wallet, files[0], options, coordination)
         return
     if options != FileOptions():
         raise click.UsageError(

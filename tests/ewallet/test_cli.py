@@ -26,7 +26,7 @@ _SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
         ("transfer a b 1.00 USD --transaction-id x*y", "is not an id"),
         ("transfer a b 1.00 USD --coordination saga", "'saga' is not one of"),
         ("transfer --file no.csv", "No such file"),
-        ("transfer a b --file /dev/null", "either --file or a single transfer"),
+        ("transfer a b --file /dev/null", "either one --file or a single transfer"),
         ("transfers show a", "Missing argument"),
         ("transfers show a x/y", "is not an id"),
         ("transfers unfinished --limit 0", "0 is not in the range"),

@@ -116,6 +116,11 @@ REJECTED: list[tuple[str | bytes, str]] = [
     (AMOUNT_LAST[:-1] + ",reference\nt1,firm,ann,USD,10,50,\n", "Line 2 has 7 cells"),
     (AMOUNT_LAST[:-1] + ",reference\nt1,firm,ann,USD,25", "Line 2 has 5 cells"),
     (AMOUNT_LAST[:-1] + ",\nt1,firm,ann,USD,10,50\n", "'50' in column 6, which has no name"),
+    (AMOUNT_LAST[:-1] + ",reference\nt1,firm,ann,USD,2,500.00\n", "'2,500.00', which looks like"),
+    (AMOUNT_LAST[:-1] + ",note\nt1,firm,ann,JPY,30,000\n", "'30,000', which looks like one"),
+    (PLAIN.replace("\n", ',"\n').replace('"', "note", 1), "Line 2 opens a quote that ends in"),
+    (HEADER.replace("amount", "Amount (¢)"), "Missing columns: amount."),
+    (as_parquet(amount_minor=None, amount=[1_050, 1]), "may be major or minor units"),
     (PLAIN.replace("t2", "1.23457E+14"), "line 3: transaction_id '1.23457E+14' must be"),
     (PLAIN.replace("Café", "\x1b[2J"), r"line 2: reference '\x1b[2J' must not contain"),
     (HEADER + "t,firm,ann,x,USD,\n" * 25, "and 5 more"),
@@ -223,6 +228,11 @@ def test_a_european_spreadsheet_is_read_as_stated_and_ignored_columns_are_named(
 def test_a_single_transfer_is_not_sent_with_an_option_for_files(option: str) -> None:
     result = CliRunner().invoke(main, ["transfer", "firm", "ann", "1", "USD", option])
     assert (result.exit_code, "need --file" in result.stderr) == (2, True)
+
+
+def test_a_second_file_is_an_error_instead_of_replacing_the_first() -> None:
+    result = dry_run(PLAIN, "--file", "-")
+    assert (result.exit_code, "one --file" in result.stderr) == (2, True)
 
 
 def test_a_file_can_come_from_a_pipe() -> None:

@@ -20,7 +20,7 @@ _FIELDS: Final = {
 }
 """The API field for each normalised column name."""
 
-_REQUIRED: Final = ("transaction_id", "from", "to", "amount", "currency")
+REQUIRED: Final = ("transaction_id", "from", "to", "amount", "currency")
 _SIMILARITY_MIN: Final = 0.75
 _QUOTED_LENGTH_MAX: Final = 70
 _QUOTED_COLUMNS_MAX: Final = 30
@@ -69,10 +69,10 @@ def parse_header(names: Sequence[str]) -> Header:
                 )
         header.indexes[field] = index
     present = {field.removesuffix("_minor") for field in header.indexes}
-    if missing := [name for name in _REQUIRED if field_of(name) not in present]:
+    if missing := [name for name in REQUIRED if field_of(name) not in present]:
         raise InvalidFileError(
             f"Missing columns: {', '.join(missing)}. The header has {listed(names)}. A payment file"
-            f" needs {', '.join(_REQUIRED)}, and may have reference."
+            f" needs {', '.join(REQUIRED)}, and may have reference."
         )
     # Ignoring a misspelt column would pay without references, and payments cannot be amended.
     if "reference" not in present and (similar := [*filter(_resembles_reference, header.ignored)]):
@@ -95,7 +95,8 @@ def listed(texts: Sequence[str]) -> str:
 
 
 def _normalised(name: str) -> str:
-    return "".join(filter(str.isalnum, name.casefold()))
+    """Drop case and punctuation, except for signs that change what an amount means."""
+    return "".join(each for each in name.casefold() if each.isalnum() or each in "¢%")
 
 
 def _resembles_reference(name: str) -> bool:

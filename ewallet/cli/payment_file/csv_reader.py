@@ -12,8 +12,10 @@ from io import TextIOWrapper
 from itertools import chain, islice
 from typing import IO, Final
 
+from contracts.money import DECIMALS
 from ewallet.cli.payment_file.columns import (
     BATCH_ROWS,
+    REQUIRED,
     InvalidFileError,
     RawBatch,
     field_of,
@@ -38,6 +40,9 @@ _DELIMITERS: Final = ",;\t|"
 _EXCEL_DELIMITER: Final = re.compile(r'"?sep=([^"\r\n])"?[,;\s]*', re.IGNORECASE)
 _BLANK: Final = ' \t\r\n\x1a,;|"'
 """Characters of a line without values. DOS tools end a file with U+001A."""
+
+_SPLIT_AMOUNT: Final = re.compile(r"[1-9][0-9]{0,2},(000|[0-9]{3}\.[0-9]+)")
+"""Two cells that are far more likely to be one amount with a thousands separator."""
 
 _UNDECODABLE: Final = "ewallet-undecodable"
 _MARKER: Final = "\udfff"
@@ -74,6 +79,7 @@ class CsvReader:
         while batch := dict(islice(rows, BATCH_ROWS)):
             numbers, columns = list(batch), list(zip(*batch.values(), strict=True))
             self._check_unnamed(numbers, columns)
+            self._check_split_amounts(numbers, columns)
             yield RawBatch(numbers, {name: columns[at] for name, at in self.header.indexes.items()})
         last_field = field_of(self._names[-1]) or ""
         if last_field.startswith("amount") and not self._last_line.endswith(("\n", "\r")):
@@ -104,6 +110,8 @@ class CsvReader:
             for cells in csv.reader(
                 lines, delimiter=self.delimiter, skipinitialspace=True, strict=True
             ):
+                if number != self._line_number:
+                    self._check_multiline(number, cells)
                 yield number, cells
                 number = self._line_number + 1
         except csv.Error as error:
@@ -111,6 +119,16 @@ class CsvReader:
                 f"Line {number} is not valid CSV ({error}). Check its quotes, and that the file is"
                 " complete."
             ) from error
+
+    def _check_multiline(self, number: int, cells: list[str]) -> None:
+        """Reject a transfer inside a cell: two stray quotes swallow the lines between them."""
+        for line in (line for cell in cells for line in cell.splitlines()):
+            parts = [part.strip(_BLANK).upper() for part in line.split(self.delimiter)]
+            if len(parts) >= len(REQUIRED) and not DECIMALS.keys().isdisjoint(parts):
+                raise InvalidFileError(
+                    f"Line {number} opens a quote that ends in line {self._line_number}, and"
+                    f" encloses what looks like a transfer: {quoted(line)}. Check its quotes."
+                )
 
     def _fitted(self, number: int, cells: list[str]) -> list[str]:
         """Add or drop empty cells at the end of a row, if that cannot change its amount.
@@ -131,6 +149,21 @@ class CsvReader:
             f"Line {number} has {len(cells)} cells, but the header has {width}: {listed(cells)}."
             f" {advice}"
         )
+
+    def _check_split_amounts(self, numbers: list[int], columns: list[tuple[str, ...]]) -> None:
+        """Reject `2,500.00` in a row that omits its last cell, and so has the right width.
+
+        If the currency follows the amount, the shift already leaves the row without a valid one.
+        """
+        at = self.header.indexes.get("amount", -1)
+        if self.delimiter == "," and self.header.indexes["currency"] < at < len(columns) - 1:
+            for number, amount, rest in zip(numbers, columns[at], columns[at + 1], strict=True):
+                if _SPLIT_AMOUNT.fullmatch(text := f"{amount},{rest.strip()}"):
+                    raise InvalidFileError(
+                        f"Line {number} has {quoted(text)}, which looks like one amount but is two"
+                        " cells. Remove the thousands separator. If these are two values, move the"
+                        " currency column between them."
+                    )
 
     def _check_unnamed(self, numbers: list[int], columns: list[tuple[str, ...]]) -> None:
         """Reject values in unnamed columns: they may be the rest of a split amount or reference.

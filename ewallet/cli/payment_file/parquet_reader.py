@@ -37,6 +37,13 @@ class ParquetReader:
             self._file = parquet.ParquetFile(file)
             self._names = self._file.schema_arrow.names
         self.header = parse_header(self._names)
+        at = self.header.indexes.get("amount")
+        if at is not None and pa.types.is_integer(self._file.schema_arrow.types[at]):
+            # Mistaking cents for dollars would pay a hundred times too much.
+            raise InvalidFileError(
+                f"The column {quoted(self._names[at])} has integers, which may be major or minor"
+                " units. Rename it to amount_minor if they are cents, or use decimals or strings."
+            )
 
     def batches(self) -> Iterator[RawBatch]:
         """Yield the transfers in order."""
