@@ -133,6 +133,8 @@ class Tokens:
         return claims
 
     def _identity(self, claims: dict[str, Any], fingerprint: str) -> Identity:
+        if not claims["sub"]:  # all such tokens would own the same accounts
+            raise jwt.InvalidTokenError("Its subject is empty")
         name = f"{claims['iss']}#{claims['sub']}"
         if not OWNER.fullmatch(name):
             raise jwt.InvalidTokenError("Its subject is too long, or has spaces or non-ASCII text")
@@ -170,12 +172,14 @@ class Tokens:
 def keys_in(document: bytes) -> dict[str, SigningKey]:
     """Return the signing keys of a JWKS by fingerprint, skipping those for other ALGORITHMS.
 
-    Raise JwksError if there are none.
+    Raise JwksError if there are none, or if it has a private key.
     """
     try:
         listed = _JWKS.decode(document).keys
     except UNREADABLE as error:
         raise JwksError(f"the document is not a JWKS: {error}") from error
+    if any("d" in each for each in listed):  # the private parameter of RSA, EC and OKP keys
+        raise JwksError("the JWKS contains a private key, but must have only public ones")
     found = {}
     for each in listed:
         with suppress(jwt.PyJWTError, TypeError):  # a key type that PyJWT does not know

@@ -23,7 +23,7 @@ from broker.memory.broker import MemoryServer
 from proxy.access import tokens as access_tokens
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
-from proxy.access.tokens import ALGORITHMS, Tokens, keys_in
+from proxy.access.tokens import ALGORITHMS, JwksError, Tokens, keys_in
 from proxy.config import TokenSettings
 from proxy.problems import Problem
 from runtime.settings import read_settings
@@ -61,6 +61,12 @@ def test_keys_for_other_signatures_are_left_out(issuer: Issuer) -> None:
     assert {key.kid for key in keys.values()} == {"ed", "ec"}
 
 
+def test_a_jwks_with_a_private_key_is_not_loaded(issuer: Issuer) -> None:
+    private = get_default_algorithms()["ES256"].to_jwk(issuer.ec, as_dict=True)
+    with pytest.raises(JwksError, match="contains a private key"):
+        keys_in(json.dumps({"keys": [private]}).encode())
+
+
 ENTRA = {"SCOPE_CLAIMS": "scp,roles", "SCOPE_PREFIX": "wallet."}
 COGNITO = {"AUDIENCE_CLAIM": "client_id", "AUDIENCE": "app1, app2", "SCOPE_PREFIX": "wallet/"}
 
@@ -72,6 +78,7 @@ COGNITO = {"AUDIENCE_CLAIM": "client_id", "AUDIENCE": "app1, app2", "SCOPE_PREFI
         ({}, {"scope": ["read"]}, set()),
         ({}, {"scope": "wallet/read wallet.read other\u00a0issue"}, set()),
         ({}, {"aud": None, "client_id": "wallet"}, None),
+        ({}, {"sub": ""}, None),
         ({"SCOPE_CLAIMS": "scope"}, {"scope": ["read", 1, ["issue"], "x issue"]}, {"read"}),
         ({"SCOPE_CLAIMS": "scp"}, {"scp": ["read", "open"], "scope": "issue"}, {"read", "open"}),
         (ENTRA, {"scp": "wallet.read issue", "roles": ["wallet.open"]}, {"read", "open"}),
