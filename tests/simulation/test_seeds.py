@@ -42,7 +42,7 @@ FOUND_BUGS: Final = {
 }
 """Seeds that failed once, and the bug that each of them found. A failing seed gets a line here."""
 
-REACH_ALL_CASES: Final = (4, 36, 7_051, 9_006, 9_039, 20_694)
+REACH_ALL_CASES: Final = (36, 103, 131, 141, 158, 295, 9_006)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
