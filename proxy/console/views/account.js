@@ -168,7 +168,7 @@ export class AccountView {
     const refused = isDebit ? "Refused, see its return" : `Returned: ${reason(refusal ?? "")}`;
     // A payee may not be allowed to read the payer's record, so the link also names its own entry.
     const own = payer === this.#id || this.#app.session.may("every-account")
-      ? "" : `/${this.#id}/${entry.sequence}`;
+      ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
     return html`<tr>
       <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
         ${moment(entry.at)}</a></td>

@@ -25,12 +25,12 @@ export class ReceiptView {
   #says = "Reading …";
   #isOpen = true;
 
-  constructor({ update }, payer, id, payee, sequence) {
+  constructor({ update }, payer, id, payee, at) {
     this.#update = update;
     this.#named = { from_account_id: payer, transaction_id: id };
     const answer = answerTo(this.#named);
     this.#transfer = answer?.ok ? answer.body : null;
-    this.#read(this.#named, payee, sequence);
+    this.#read(this.#named, payee, at);
   }
 
   close() {
@@ -38,13 +38,13 @@ export class ReceiptView {
   }
 
   /** Read the outcome with its steps, and look again each second if there is none yet. */
-  async #read(named, payee, sequence) {
+  async #read(named, payee, at) {
     const path = transferPath(named);
     for (;;) {
       const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
       if (!this.#isOpen || !answer) return;
       if (payee && answer.body.code === "transfer_not_visible") {
-        this.#incoming = await this.#readEntry(payee, sequence);
+        this.#incoming = await this.#readEntry(payee, at);
         if (!this.#isOpen) return;
       }
       const sent = answerTo(named);
@@ -61,17 +61,21 @@ export class ReceiptView {
     }
   }
 
-  /** Return the transfer as the payee's statement has it at a sequence, or null. */
-  async #readEntry(payee, sequence) {
-    const path = `/wallet/accounts/${encodeURIComponent(payee)}/entries`
-      + `?limit=1&page_token=${Number(sequence) + 1}`;
-    const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
-    const entry = answer?.body.entries?.[0];
+  /** Return the transfer as the payee's statement has it at a time, or null. */
+  async #readEntry(payee, at) {
     const { from_account_id: payer, transaction_id: id } = this.#named;
-    if (entry?.direction !== "credit" || entry.counterparty_id !== payer || entry.transaction_id !== id) {
-      return null;
+    const query = new URLSearchParams({ from: at, until: at, limit: 500 });
+    for (;;) { // the entries of a batch share one time, and may fill several pages
+      const path = `/wallet/accounts/${encodeURIComponent(payee)}/entries?${query}`;
+      const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
+      if (!answer?.ok) return null;
+      const { entries, currency, next_page_token: token } = answer.body;
+      const entry = entries.find((each) => each.direction === "credit"
+        && each.counterparty_id === payer && each.transaction_id === id);
+      if (entry) return { ...entry, ...this.#named, to_account_id: payee, currency };
+      if (!token) return null;
+      query.set("page_token", token);
     }
-    return { ...entry, ...this.#named, to_account_id: payee, currency: answer.body.currency };
   }
 
   template() {

@@ -204,6 +204,35 @@ async def test_a_client_that_gives_an_account_away_no_longer_sees_it(stage: Stag
         assert (await his.subscribe("ann"))["owner"] == "bob"
 
 
+async def test_a_former_owner_gets_its_201_again_and_reads_the_transfer(stage: Stage) -> None:
+    client = stage.wallet.client
+    ann, bank = with_key("ann", ANN).headers, with_key("bank", BANK).headers
+    form = {
+        "from_account_id": "ann",
+        "to_account_id": "issuer",
+        "amount": "7.00",
+        "currency": "USD",
+        "transaction_id": "lost",
+    }
+    async with client.post("/wallet/transfer", json=form, headers=ann) as response:
+        first, location = await response.json(), response.headers["Location"]
+    async with client.patch(
+        "/wallet/accounts/ann", json={"owner": "bob"}, headers=bank
+    ) as response:
+        assert response.status == 200
+    async with client.post("/wallet/transfer", json=form, headers=ann) as response:
+        assert (response.status, await response.json()) == (201, first)
+    final = "?final_at=2001-01-01T00:00:00Z"
+    async with client.get(location + final, headers=ann) as response:
+        assert (await response.json())["status"] == "completed"
+    async with stage.wallet.socket(headers=ann) as socket:
+        await socket.say(op="transfer", **form)
+        assert (await socket.hear())["status"] == "completed"
+    stranger = with_key("stranger", stage.issuer.token(scope="read")).headers
+    async with client.get(location + final, headers=stranger) as response:
+        assert (await response.json())["code"] == "transfer_not_visible"
+
+
 async def test_health_checks_do_not_name_the_servers_inside(stage: Stage) -> None:
     fault = "The NATS server at http://nats-2:8222 does not answer."
 
