@@ -8,20 +8,18 @@ WORKDIR /build
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 RUN python -m venv /opt/ewallet
 # `make wheels` fills .wheels where a build can't reach a package index; it need not exist.
-COPY requirements.txt requirements-arrow.txt .wheel[s] /wheels/
+COPY requirements/base.txt requirements/arrow.txt .wheel[s] /wheels/
 RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1; fi; \
     /opt/ewallet/bin/pip install --quiet --find-links /wheels --only-binary :all: \
-        --require-hashes --requirement /wheels/requirements.txt \
-        --requirement /wheels/requirements-arrow.txt
+        --require-hashes --requirement /wheels/base.txt \
+        --requirement /wheels/arrow.txt
 COPY pyproject.toml README.md LICENSE ./
-COPY broker broker
+COPY infra infra
 COPY clients/python clients/python
 COPY contracts contracts
 COPY ewallet ewallet
-COPY history history
 COPY proxy proxy
 COPY reader reader
-COPY runtime runtime
 COPY writer writer
 RUN /opt/ewallet/bin/pip install --quiet --no-deps --no-build-isolation . ./clients/python \
     && /opt/ewallet/bin/pip uninstall --quiet --yes setuptools pip

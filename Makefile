@@ -21,23 +21,23 @@ CORES = $(shell getconf _NPROCESSORS_ONLN)
 
 .PHONY: up test pytest unit coverage browser docs screenshots e2e chaos lint format sim bench requirements wheels clean
 
-PINNED  = requirements.txt
+PINNED  = requirements/base.txt
 # pip would compile all modules, one after the other. Python compiles those that are imported.
 PIP     = $(BIN)/pip --disable-pip-version-check --quiet install --no-compile
 
 # The pip that comes with an old Python takes twice as long, so it first installs a newer one. Without
 # PYTHONWARNINGS, setuptools would show a long warning about editable installs.
-$(RUN): requirements.txt pyproject.toml clients/python/pyproject.toml
+$(RUN): requirements/base.txt pyproject.toml clients/python/pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit("Python 3.11 or newer is needed, this is " + sys.version) if sys.version_info < (3, 11) else None'
 	$(PYTHON) -m venv $(VENV)
-	grep -A 2 '^pip==' requirements-dev.txt | $(PIP) --require-hashes -r /dev/stdin
+	grep -A 2 '^pip==' requirements/dev.txt | $(PIP) --require-hashes -r /dev/stdin
 	$(PIP) --require-hashes -r $(PINNED)
 	PYTHONWARNINGS=ignore $(PIP) --no-deps --no-build-isolation --editable . --editable clients/python
 	touch $@
 
 # This holds for $(RUN) too when it is made for $(DEV), so that pip installs everything at once.
-$(DEV): PINNED = requirements-dev.txt
-$(DEV): $(RUN) requirements-dev.txt
+$(DEV): PINNED = requirements/dev.txt
+$(DEV): $(RUN) requirements/dev.txt
 	$(PIP) --require-hashes -r $(PINNED)
 	touch $@
 
@@ -101,12 +101,12 @@ bench: $(DEV)         ## beside the PostgreSQL peer, and the four ways between p
 
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements
 requirements: $(DEV)  ## pin again, with hashes and without index addresses
-	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --output-file requirements.txt pyproject.toml
-	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra dev --constraint requirements.txt --output-file requirements-dev.txt pyproject.toml
-	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements-dev.txt --output-file requirements-arrow.txt -
+	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --output-file requirements/base.txt pyproject.toml
+	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra dev --constraint requirements/base.txt --output-file requirements/dev.txt pyproject.toml
+	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/arrow.txt -
 
 wheels:                 ## for `docker compose build` where a build reaches no package index
-	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements.txt --requirement requirements-arrow.txt
+	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt
 
 clean:                  ## everything that was installed or cached; never the data
 	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels

@@ -6,7 +6,7 @@ The exit status is 0 if every transfer was answered with 201.
 import sys
 from functools import partial
 
-from bench.comparing import compare
+from bench.comparison import compare
 from bench.peers.postgresql import HOW_TO_INSTALL, find_binaries, postgresql
 from bench.reports.transfers import PEER
 from bench.rig.measurement import Subject
@@ -32,7 +32,7 @@ def list_subjects(settings: Settings) -> list[Subject]:
             print(HOW_TO_INSTALL, flush=True)
         else:
             start = partial(postgresql, binaries=binaries)
-            subjects.insert(1, Subject(PEER, partitions=1, start=start, lists=("JSON",)))
+            subjects.insert(1, Subject(PEER, partitions=1, start=start, batches=("JSON",)))
     return subjects
 
 

@@ -9,14 +9,14 @@ import sys
 from functools import partial
 from typing import Final
 
-from bench.comparing import compare
+from bench.comparison import compare
 from bench.rig.measurement import Subject
 from bench.rig.wallet import wallet
 from bench.settings import Settings
 
 PARTITIONS: Final = 4
 WITHIN: Final = "within one partition"
-WAYS: Final = ("choreography", "orchestration", "tcc", "2pc")
+PROTOCOLS: Final = ("choreography", "orchestration", "tcc", "2pc")
 DEFAULTS: Final = Settings(seconds=4, warmup_seconds=2, rounds=2)
 
 
@@ -24,12 +24,16 @@ def list_subjects(_: Settings) -> list[Subject]:
     """Return a wallet for each way."""
     start = partial(wallet, partitions=PARTITIONS)
     return [
-        Subject(WITHIN, PARTITIONS, start, lists=()),
+        Subject(WITHIN, PARTITIONS, start, batches=()),
         *(
             Subject(
-                way, PARTITIONS, partial(start, EWALLET_COORDINATION=way), lists=(), crosses=True
+                protocol,
+                PARTITIONS,
+                partial(start, EWALLET_COORDINATION=protocol),
+                batches=(),
+                crosses=True,
             )
-            for way in WAYS
+            for protocol in PROTOCOLS
         ),
     ]
 

@@ -22,9 +22,9 @@ from bench.reports.transfers import (
     SPEED_HEAD,
     Summary,
     cpu_cells,
+    protocols_plot,
     speed_plot,
     speed_row,
-    ways_plot,
 )
 from bench.settings import BenchError, read_settings, take_no_arguments
 
@@ -67,10 +67,12 @@ def newest_of_each_kind(results: Path) -> dict[str, dict[str, Any]]:
 
 
 def _transfers(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
-    lists = [each for each in summaries if each.items > 1 and "writer" in each.cpu_us_per_transfer]
+    batches = [
+        each for each in summaries if each.items > 1 and "writer" in each.cpu_us_per_transfer
+    ]
     return {
         "transfers": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
-        "cpu": markdown(*cpu_cells(lists)),
+        "cpu": markdown(*cpu_cells(batches)),
     }
 
 
@@ -129,7 +131,7 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 KINDS: Final = {
     "transfers": Kind(Summary, _transfers, speed_plot),
-    "coordination": Kind(Summary, _coordination, ways_plot),
+    "coordination": Kind(Summary, _coordination, protocols_plot),
     "past": Kind(Life, _past, past_plot),
     "statements": Kind(Statements, _statements, None),
 }

@@ -27,8 +27,8 @@ from bench.rig.cpu import resident_bytes, used_us
 from bench.rig.leaving import leave_on_signals
 from bench.rig.wallet import pids_of, wallet
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments
-from history.ids import Records
-from history.party import PartyHistory, history_folder
+from infra.storage.ids import Records
+from infra.storage.partition_store import PartitionStore, history_folder
 from writer.core.idempotency import RECORD_BYTES
 
 DEFAULTS: Final = Settings(connections=(64,))
@@ -95,7 +95,7 @@ def make_wallet(folder: Path, ids: list[str], old_transfers: int) -> dict[str, s
     folder.mkdir()
     with wallet(folder, partitions=1, EWALLET_SNAPSHOT_EVENTS="1") as running:
         accounts.open_accounts(running.base_url, ids)
-    history = PartyHistory(history_folder(folder / "data", 0, "writer"))
+    history = PartitionStore(history_folder(folder / "data", 0, "writer"))
     blocks = list(history.load() or ())
     if not blocks:
         raise BenchError("the writer has left no snapshot")
@@ -127,7 +127,7 @@ def live(folder: Path, old_transfers: int, number: int, settings: Settings) -> L
             seconds=settings.seconds,
         )
         if result.faults or not result.requests:
-            raise BenchError(f"{result.faults} transfers failed: {result.first_refusal!r}")
+            raise BenchError(f"{result.faults} transfers failed: {result.first_rejection!r}")
         return Life(
             old_transfers=old_transfers,
             start_s=start_s,

@@ -51,7 +51,7 @@ _READERS: dict[str, Callable[[str], Any]] = {
 
 
 def take_no_arguments(about: str | None) -> None:
-    """Print the program's description for `--help`, and refuse all other arguments."""
+    """Print the program's description for `--help`, and reject all other arguments."""
     argparse.ArgumentParser(
         description=about,
         epilog="Settings are variables of the environment: see bench/README.md.",

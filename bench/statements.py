@@ -26,12 +26,12 @@ from bench.reports.results import write_document
 from bench.reports.transfers import table
 from bench.rig import machine
 from bench.settings import BenchError, read_settings, take_no_arguments
-from contracts.messages.frames import DecidedList
-from contracts.messages.lists import Outcomes, TransferList
-from history.party import PartyHistory
-from reader.core.fingerprints import NameFingerprints
-from reader.core.listed import ListRows
-from reader.core.unstored import Unstored
+from contracts.messages.batches import Outcomes, TransferBatch
+from contracts.messages.frames import DecidedBatch
+from infra.storage.partition_store import PartitionStore
+from reader.core.batch_rows import BatchRows
+from reader.core.fingerprints import KeyFingerprints
+from reader.core.memtable import Memtable
 from reader.queries.history import History, store
 
 ACCOUNTS: Final = 2_000
@@ -39,9 +39,9 @@ LIST: Final = 5_000
 """Transfers of a list."""
 LIST_MS: Final = 200
 """Time between two lists."""
-SEGMENT_LISTS: Final = 20
+SEGMENT_BATCHES: Final = 20
 """Lists of a segment. It has as many transfers as in a reader."""
-LOOK_UPS: Final = 2_000
+LOOKUPS: Final = 2_000
 PAGE: Final = 50
 STATE: Final = [b"no state"]
 
@@ -58,11 +58,11 @@ def main() -> int:
     described = machine.describe(settings.folder or Path(tempfile.gettempdir()))
     measured: list[Statements] = []
     with tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as name:
-        files = PartyHistory(Path(name))
+        files = PartitionStore(Path(name))
         files.clear()
-        lists = made_up_lists()
+        batches = synthetic_batches()
         for before, transfers in pairwise([0, *sizes]):
-            storing_us = write(files, lists, transfers - before)
+            storing_us = write(files, batches, transfers - before)
             measured.append(measure(Path(name), transfers, storing_us))
             print(table(STATEMENTS_HEAD, map(statements_row, measured)), flush=True)
     summaries = [asdict(each) for each in measured]
@@ -73,14 +73,14 @@ def main() -> int:
     return 0
 
 
-def made_up_lists() -> Iterator[ListRows]:
+def synthetic_batches() -> Iterator[BatchRows]:
     """Yield decided lists for ever."""
-    chance, fingerprints = np.random.default_rng(1), NameFingerprints()
+    rng, fingerprints = np.random.default_rng(1), KeyFingerprints()
     posted_minor = np.zeros(ACCOUNTS, np.int64)
     for number in range(sys.maxsize):
-        payers = chance.integers(ACCOUNTS, size=LIST, dtype="<u4")
-        others = chance.integers(1, ACCOUNTS, size=LIST, dtype="<u4")
-        transfers = TransferList(
+        payers = rng.integers(ACCOUNTS, size=LIST, dtype="<u4")
+        others = rng.integers(1, ACCOUNTS, size=LIST, dtype="<u4")
+        transfers = TransferBatch(
             sender_id="bench",
             first_number=1,
             caller=None,
@@ -88,21 +88,23 @@ def made_up_lists() -> Iterator[ListRows]:
             account_ids=" ".join(f"user-{each}" for each in range(ACCOUNTS)),
             payers=payers.tobytes(),
             payees=((payers + others) % ACCOUNTS).tobytes(),
-            amounts_minor=chance.integers(1, 10_000, size=LIST, dtype="<i8").tobytes(),
-            transaction_ids=chance.bytes(8 * LIST).hex(),
+            amounts_minor=rng.integers(1, 10_000, size=LIST, dtype="<i8").tobytes(),
+            transaction_ids=rng.bytes(8 * LIST).hex(),
             id_ends=np.arange(16, 16 * LIST + 1, 16, dtype="<u4").tobytes(),
         )
-        decided = DecidedList(1, 1 + number * LIST, b"", 1, LIST_MS * number, transfers, Outcomes())
-        group = ListRows(decided, np.arange(ACCOUNTS), posted_minor, fingerprints)
+        decided = DecidedBatch(
+            1, 1 + number * LIST, b"", 1, LIST_MS * number, transfers, Outcomes()
+        )
+        group = BatchRows(decided, np.arange(ACCOUNTS), posted_minor, fingerprints)
         posted_minor = posted_minor + group.changes_minor
         yield group
 
 
-def write(files: PartyHistory, lists: Iterator[ListRows], transfers: int) -> float:
+def write(files: PartitionStore, batches: Iterator[BatchRows], transfers: int) -> float:
     """Add transfers to a history, and return the CPU time for each in µs."""
     used_s = 0.0
-    for _ in range(transfers // LIST // SEGMENT_LISTS):
-        groups = list(islice(lists, SEGMENT_LISTS))
+    for _ in range(transfers // LIST // SEGMENT_BATCHES):
+        groups = list(islice(batches, SEGMENT_BATCHES))
         began = process_time()
         store(files, groups, STATE)
         files.merge()
@@ -114,17 +116,17 @@ def write(files: PartyHistory, lists: Iterator[ListRows], transfers: int) -> flo
 def measure(folder: Path, transfers: int, storing_us: float) -> Statements:
     """Measure the start of a reader with such files, and its look-ups."""
     began = process_time()
-    files = PartyHistory(folder)
+    files = PartitionStore(folder)
     files.load()
     start_s = process_time() - began
-    history, chance = History(Unstored(), files), Random(2)  # noqa: S311  # chooses accounts
+    history, rng = History(Memtable(), files), Random(2)  # noqa: S311  # chooses accounts
 
     def page() -> None:
-        history.page(chance.randrange(ACCOUNTS), chance.randrange(transfers), 0, PAGE)
+        history.page(rng.randrange(ACCOUNTS), rng.randrange(transfers), 0, PAGE)
 
     def balance() -> None:
-        at_ms = chance.randrange(transfers // LIST * LIST_MS)
-        history.posted_at(chance.randrange(ACCOUNTS), history.sequence_at(at_ms, transfers))
+        at_ms = rng.randrange(transfers // LIST * LIST_MS)
+        history.posted_at(rng.randrange(ACCOUNTS), history.sequence_at(at_ms, transfers))
 
     return Statements(
         transfers=transfers,
@@ -139,7 +141,7 @@ def measure(folder: Path, transfers: int, storing_us: float) -> Statements:
 def percentiles(look_up: Callable[[], None]) -> tuple[float, float]:
     """Return the median and the 99th percentile of a look-up's milliseconds."""
     times = []
-    for _ in range(LOOK_UPS):
+    for _ in range(LOOKUPS):
         began = perf_counter()
         look_up()
         times.append((perf_counter() - began) * 1e3)

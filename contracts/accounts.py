@@ -16,15 +16,15 @@ from msgspec import Struct, msgpack
 from numpy.typing import NDArray
 
 from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChanged, AccountOpened
-from contracts.messages.lists import Numbers
 from contracts.postings import IN_TRANSIT, TO_PAYEE, TO_PAYER, Postings
 
 _CHUNK_ACCOUNTS: Final = 1_024
 
 
-class Terms(Struct, frozen=True, array_like=True):
+class AccountSettings(Struct, frozen=True, array_like=True):
     """The part of an account that can be changed."""
 
     owner: str
@@ -52,7 +52,7 @@ class _Columns(Struct, frozen=True, array_like=True):
     opened_sequence: bytes
     opened_at_ms: bytes
     owners: list[str]
-    changed: dict[int, Terms]
+    changed: dict[int, AccountSettings]
     """Present terms of the accounts that were changed since their opening."""
 
 
@@ -80,7 +80,7 @@ class Accounts:
         self.overdraft_limit_minor = array("q")
         self.opened_sequence = array("q")
         self.opened_at_ms = array("q")
-        self.changed: dict[int, Terms] = {}
+        self.changed: dict[int, AccountSettings] = {}
         """Present terms of the accounts that were changed since their opening."""
         self.in_transit_minor: dict[str, int] = {}
         """Balance of the clearing account by currency. With all posted balances it sums to 0."""
@@ -104,8 +104,10 @@ class Accounts:
 
     def change(self, changed: AccountChanged, sequence: int) -> None:
         """Give an account new terms."""
-        terms = Terms(changed.owner, changed.overdraft_limit_minor, changed.status, sequence)
-        self.changed[self.numbers[changed.account_id]] = terms
+        settings = AccountSettings(
+            changed.owner, changed.overdraft_limit_minor, changed.status, sequence
+        )
+        self.changed[self.numbers[changed.account_id]] = settings
 
     def currency(self, number: int) -> str:
         """Return the currency of an account."""
@@ -116,13 +118,13 @@ class Accounts:
             self.currencies.append(currency)
         return self.currencies.index(currency)
 
-    def terms(self, number: int) -> Terms:
+    def settings(self, number: int) -> AccountSettings:
         """Return the present terms of an account."""
-        return self.changed.get(number) or self.opening_terms(number)
+        return self.changed.get(number) or self.opening_settings(number)
 
-    def opening_terms(self, number: int) -> Terms:
+    def opening_settings(self, number: int) -> AccountSettings:
         """Return the terms with which an account was opened."""
-        return Terms(
+        return AccountSettings(
             self.owner[number],
             self.overdraft_limit_minor[number],
             AccountStatus.OPEN,
@@ -158,7 +160,7 @@ class Accounts:
             return False
         return posted - held + overdraft_limit_minor >= 0
 
-    def room_minor(self, number: int) -> int:
+    def headroom_minor(self, number: int) -> int:
         """Return the amount that an account may receive before its balance leaves 64 bits."""
         return AMOUNT_MINOR_MAX - self.posted_minor[number] - self.incoming_minor[number]
 
@@ -187,7 +189,7 @@ class Accounts:
             self.incoming_minor[number] = incoming
             assert held >= 0 <= incoming, "only amounts that were set aside are released"
             if self._checks_limits:
-                available, room = self.available_minor(number), self.room_minor(number)
+                available, room = self.available_minor(number), self.headroom_minor(number)
                 assert available >= 0 <= room, "no account passes a limit"
 
     def post_transfer(self, payer: int, payee: int, amount_minor: int) -> None:
@@ -200,7 +202,7 @@ class Accounts:
 
     # --- many accounts at once ---
 
-    def are_ample(
+    def are_sufficient(
         self, numbers: Numbers, currency: str, paid_minor: Numbers, received_minor: Numbers
     ) -> NDArray[np.bool_]:
         """Return which accounts can pay and receive these sums in parts and in any order.
@@ -257,8 +259,8 @@ class Accounts:
             limit[place] = self.changed[int(numbers[place])].overdraft_limit_minor
         # Both sides of each comparison stay in 64 bits, but available amount and room may not.
         has_funds = paid_minor - limit <= posted - held
-        has_room = received_minor - (AMOUNT_MINOR_MAX - incoming) <= -posted
-        return has_funds & has_room
+        has_capacity = received_minor - (AMOUNT_MINOR_MAX - incoming) <= -posted
+        return has_funds & has_capacity
 
     def _changed_places(self, numbers: Numbers) -> Iterable[int]:
         """Return the places of accounts that were changed since their opening."""
@@ -268,7 +270,7 @@ class Accounts:
 
     # --- snapshots ---
 
-    def freeze(self) -> Iterator[bytes]:
+    def dump_state(self) -> Iterator[bytes]:
         """Return the present state as chunks, which another thread may encode later."""
         columns = self.posted_minor[:], self.held_minor[:], self.incoming_minor[:]
         # As decimal digits, because a sum of amounts may leave 64 bits.
@@ -280,7 +282,7 @@ class Accounts:
         self,
         columns: Sequence["array[int]"],
         currencies: list[str],
-        changed: dict[int, Terms],
+        changed: dict[int, AccountSettings],
     ) -> Iterator[bytes]:
         posted, held, incoming = columns
         for at in range(0, len(posted), _CHUNK_ACCOUNTS):
@@ -302,7 +304,7 @@ class Accounts:
                 )
             )
 
-    def thaw(self, chunks: Iterator[bytes]) -> None:
+    def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore a frozen state into an empty instance."""
         for currency, sent in msgpack.decode(next(chunks), type=dict[str, str]).items():
             self.in_transit_minor[currency] = int(sent)

@@ -1,7 +1,7 @@
 """The rule that keeps money safe: a frame counts only if it follows the tip of its journal.
 
 Writers, readers and audits all read a journal through `follow`. So they agree on what happened,
-even if a deposed writer or a duplicate has put other frames into the stream. `broker.verifier`
+even if a deposed writer or a duplicate has put other frames into the stream. `infra.broker.verifier`
 tells such harmless frames from damage.
 """
 
@@ -12,14 +12,14 @@ from msgspec import Struct
 from contracts.messages.events import EpochOpened
 from contracts.messages.frames import (
     HASH_BYTES,
-    DecidedList,
+    DecidedBatch,
     EventFrame,
-    Undecodable,
+    FrameDecodeError,
     decode_events,
     frame_hash,
     named_predecessor,
 )
-from contracts.parties import party_name
+from contracts.partitions import partition_name
 
 
 class Tip(Struct, frozen=True):
@@ -35,7 +35,7 @@ class Chained(Struct, frozen=True):
     """A frame that counts, and the new tip after it."""
 
     tip: Tip
-    content: EventFrame | DecidedList
+    content: EventFrame | DecidedBatch
 
     @property
     def frame(self) -> EventFrame:
@@ -53,14 +53,14 @@ class Unchained(Struct, frozen=True):
     a predecessor that the journal lacks."""
 
 
-def genesis(party: int) -> Tip:
-    """Return the tip before the first frame. It names the party, so journals can't be swapped."""
-    name = f"ewallet journal {party_name(party)}"
+def genesis(partition: int) -> Tip:
+    """Return the tip before the first frame. It names the partition, so journals can't be swapped."""
+    name = f"ewallet journal {partition_name(partition)}"
     seed = blake2b(name.encode(), digest_size=HASH_BYTES).digest()
     return Tip(sequence=0, hash=seed, epoch=0, at_ms=0)
 
 
-class MadeByAnotherVersion(Exception):
+class UnsupportedFormatError(Exception):
     """A frame follows the tip, but this version does not understand it.
 
     Dropping it would lose transfers that clients know as done. The message says what to do.
@@ -70,13 +70,13 @@ class MadeByAnotherVersion(Exception):
 def follow(tip: Tip, data: bytes) -> Chained | Unchained:
     """Return the next frame of a journal with the new tip, or why the frame does not count.
 
-    Raise MadeByAnotherVersion.
+    Raise UnsupportedFormatError.
     """
     try:
         frame = decode_events(data)
-    except Undecodable as error:
+    except FrameDecodeError as error:
         if named_predecessor(data) == tip.hash:
-            raise MadeByAnotherVersion(
+            raise UnsupportedFormatError(
                 f"The journal holds a frame after sequence {tip.sequence} that this version does"
                 f" not understand ({error}). Nothing was changed. Run the version that wrote it."
             ) from error
@@ -88,7 +88,7 @@ def follow(tip: Tip, data: bytes) -> Chained | Unchained:
     return Chained(advanced(tip, frame, data), frame)
 
 
-def advanced(tip: Tip, frame: EventFrame | DecidedList, data: bytes) -> Tip:
+def advanced(tip: Tip, frame: EventFrame | DecidedBatch, data: bytes) -> Tip:
     """Return the tip after a frame that follows this one. `data` holds the frame's bytes."""
     return Tip(
         sequence=tip.sequence + frame.count,
@@ -105,8 +105,8 @@ def tip_after(data: bytes) -> Tip:
     return advanced(before, frame, data)
 
 
-def _accounts_for_events(frame: EventFrame | DecidedList) -> bool:
-    if isinstance(frame, DecidedList):
+def _accounts_for_events(frame: EventFrame | DecidedBatch) -> bool:
+    if isinstance(frame, DecidedBatch):
         return frame.count > 0 and len(frame.outcomes.codes) in {0, frame.count}
     count = len(frame.events)
     if not count or sum(source.count for source in frame.sources) != count:
@@ -116,7 +116,7 @@ def _accounts_for_events(frame: EventFrame | DecidedList) -> bool:
     return len(frame.asked_by) == count and {*frame.asked_by, 0} == {*range(len(frame.callers) + 1)}
 
 
-def _why_unchained(tip: Tip, frame: EventFrame | DecidedList) -> str | None:
+def _why_unchained(tip: Tip, frame: EventFrame | DecidedBatch) -> str | None:
     if frame.prev_hash != tip.hash:
         return f"follows {frame.prev_hash.hex()[:16]}, the tip is {tip.hash.hex()[:16]}"
     if frame.first_sequence != tip.sequence + 1:
@@ -131,5 +131,5 @@ def _why_unchained(tip: Tip, frame: EventFrame | DecidedList) -> str | None:
     return None
 
 
-def _opens_epoch(frame: EventFrame | DecidedList) -> bool:
+def _opens_epoch(frame: EventFrame | DecidedBatch) -> bool:
     return isinstance(frame, EventFrame) and isinstance(frame.events[0], EpochOpened)

@@ -42,7 +42,7 @@ class Step(IntEnum):
     COMPLETE = 3
     """End the transfer at the payer, because the payee has the amount."""
     REFUND = 4
-    """Give the amount back to the payer, because the payee refused it."""
+    """Give the amount back to the payer, because the payee rejected it."""
     TRY_DEBIT = 11
     """Place a hold on the payer's account."""
     TRY_CREDIT = 12

@@ -7,7 +7,7 @@ from typing import Final
 
 from contracts.limits import ID_LENGTH_MAX
 
-Name = tuple[str, str]
+IdempotencyKey = tuple[str, str]
 """The name of a transfer: (payer's account id, transaction id)."""
 
 ID_PATTERN: Final = f"^[A-Za-z0-9_-]{{1,{ID_LENGTH_MAX}}}$"

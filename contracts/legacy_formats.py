@@ -30,7 +30,7 @@ _ACCOUNT_IDS_FIELD: Final = 4
 
 
 def join_account_ids(body: bytes) -> bytes:
-    """Convert the MessagePack of a format 3 or 4 `DecidedList` to the current format.
+    """Convert the MessagePack of a format 3 or 4 `DecidedBatch` to the current format.
 
     Raise one of `frames.UNREADABLE` if it has another shape.
     """

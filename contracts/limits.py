@@ -32,10 +32,10 @@ HEADER_BYTES_MAX: Final = 16 * 1_024 + 64
 BODY_BYTES_MAX: Final = 4_096
 """Size of a request body at the API. The largest valid one has under 3,500 bytes."""
 
-BULK_TRANSFERS_MAX: Final = 10_000
+JSON_BATCH_TRANSFERS_MAX: Final = 10_000
 """Transfers in one bulk request at the API."""
 
-BULK_BYTES_MAX: Final = 4 * 1_024 * 1_024
+JSON_BATCH_BYTES_MAX: Final = 4 * 1_024 * 1_024
 """Size of the body of a bulk request: 400 bytes for each transfer. Most have about 150."""
 
 ARROW_TRANSFERS_MAX: Final = 100_000
@@ -54,10 +54,10 @@ RESULT_BYTES_MAX: Final = 64
 COMMAND_FRAME_COMMANDS_MAX: Final = 512
 """Commands in one frame of a proxy."""
 
-LIST_TRANSFERS_MAX: Final = 14_000
+BATCH_FRAME_TRANSFERS_MAX: Final = 14_000
 """Transfers in one list of a proxy. A writer takes up to 20 ms for one."""
 
-LIST_BYTES_MAX: Final = 776 * 1_024
+BATCH_FRAME_BYTES_MAX: Final = 776 * 1_024
 """Size of a list of transfers. A proxy makes shorter lists if ids or references are long."""
 
 STEP_FRAME_STEPS_MAX: Final = 512
@@ -87,7 +87,7 @@ HELD_REQUESTS_MAX: Final = 4_096
 
 ELECTION_MS_MAX: Final = 9_500
 """The longest time that a NATS cluster needs to replace a dead server as the leader of a stream.
-Transfers wait meanwhile, and none may be refused because of it."""
+Transfers wait meanwhile, and none may be rejected because of it."""
 
 WAIT_MS_DEFAULT: Final = 15_000
 """How long a proxy holds a request before it answers 202."""
@@ -98,20 +98,20 @@ RESEND_AFTER_MS: Final = 1_000
 """Interval at which a proxy sends an unanswered command again."""
 
 ABSENCE_MS_MAX: Final = 15_000
-"""If a queue has accepted no command for this long, proxies refuse new ones at once."""
+"""If a queue has accepted no command for this long, proxies reject new ones at once."""
 
 SEQUENCE_WAIT_MS: Final = 10_000
 """How long a read waits for a sequence that its reader has not reached yet."""
 
 TICK_MS: Final = 500
-"""Interval of the ticks that a party gets while it waits for others."""
+"""Interval of the ticks that a partition gets while it waits for others."""
 
 RESEND_TICKS: Final = 2
 """Ticks after which an unanswered step is sent again for the first time."""
 RESEND_TICKS_MAX: Final = 4
 """Ticks between all later retries. Queues keep steps, so few get lost."""
 
-PARTY_ANSWER_TICKS_MAX: Final = 40
+STEP_RESPONSE_TICKS_MAX: Final = 40
 """Ticks without a try or vote after which the coordinator asks both sides to give up. Without
 a coordinator there are no ticks, so no side is late then."""
 
@@ -145,17 +145,17 @@ REPLAY_CHANGES_MAX: Final = 1_000
 present balances."""
 
 CHANGES_QUERY_ACCOUNTS_MAX: Final = 256
-CHANGES_ANSWER_CHANGES_MAX: Final = 1_024
+CHANGES_RESPONSE_CHANGES_MAX: Final = 1_024
 """Changes of all accounts in one answer. The proxy asks again for accounts that did not fit."""
 
-OUTCOMES_QUERY_NAMES_MAX: Final = 64
+OUTCOMES_QUERY_KEYS_MAX: Final = 64
 """Names in one query for outcomes. A reader looks all of them up without a pause."""
 
 assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= GROUP_COMMANDS_MAX
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
-assert RESEND_TICKS < RESEND_TICKS_MAX < PARTY_ANSWER_TICKS_MAX
+assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert min(WAIT_MS_DEFAULT, ABSENCE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX
-assert ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS < PARTY_ANSWER_TICKS_MAX * TICK_MS < HOLD_MS
+assert ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS < STEP_RESPONSE_TICKS_MAX * TICK_MS < HOLD_MS
 assert COMMAND_FRAME_COMMANDS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert (
     (GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX) * EVENT_BYTES_MAX
@@ -167,16 +167,18 @@ assert EVENT_FRAME_EVENTS_MAX * RESULT_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= F
 assert PAGE_ENTRIES_MAX * ENTRY_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert RESEND_AFTER_MS < WAIT_MS_DEFAULT <= WAIT_MS_MAX <= COMMAND_AGE_MS_MAX
 assert EVENT_FRAME_EVENTS_MAX * (ID_LENGTH_MAX + 30) <= FRAME_OVERHEAD_BYTES_MAX
-assert LIST_BYTES_MAX + 18 * LIST_TRANSFERS_MAX + 1_024 <= FRAME_BYTES_MAX, "outcomes are added"
-assert LIST_TRANSFERS_MAX * 3 * (ID_LENGTH_MAX + 10) > LIST_BYTES_MAX, (
+assert BATCH_FRAME_BYTES_MAX + 18 * BATCH_FRAME_TRANSFERS_MAX + 1_024 <= FRAME_BYTES_MAX, (
+    "outcomes are added"
+)
+assert BATCH_FRAME_TRANSFERS_MAX * 3 * (ID_LENGTH_MAX + 10) > BATCH_FRAME_BYTES_MAX, (
     "most lists are limited by count"
 )
 assert PARTITION_COUNT_MAX <= SLOT_COUNT
 assert CHANGE_FRAME_CHANGES_MAX * CHANGE_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert 3 * LISTEN_EVERY_MS < LISTENS_UNTIL_MS
-assert REPLAY_CHANGES_MAX < CHANGES_ANSWER_CHANGES_MAX
+assert REPLAY_CHANGES_MAX < CHANGES_RESPONSE_CHANGES_MAX
 assert (
-    CHANGES_ANSWER_CHANGES_MAX * CHANGE_BYTES_MAX
+    CHANGES_RESPONSE_CHANGES_MAX * CHANGE_BYTES_MAX
     + CHANGES_QUERY_ACCOUNTS_MAX * (CALLER_LENGTH_MAX + 64)
     <= FRAME_BYTES_MAX
 )

@@ -18,18 +18,18 @@ from msgspec import Struct
 from numpy.typing import NDArray
 
 from contracts.coordination import CREDIT_STEPS, Step
+from contracts.messages.batches import Numbers
 from contracts.messages.events import (
     Event,
-    StepRefused,
+    StepRejected,
     StepTaken,
     TransferCompleted,
     TransferFinished,
     TransferStarted,
 )
-from contracts.messages.lists import Numbers
 from contracts.messages.steps import TakeStep
-from contracts.protocols import MOVES, WAYS
-from contracts.protocols.lifecycle import FINAL, Move, SideState
+from contracts.protocols import MOVES, PROTOCOLS
+from contracts.protocols.lifecycle import FINAL, LegState, Move
 from contracts.rejections import Rejection
 
 IN_TRANSIT: Final = None
@@ -92,7 +92,7 @@ def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers
 
 # --- legs of cross-partition transfers ---
 
-LegEvent = TransferStarted | StepTaken | StepRefused | TransferFinished
+LegEvent = TransferStarted | StepTaken | StepRejected | TransferFinished
 
 
 class Leg(Protocol):
@@ -100,7 +100,7 @@ class Leg(Protocol):
 
     amount_minor: int
     currency: str
-    state: SideState
+    state: LegState
 
 
 class OpenLeg(Struct, array_like=True):
@@ -108,18 +108,18 @@ class OpenLeg(Struct, array_like=True):
 
     amount_minor: int
     currency: str
-    state: SideState
+    state: LegState
 
 
-_REJECTED: Final = Move(SideState.UNDONE)
+_REJECTED: Final = Move(LegState.UNDONE)
 
 
 def move_of(event: LegEvent, leg: Leg | None) -> Move:
     """Return the transition that an event records. `leg` is None if the event is its first."""
     if isinstance(event, TransferStarted):
-        return WAYS[event.coordination].start
-    move = MOVES[SideState.ABSENT if leg is None else leg.state, event.step]
-    if move.may_be_refused and not isinstance(event, StepTaken) and event.reason is not None:
+        return PROTOCOLS[event.coordination].start
+    move = MOVES[LegState.ABSENT if leg is None else leg.state, event.step]
+    if move.may_be_rejected and not isinstance(event, StepTaken) and event.reason is not None:
         return _REJECTED
     return move
 
@@ -186,12 +186,12 @@ def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
     content = (PAYER, PAYEE, 1, currency, "unit")
     completed = TransferCompleted(*content)
     yield completed, transfer_postings(completed)
-    for coordination in WAYS:
+    for coordination in PROTOCOLS:
         started = TransferStarted(*content, coordination)
         yield started, leg_postings(started, None)
     for (state, step), move in MOVES.items():
         event: LegEvent = StepTaken(step, *content)
         if move.to in FINAL and step not in CREDIT_STEPS:
-            reason = Rejection.TO_ACCOUNT_CLOSED if move.to is SideState.UNDONE else None
+            reason = Rejection.TO_ACCOUNT_CLOSED if move.to is LegState.UNDONE else None
             event = TransferFinished(PAYER, "unit", step, reason)
         yield event, leg_postings(event, OpenLeg(1, currency, state))

@@ -1,7 +1,7 @@
-"""Reasons for which a command is refused: expected outcomes, recorded in the journal.
+"""Reasons for which a command is rejected: expected outcomes, recorded in the journal.
 
 Journals keep these numbers for ever: never renumber, only add. A partition checks in their
-order, so of several reasons it gives the smallest. Between partitions the first refusal counts.
+order, so of several reasons it gives the smallest. Between partitions the first rejection counts.
 """
 
 from enum import IntEnum
@@ -9,13 +9,13 @@ from typing import Final
 
 
 class Rejection(IntEnum):
-    """A refusal of an account opening or a transfer."""
+    """A rejection of an account opening or a transfer."""
 
     WRONG_PARTITION = 10
     """The command reached a writer that does not own the account: a routing mistake."""
     NOT_YOUR_ACCOUNT = 15
     """The caller may debit and change only its own accounts. An account that does not exist is
-    refused in the same way, so that clients can't find out which ones exist."""
+    rejected in the same way, so that clients can't find out which ones exist."""
     IDEMPOTENCY_CONFLICT = 20
     """The transaction id was used by this payer for a transfer with other content."""
     ACCOUNT_EXISTS = 30
@@ -56,7 +56,7 @@ NOT_REMEMBERED: Final = frozenset(
         Rejection.CROSS_PARTITION_NOT_SUPPORTED,
     }
 )
-"""Refusals that don't use up the transaction id. It keeps its first answer or stays free."""
+"""Rejections that don't use up the transaction id. It keeps its first answer or stays free."""
 
 PROVISIONAL: Final = frozenset(
     {Rejection.NOT_YOUR_ACCOUNT, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from contracts.parties import COORDINATOR, party_name
+from contracts.partitions import COORDINATOR, partition_name
 
 WRITER_QUEUE: Final = "writers"
 """Queue group of the writers: one of them makes each consumer that a reader asks for."""
@@ -46,7 +46,7 @@ def inbox_prefix(role: str) -> str:
 READERS_INBOX: Final = f"{inbox_prefix('reader')}."
 """Prefix of the subjects where readers receive answers and the messages of journals."""
 
-ASKERS_INBOXES: Final = (f"{inbox_prefix('proxy')}.", READERS_INBOX)
+REQUESTERS_INBOXES: Final = (f"{inbox_prefix('proxy')}.", READERS_INBOX)
 """Prefixes of all subjects to which services send answers: only proxies and readers ask them."""
 
 
@@ -60,26 +60,26 @@ def command_subject(partition: int) -> str:
     return f"wallet.cmd.{partition}"
 
 
-def step_subject(party: int) -> str:
-    """Return the subject to which writers publish step frames for a party."""
-    return f"wallet.step.{party_name(party)}"
+def step_subject(partition: int) -> str:
+    """Return the subject to which writers publish step frames for a partition."""
+    return f"wallet.step.{partition_name(partition)}"
 
 
-def queue_stream(party: int) -> str:
-    """Return the stream of a party's queue. It is in memory: what it loses is sent again."""
-    return f"{QUEUE_STREAM_PREFIX}{party_name(party)}"
+def queue_stream(partition: int) -> str:
+    """Return the stream of a partition's queue. It is in memory: what it loses is sent again."""
+    return f"{QUEUE_STREAM_PREFIX}{partition_name(partition)}"
 
 
-def queue_subjects(party: int) -> list[str]:
-    """Return the subjects that a party's queue takes. Proxies send nothing to the coordinator."""
-    if party == COORDINATOR:
-        return [step_subject(party)]
-    return [command_subject(party), step_subject(party)]
+def queue_subjects(partition: int) -> list[str]:
+    """Return the subjects that a partition's queue takes. Proxies send nothing to the coordinator."""
+    if partition == COORDINATOR:
+        return [step_subject(partition)]
+    return [command_subject(partition), step_subject(partition)]
 
 
-def journal_subject(party: int) -> str:
-    """Return the subject to which a party's writer appends event frames."""
-    return f"wallet.evt.{party_name(party)}"
+def journal_subject(partition: int) -> str:
+    """Return the subject to which a partition's writer appends event frames."""
+    return f"wallet.evt.{partition_name(partition)}"
 
 
 def journal_subject_of(stream: str) -> str:
@@ -87,12 +87,12 @@ def journal_subject_of(stream: str) -> str:
     return f"wallet.evt.{stream.removeprefix(JOURNAL_STREAM_PREFIX)}"
 
 
-def journal_stream(party: int) -> str:
-    """Return the stream of a party's journal.
+def journal_stream(partition: int) -> str:
+    """Return the stream of a partition's journal.
 
     It is on disk. Only its old part may leave it, for the archive.
     """
-    return f"{JOURNAL_STREAM_PREFIX}{party_name(party)}"
+    return f"{JOURNAL_STREAM_PREFIX}{partition_name(partition)}"
 
 
 def result_subject(proxy_id: str) -> str:

@@ -11,9 +11,9 @@ import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from ewallet.cli.main import COMMANDS, main
+from infra.runtime.settings import JournalSettings, settings_of
 from proxy.config import ProxySettings, TokenSettings
 from proxy.problems import ALL_KINDS
-from runtime.settings import JournalSettings, settings_of
 from writer.config import WriterSettings
 
 FOLDER: Final = Path(__file__).parent / "reference"

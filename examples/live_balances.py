@@ -38,7 +38,7 @@ async def main() -> None:
 
 
 async def move_money(client: AsyncWalletClient) -> None:
-    """Make some transfers, one of them twice, and one that is refused."""
+    """Make some transfers, one of them twice, and one that is rejected."""
     for number, amount in enumerate(("10.00", "2.50"), 1):
         # If no answer comes, the client repeats the transfer until it knows the outcome. You can
         # do so too, even a year later. The money moves once, because the id is the same.
@@ -48,8 +48,8 @@ async def move_money(client: AsyncWalletClient) -> None:
 
     try:
         await client.transfer(ALICE, SHOP, "1000.00", "USD", "refund-1")
-    except RejectedError as refusal:
-        print(f"refused: {refusal}")
+    except RejectedError as rejection:
+        print(f"rejected: {rejection}")
     await client.transfer(ALICE, SHOP, "12.50", "USD", "refund-2")
 
 

@@ -5,10 +5,20 @@ import os
 import secrets
 from functools import partial
 
-from broker.port import Broker
-from broker.slot_map import read_slot_map
 from contracts.messages.status import ProxyStatus, encode_status
 from contracts.subjects import status_subject
+from infra.broker.port import Broker
+from infra.broker.slot_map import read_slot_map
+from infra.runtime.connection import connect
+from infra.runtime.process import (
+    FatalError,
+    allow_files,
+    retry_until_success,
+    run_until,
+    say_ready,
+    unless_stopped,
+    until_closed,
+)
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.keys import read_keys
@@ -20,16 +30,6 @@ from proxy.http.certificate import read_certificate
 from proxy.http.port import HANDSHAKES_MAX, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
-from runtime.connecting import connect
-from runtime.process import (
-    Unfit,
-    allow_files,
-    run_until,
-    say_ready,
-    unless_stopped,
-    until_answered,
-    until_closed,
-)
 
 
 async def serve(stop: asyncio.Event) -> None:
@@ -45,7 +45,7 @@ async def serve(stop: asyncio.Event) -> None:
 
 async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None:
     """Wait for the slot map, then serve until cancelled."""
-    slots = await until_answered(broker, partial(read_slot_map, broker), "the slot map")
+    slots = await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
     gateway = Gateway(broker, proxy_id, slots)
     watches = Watches(broker, slots, gateway.ask_partition)
     authenticator = await _authenticator(broker, settings)
@@ -81,19 +81,21 @@ async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticat
         from proxy.access.tokens import Tokens  # noqa: PLC0415
 
         authenticator = Authenticator(tokens=Tokens(settings.tokens))
-    authenticator.use_keys(await until_answered(broker, partial(read_keys, broker), "the API keys"))
+    authenticator.use_keys(
+        await retry_until_success(broker, partial(read_keys, broker), "the API keys")
+    )
     return authenticator
 
 
 async def _serve_status(broker: Broker, proxy_id: str, gateway: Gateway) -> None:
     """Answer status requests with the counters of this process."""
-    pace = gateway.pace
+    metrics = gateway.metrics
 
-    async def answer(_request: bytes) -> bytes:
-        counts = list(pace.latency_counts)
-        return encode_status(ProxyStatus(proxy_id, pace.completed, pace.refused, counts))
+    async def respond(_request: bytes) -> bytes:
+        counts = list(metrics.latency_counts)
+        return encode_status(ProxyStatus(proxy_id, metrics.completed, metrics.rejected, counts))
 
-    await broker.serve(status_subject("proxy"), answer)
+    await broker.serve(status_subject("proxy"), respond)
 
 
 async def _serve_http(server: HttpServer, settings: ProxySettings) -> None:
@@ -102,7 +104,7 @@ async def _serve_http(server: HttpServer, settings: ProxySettings) -> None:
     try:
         port = await listen(server, host=settings.host, port=settings.port, certificate=certificate)
     except OSError as error:
-        raise Unfit(f"Can't listen on {settings.host}:{settings.port}: {error}") from error
+        raise FatalError(f"Can't listen on {settings.host}:{settings.port}: {error}") from error
     try:
         say_ready()
         await asyncio.Event().wait()

@@ -6,9 +6,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from contracts.coordination import Coordination
-from proxy.requests.fields import CHOICES_DEFAULT, COORDINATIONS
-from runtime.process import Unfit
-from runtime.settings import (
+from infra.runtime.process import FatalError
+from infra.runtime.settings import (
     ServiceSettings,
     is_loopback,
     matching,
@@ -20,15 +19,16 @@ from runtime.settings import (
     switch,
     texts,
 )
+from proxy.requests.fields import CHOICES_DEFAULT, COORDINATIONS
 
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
 
 
-def _way(text: str) -> Coordination:
+def _protocol(text: str) -> Coordination:
     return COORDINATIONS[one_of(*COORDINATIONS)(text)]
 
 
-def _ways(text: str) -> frozenset[Coordination]:
+def _protocols(text: str) -> frozenset[Coordination]:
     expected = f"the ways that clients may choose, out of {', '.join(COORDINATIONS)}"
     names = texts(expected, COORDINATIONS.get)(text)
     return frozenset(COORDINATIONS[name] for name in names)
@@ -86,13 +86,13 @@ class ProxySettings(ServiceSettings):
     coordination: Coordination = setting(
         "EWALLET_COORDINATION",
         "How transfers between partitions are coordinated.",
-        _way,
+        _protocol,
         default=Coordination.CHOREOGRAPHY,
     )
     choices: frozenset[Coordination] = setting(
         "EWALLET_COORDINATION_CHOICES",
         "Ways that clients may choose for a transfer (all but 2pc if unset): choreography,tcc,…",
-        _ways,
+        _protocols,
         default=frozenset(CHOICES_DEFAULT),
     )
     hosts: tuple[str, ...] = setting(
@@ -144,9 +144,11 @@ def read_proxy_settings(environment: Mapping[str, str]) -> ProxySettings:
         tokens = read_settings(TokenSettings, environment) if has_tokens else None
         return replace(settings, tokens=tokens)
     if has_tokens:
-        raise Unfit("EWALLET_JWT_ISSUER is set, but authentication is off. Set EWALLET_AUTH=1 too.")
+        raise FatalError(
+            "EWALLET_JWT_ISSUER is set, but authentication is off. Set EWALLET_AUTH=1 too."
+        )
     if not is_loopback(settings.host) and not settings.is_insecure:
-        raise Unfit(
+        raise FatalError(
             f"EWALLET_HTTP_HOST={settings.host} is reachable from other machines, and every client "
             "could move money. Set EWALLET_AUTH=1 for all proxies and writers, or use 127.0.0.1. "
             "EWALLET_INSECURE=1 allows it if a firewall or gateway protects the port."

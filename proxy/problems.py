@@ -14,9 +14,9 @@ from contracts.limits import (
     ARROW_BYTES_MAX,
     ARROW_TRANSFERS_MAX,
     BODY_BYTES_MAX,
-    BULK_BYTES_MAX,
-    BULK_TRANSFERS_MAX,
     HEADER_BYTES_MAX,
+    JSON_BATCH_BYTES_MAX,
+    JSON_BATCH_TRANSFERS_MAX,
 )
 from contracts.messages.queries import Missing
 from contracts.rejections import Rejection
@@ -101,13 +101,13 @@ MALFORMED_HTTP: Final = ProblemKind(
     400,
     "The request is not valid HTTP, and nothing was done. Correct the program that built it.",
 )
-NOT_JSON: Final = ProblemKind(
-    "not_json",
+INVALID_JSON: Final = ProblemKind(
+    "invalid_json",
     400,
     "The body is not a JSON object in UTF-8. Correct it and send the request again.",
 )
-NOT_ARROW: Final = ProblemKind(
-    "not_arrow",
+INVALID_ARROW: Final = ProblemKind(
+    "invalid_arrow",
     400,
     "The body is not an uncompressed Arrow stream of transfers, and nothing was done. Its columns"
     " are transaction_id, from_account_id, to_account_id and currency (strings), amount_minor"
@@ -133,8 +133,10 @@ UNAUTHENTICATED: Final = ProblemKind(
     "The wallet does not know who you are. Send an API key or a token: `Authorization: Bearer …`."
     " Operators make keys with `ewallet keys create`.",
 )
-NOT_ALLOWED: Final = ProblemKind(
-    "not_allowed", 403, "Your API key or token lacks the right for this. Ask an operator for one."
+INSUFFICIENT_SCOPE: Final = ProblemKind(
+    "insufficient_scope",
+    403,
+    "Your API key or token lacks the right for this. Ask an operator for one.",
 )
 ORIGIN_NOT_ALLOWED: Final = ProblemKind(
     "origin_not_allowed",
@@ -151,8 +153,8 @@ TOO_MANY_ACCOUNTS: Final = ProblemKind(
     422,
     "This connection watches 1,000 accounts, which is the limit. Open another one for more.",
 )
-NO_ROOM_TO_WATCH: Final = ProblemKind(
-    "no_room_to_watch",
+TOO_MANY_SUBSCRIPTIONS: Final = ProblemKind(
+    "too_many_subscriptions",
     503,
     "This server has reached its limit of watched accounts. Retry in a few seconds.",
 )
@@ -170,7 +172,7 @@ BODY_TOO_LARGE: Final = ProblemKind(
     "body_too_large",
     413,
     f"The body is too large, and nothing was done. It may have {BODY_BYTES_MAX:,} bytes, a list of"
-    f" transfers {BULK_TRANSFERS_MAX:,} items and {BULK_BYTES_MAX:,} bytes, and an Arrow stream"
+    f" transfers {JSON_BATCH_TRANSFERS_MAX:,} items and {JSON_BATCH_BYTES_MAX:,} bytes, and an Arrow stream"
     f" {ARROW_TRANSFERS_MAX:,} items and {ARROW_BYTES_MAX:,} bytes. Send only the fields that /docs"
     " lists, or fewer transfers at a time.",
 )
@@ -184,8 +186,8 @@ UNSUPPORTED_CONTENT_ENCODING: Final = ProblemKind(
     415,
     "The wallet does not read compressed bodies. Send it without Content-Encoding.",
 )
-HEAD_TOO_LARGE: Final = ProblemKind(
-    "head_too_large",
+HEADERS_TOO_LARGE: Final = ProblemKind(
+    "headers_too_large",
     431,
     f"The request line is too long, or a header exceeds {HEADER_BYTES_MAX // 1_024} KB. Send a"
     " smaller token or fewer cookies.",
@@ -203,8 +205,8 @@ TRANSFER_NOT_FOUND: Final = ProblemKind(
     " its final_at: ask again at the address in Location. Sending it again with the same"
     " transaction id is always safe.",
 )
-TRANSFER_NOT_MADE: Final = ProblemKind(
-    "transfer_not_made",
+TRANSFER_NOT_EXECUTED: Final = ProblemKind(
+    "transfer_not_executed",
     404,
     "The transfer did not happen, and no earlier request can still make it happen. To make it, send"
     " it again with the same transaction id.",
@@ -216,8 +218,8 @@ TRANSFER_NOT_VISIBLE: Final = ProblemKind(
     " as its owner. This does not say whether someone else has. A payee finds incoming payments in"
     " the entries of its own account.",
 )
-BEFORE_OPENING: Final = ProblemKind(
-    "before_opening", 404, "The account was not open yet at that time. Ask for a later time."
+ACCOUNT_NOT_YET_OPEN: Final = ProblemKind(
+    "account_not_yet_open", 404, "The account was not open yet at that time. Ask for a later time."
 )
 SEQUENCE_NOT_REACHED: Final = ProblemKind(
     "sequence_not_reached",
@@ -230,8 +232,10 @@ HISTORY_REPLACED: Final = ProblemKind(
     "The cursor or page token names an event that this wallet does not have, most likely because"
     " it was restored from a backup. Discard what you have read, and start again without it.",
 )
-MOMENT_NOT_OVER: Final = ProblemKind(
-    "moment_not_over", 409, "By the wallet's clock, that time is in the future. Ask again later."
+TIMESTAMP_IN_FUTURE: Final = ProblemKind(
+    "timestamp_in_future",
+    409,
+    "By the wallet's clock, that time is in the future. Ask again later.",
 )
 
 WRONG_PARTITION: Final = ProblemKind(
@@ -270,7 +274,7 @@ ACCOUNT_IN_USE: Final = ProblemKind(
     "The account stays as it is. To be closed it must have a balance of 0 and no unfinished"
     " transfers. Its overdraft limit must cover its balance and holds.",
 )
-_ID_IS_USED: Final = " This transaction id stays refused: use a new one to try again."
+_ID_IS_USED: Final = " This transaction id stays rejected: use a new one to try again."
 """Repeats get the first answer, even a year later, so the sentences before it are about the
 past."""
 
@@ -337,16 +341,18 @@ INTERNAL_ERROR: Final = ProblemKind(
     "The request failed because of a bug. Send it again, which is always safe. If it fails again,"
     " tell the operator.",
 )
-NO_ROOM: Final = ProblemKind(
-    "no_room", 503, "Too many requests are waiting, and nothing was done. Retry in a few seconds."
+OVERLOADED: Final = ProblemKind(
+    "overloaded",
+    503,
+    "Too many requests are waiting, and nothing was done. Retry in a few seconds.",
 )
 UNAVAILABLE: Final = ProblemKind(
     "unavailable",
     503,
     "The wallet can't take changes now, and nothing was done. Retry in a few seconds.",
 )
-NO_ANSWER: Final = ProblemKind(
-    "no_answer", 503, "No reader answered in time. Retry in a few seconds."
+QUERY_TIMEOUT: Final = ProblemKind(
+    "query_timeout", 503, "No reader answered in time. Retry in a few seconds."
 )
 TOO_MANY_REQUESTS: Final = ProblemKind(
     "too_many_requests",
@@ -381,8 +387,8 @@ BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.ACCOUNT: ACCOUNT_NOT_FOUND,
     Missing.TRANSFER: TRANSFER_NOT_FOUND,
     Missing.VISIBLE_TRANSFER: TRANSFER_NOT_VISIBLE,
-    Missing.MOMENT: BEFORE_OPENING,
+    Missing.TIMESTAMP: ACCOUNT_NOT_YET_OPEN,
     Missing.SEQUENCE: SEQUENCE_NOT_REACHED,
-    Missing.LATER_EVENT: MOMENT_NOT_OVER,
+    Missing.LATER_EVENT: TIMESTAMP_IN_FUTURE,
     Missing.HISTORY: HISTORY_REPLACED,
 }

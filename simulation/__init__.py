@@ -24,6 +24,6 @@ The auditor sees every stored message at the moment it is durable, before any pr
 knows the contracts and the description of the four ways, but nothing of the writer's code. A check
 that fails ends the run, and prints the seed with the story around it.
 
-Some runs have one writer process for all parties, as a small wallet has. Others have several, so
-that steps between parties are lost and delayed too.
+Some runs have one writer process for all partitions, as a small wallet has. Others have several, so
+that steps between partitions are lost and delayed too.
 """

@@ -4,19 +4,19 @@ from collections import Counter
 from typing import Final
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.protocols import WAYS
+from contracts.protocols import PROTOCOLS
 from simulation.processes import WriterProcess
 from writer.core.coordinator import Coordinator
-from writer.core.idempotency import KnownOutcomes
+from writer.core.idempotency import IdempotencyStore
 
 EMPTY_CANCEL: Final = "empty cancel"
 SUSPENDED_TRY: Final = "suspended try"
 DUPLICATE_CONFIRM: Final = "duplicate confirm"
 HOLD_EXPIRED: Final = "hold expired"
 STALE_FRAME: Final = "stored frame that does not chain"
-FORBIDDEN: Final = "debit of a stranger refused"
+FORBIDDEN: Final = "debit of a stranger rejected"
 FORMER_OWNER: Final = "retry by a former owner"
-TERMS_CHANGED: Final = "terms of an account changed"
+SETTINGS_CHANGED: Final = "terms of an account changed"
 TIMED_OUT: Final = "coordination timed out"
 RECOVERED: Final = "recovered from a snapshot"
 WHOLE_JOURNAL: Final = "recovered from the whole journal"
@@ -27,9 +27,9 @@ OLD_ID: Final = "transaction id found in a file"
 ARCHIVE_READ: Final = "journal read from the archive"
 
 
-def death(way: Coordination, stage: str) -> str:
+def death(protocol: Coordination, stage: str) -> str:
     """Return the name of a case: a coordinator dies while a transfer is in this stage."""
-    return f"coordinator died: {COORDINATION_NAMES[way]} {stage}"
+    return f"coordinator died: {COORDINATION_NAMES[protocol]} {stage}"
 
 
 def killed(case: str) -> str:
@@ -58,11 +58,11 @@ NEEDED: Final = (
     STALE_FRAME,
     FORBIDDEN,
     FORMER_OWNER,
-    TERMS_CHANGED,
+    SETTINGS_CHANGED,
     TIMED_OUT,
     RECOVERED,
     WHOLE_JOURNAL,
-    *(death(way, stage) for way, table in WAYS.items() for stage in table.stages),
+    *(death(protocol, stage) for protocol, table in PROTOCOLS.items() for stage in table.stages),
 )
 """Cases that a long series of runs must reach, or it has not tested them."""
 
@@ -78,8 +78,8 @@ def note_death(writer: WriterProcess, cases: Counter[str]) -> None:
             cases.update({death(each.coordination, each.phase.stage) for each in running})
 
 
-def note_old_ids(outcomes: KnownOutcomes, cases: Counter[str]) -> None:
+def note_old_ids(outcomes: IdempotencyStore, cases: Counter[str]) -> None:
     """Count whether the last look-up found a transaction id that is no longer in memory."""
     found = [name for name, record in outcomes.known.items() if record]
-    new = outcomes.unwritten.find(found) | outcomes.writing.find(found)
+    new = outcomes.memtable.find(found) | outcomes.writing.find(found)
     cases[OLD_ID] += len(new) < len(found)

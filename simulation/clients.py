@@ -9,16 +9,16 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from contracts.messages.commands import ChangeAccount, Command, Transfer
-from contracts.messages.queries import AccountAnswer, AccountQuery
+from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.messages.results import Result
 from contracts.rejections import NOT_REMEMBERED, PROVISIONAL
-from proxy.answers.outcomes import PENDING, code_of
+from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
-from proxy.gateway.lists import LIST_TRANSFERS_MIN
 from proxy.problems import Problem
 from proxy.requests.columns import columns_of
-from simulation.audit.books import Violated, check
-from simulation.audit.questions import Questions
+from proxy.responses.outcomes import PENDING, code_of
+from simulation.audit.books import InvariantError, check
+from simulation.audit.queries import Queries
 from simulation.processes import ProxyProcess
 from simulation.workload import Workload
 from simulation.world import World
@@ -41,16 +41,14 @@ class Answered:
 class Clients:
     """All clients of a run."""
 
-    def __init__(
-        self, world: World, workload: Workload, questions: Questions, chance: Random
-    ) -> None:
+    def __init__(self, world: World, workload: Workload, queries: Queries, rng: Random) -> None:
         self._world = world
-        self._questions = questions
+        self._queries = queries
         self._workload = workload
-        self._chance = chance
-        self._think_s = chance.choice((0.0, 0.05, 0.5))
-        self.answer_count = 0
-        self.on_answer: Callable[[Answered], None] = lambda _answered: None
+        self._rng = rng
+        self._think_s = rng.choice((0.0, 0.05, 0.5))
+        self.response_count = 0
+        self.on_response: Callable[[Answered], None] = lambda _answered: None
         self.waiting = 0
         """Commands whose clients have no outcome yet."""
         self._not_rejected = Counter[Command]()
@@ -77,11 +75,11 @@ class Clients:
             if isinstance(command, ChangeAccount):
                 command = replace(command, known_sequence=await self._known(command.account_id))
             await asyncio.gather(self._settle(command), self._hand_over(command))
-            if self._chance.random() < 0.1:  # the same command again, from another client
+            if self._rng.random() < 0.1:  # the same command again, from another client
                 await self._settle(command)
-            if self._chance.random() < 0.1:  # looks at the new balance
+            if self._rng.random() < 0.1:  # looks at the new balance
                 await self._look(command.routing_account_id)
-            await asyncio.sleep(self._chance.random() * 2 * self._think_s)
+            await asyncio.sleep(self._rng.random() * 2 * self._think_s)
 
     async def _hand_over(self, command: Command) -> None:
         """Sometimes give the payer's account another owner while a transfer is under way."""
@@ -91,24 +89,24 @@ class Clients:
 
     async def _known(self, account_id: str) -> int:
         """Return the sequence of an account's newest terms, as a reader tells it; else 0."""
-        gateway = self._chance.choice(self._world.proxies).gateway
+        gateway = self._rng.choice(self._world.proxies).gateway
         if gateway is None:
             return 0
         try:
-            answer = await gateway.ask(AccountQuery(account_id))
+            response = await gateway.ask(AccountQuery(account_id))
         except Problem:
             return 0
-        return answer.terms_sequence if isinstance(answer, AccountAnswer) else 0
+        return response.settings_sequence if isinstance(response, AccountResponse) else 0
 
     async def _look(self, account_id: str) -> None:
         """Ask for a balance once. While processes are gone there may be no answer."""
-        gateway = self._chance.choice(self._world.proxies).gateway
-        ago_ms = self._chance.choice((None, 0, 100, 5_000))
+        gateway = self._rng.choice(self._world.proxies).gateway
+        ago_ms = self._rng.choice((None, 0, 100, 5_000))
         at_ms = None if ago_ms is None else self._world.now_ms() - ago_ms
         if gateway is not None:
             try:
-                await self._questions.look(gateway, AccountQuery(account_id, at_ms))
-            except Violated as violation:
+                await self._queries.look(gateway, AccountQuery(account_id, at_ms))
+            except InvariantError as violation:
                 self._world.on_violation(violation)
 
     async def _settle(self, command: Command) -> None:
@@ -116,28 +114,28 @@ class Clients:
         self.waiting += 1
         while True:
             asked = [self._ask(command)]
-            if self._chance.random() < 0.05:  # an impatient client
+            if self._rng.random() < 0.05:  # an impatient client
                 asked.append(self._ask(command))
             if any(await asyncio.gather(*asked)):
                 self.waiting -= 1
                 return
-            await asyncio.sleep(0.2 * self._chance.random())
+            await asyncio.sleep(0.2 * self._rng.random())
 
     async def _ask(self, command: Command) -> bool:
         """Send a command to one proxy, and return whether it gave the outcome."""
-        proxy = self._chance.choice(self._world.proxies)
+        proxy = self._rng.choice(self._world.proxies)
         if not proxy.is_alive or proxy.gateway is None:
             return False
         proxy_id = proxy.proxy_id
         try:
-            waiting = self._submit(proxy.gateway, command, self._chance.choice(_WAITS_MS))
+            waiting = self._submit(proxy.gateway, command, self._rng.choice(_WAITS_MS))
             result = await _unless_gone(asyncio.ensure_future(waiting), proxy)
         except Problem:
             return False
         if result is None:
             return False
-        self.answer_count += 1
-        self.on_answer(Answered(command, proxy_id, result, self._world.now_s()))
+        self.response_count += 1
+        self.on_response(Answered(command, proxy_id, result, self._world.now_s()))
         return True
 
     async def _submit(self, gateway: Gateway, command: Command, wait_ms: int) -> Result | None:
@@ -147,7 +145,7 @@ class Clients:
         """
         if not isinstance(command, Transfer) or command.amount_minor % 2 == 0:
             return await self._submit_alone(gateway, command, wait_ms)
-        times = LIST_TRANSFERS_MIN if command.transaction_id.endswith("0") else 2
+        times = BATCH_FRAME_TRANSFERS_MIN if command.transaction_id.endswith("0") else 2
         same = columns_of(
             [command] * times, [command.amount_minor] * times, command.coordination, command.caller
         )

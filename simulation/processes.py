@@ -15,21 +15,21 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from broker.archive import Archive
-from broker.memory.broker import MemoryBroker, MemoryServer
-from broker.slot_map import provide_slot_map, read_slot_map
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
+from infra.broker.archive import Archive
+from infra.broker.memory.broker import MemoryBroker, MemoryServer
+from infra.broker.slot_map import provide_slot_map, read_slot_map
+from infra.runtime.process import retry_until_success, run_until, until_closed
+from infra.runtime.quarantine import Quarantine
+from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
-from runtime.process import run_until, until_answered, until_closed
-from runtime.refusals import Refusals
-from runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from simulation.audit.books import check
 from writer.bootstrap import make_writers
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 from writer.service.leader import Leader
-from writer.service.party import PartyWriter
+from writer.service.partition_writer import PartitionWriter
 
 PARTITION_COUNT: Final = 4
 SLOTS: Final = SlotMap(PARTITION_COUNT)
@@ -45,7 +45,7 @@ class Process(ABC):
         name: str,
         server: MemoryServer,
         folder: Path,
-        chance: Random,
+        rng: Random,
         *,
         archive: Archive | None,
         snapshot_events: int = SNAPSHOT_EVENTS_DEFAULT,
@@ -63,7 +63,7 @@ class Process(ABC):
             snapshot_events=snapshot_events,
             archive=archive,
         )
-        self.chance = chance
+        self.rng = rng
         self._server = server
         self._life: asyncio.Task[None] | None = None
         self._split_count = 0
@@ -95,7 +95,7 @@ class Process(ABC):
         assert self.connection is not None
         assert self._life is not None
         waiting = len(self.connection.session.up)
-        self.connection.die(self.chance.randint(0, waiting))
+        self.connection.die(self.rng.randint(0, waiting))
         self._life.cancel()
         self.gone.set()
 
@@ -105,7 +105,7 @@ class Process(ABC):
         self._split_count += 1
         if self._split_count == 1:
             waiting = len(self.connection.session.up)
-            self.connection.cut(self.chance.randint(0, waiting) if arriving is None else arriving)
+            self.connection.cut(self.rng.randint(0, waiting) if arriving is None else arriving)
 
     def heal(self, connection: MemoryBroker) -> None:
         """Restore the connection, unless the process has a new one by now."""
@@ -140,22 +140,22 @@ PRESENT: Final = ContextVar[Process]("PRESENT")
 
 
 class WriterProcess(Process):
-    """A writer process that leads some parties of the wallet, or all of them.
+    """A writer process that leads some partitions of the wallet, or all of them.
 
-    No step gets lost between parties of one process, so most runs use several processes.
+    No step gets lost between partitions of one process, so most runs use several processes.
     """
 
     role = "writer"
-    parties: frozenset[int] = frozenset()
-    """Parties that this process may lead."""
+    all_partitions: frozenset[int] = frozenset()
+    """Partitions that this process may lead."""
     wall_ns: Callable[[], int]
     """The clock of the process's machine, which may jump."""
-    led: Sequence[PartyWriter] = ()
-    """The writers of the parties; empty while the process starts."""
+    led: Sequence[PartitionWriter] = ()
+    """The writers of the partitions; empty while the process starts."""
 
     @property
     def leaders(self) -> list[Leader]:
-        """Return the parties' leaders in this process."""
+        """Return the partitions' leaders in this process."""
         return [each.leader for each in self.led if each.leader is not None]
 
     def forget(self) -> None:
@@ -175,16 +175,18 @@ class WriterProcess(Process):
                 SLOTS,
                 writer_id,
                 stack,
-                led=self.parties,
+                led=self.all_partitions,
                 fresh_key=self._fresh_key,
                 clock=Clock(_steady_ns, self.wall_ns),
             )
-            self.led = writers.parties
-            writers.refusals.needed = frozenset()  # a refusal of any party is for the auditor
+            self.led = writers.all_partitions
+            writers.rejections.needed = (
+                frozenset()
+            )  # a rejection of any partition is for the auditor
             await run_until(asyncio.Event(), until_closed(connection), *writers.works())
 
     def _fresh_key(self) -> bytes:
-        return self.chance.randbytes(FINGERPRINT_KEY_BYTES)
+        return self.rng.randbytes(FINGERPRINT_KEY_BYTES)
 
 
 class ReaderProcess(Process):
@@ -194,7 +196,7 @@ class ReaderProcess(Process):
 
     async def serve(self, connection: MemoryBroker) -> None:
         """Run as reader/bootstrap.py does, but end at the first partition that can't be served."""
-        await serve_on(connection, self.settings, asyncio.Event(), lambda: None, Refusals([]))
+        await serve_on(connection, self.settings, asyncio.Event(), lambda: None, Quarantine([]))
 
 
 class ProxyProcess(Process):
@@ -213,7 +215,9 @@ class ProxyProcess(Process):
     async def serve(self, connection: MemoryBroker) -> None:
         """Run as proxy/bootstrap.py does."""
         self.proxy_id = f"proxy-{self.name}-{self.starts}"
-        slots = await until_answered(connection, partial(read_slot_map, connection), "the slot map")
+        slots = await retry_until_success(
+            connection, partial(read_slot_map, connection), "the slot map"
+        )
         self.gateway = Gateway(connection, self.proxy_id, slots)
         await run_until(asyncio.Event(), until_closed(connection), self.gateway.run())
 

@@ -21,11 +21,11 @@ def never_reached(outcomes: Sequence[Outcome]) -> list[str]:
 def report(outcomes: Sequence[Outcome]) -> Iterator[str]:
     """Yield the lines of the report."""
     hours = sum(each.virtual_s for each in outcomes) / 3_600
-    answers, questions = (
+    responses, queries = (
         sum(getattr(each, name) for each in outcomes) for name in ("answers", "questions")
     )
     yield f"{len(outcomes)} seeds, {hours:.1f} simulated hours"
-    yield f"{answers} answers to clients and {questions} of readers, all as predicted"
+    yield f"{responses} answers to clients and {queries} of readers, all as predicted"
     yield from _table("outcomes of transfers", _total(each.outcomes for each in outcomes))
     yield from _table("faults", _total(each.faults for each in outcomes))
     yield from _table("hard cases", _total(each.cases for each in outcomes), NEEDED)

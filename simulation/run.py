@@ -13,19 +13,19 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
-from broker.port import BrokerFault
-from contracts.parties import parties
+from contracts.partitions import all_partitions
 from contracts.subjects import journal_stream
-from simulation.audit.answers import Answers
+from infra.broker.port import BrokerError
 from simulation.audit.auditor import Auditor
-from simulation.audit.books import Violated, check
+from simulation.audit.books import InvariantError, check
 from simulation.audit.finish import Finish
-from simulation.audit.questions import Questions
+from simulation.audit.queries import Queries
+from simulation.audit.responses import Responses
 from simulation.clients import Clients
+from simulation.fault_schedule import FaultSchedule
 from simulation.loop import Deadlock, Overtime, VirtualLoop
 from simulation.processes import PARTITION_COUNT, SLOTS
-from simulation.story import StoryHandler
-from simulation.trouble import Trouble
+from simulation.trace import TraceHandler
 from simulation.workload import Workload
 from simulation.world import Appended, World
 
@@ -45,8 +45,8 @@ class Outcome(Struct):
     faults: dict[str, int]
     cases: dict[str, int]
     outcomes: dict[str, int]
-    answers: int
-    questions: int
+    responses: int
+    queries: int
     journals: bytes
     """Hash of all journals."""
 
@@ -81,7 +81,7 @@ def _run(seed: int, folder: Path, listener: Callable[[Appended], None] | None) -
     failure = None
     try:
         loop.run_until_complete(run.play())
-    except (Violated, Deadlock, Overtime) as violation:
+    except (InvariantError, Deadlock, Overtime) as violation:
         failure = f"{type(violation).__name__}: {violation}"
     except Exception as bug:  # noqa: BLE001  # of the simulation itself, or an assert
         failure = "".join(traceback.format_exception(bug))
@@ -99,21 +99,21 @@ class _Run:
         self._seed = seed
         self._loop = loop
         self._world = world = World(seed, folder, loop)
-        chance = self._chance = Random(f"{seed} run")
+        rng = self._rng = Random(f"{seed} run")
         self._workload = workload = Workload(
-            Random(f"{seed} workload"), SLOTS, transfers=chance.choice((60, 120, 240))
+            Random(f"{seed} workload"), SLOTS, transfers=rng.choice((60, 120, 240))
         )
-        self._trouble = Trouble(world, Random(f"{seed} trouble"))
+        self._fault_schedule = FaultSchedule(world, Random(f"{seed} trouble"))
         self._auditor = Auditor(SLOTS, world.cases)
-        self._answers = Answers(self._auditor)
-        self._questions = Questions(self._auditor)
-        self._clients = Clients(world, workload, self._questions, Random(f"{seed} clients"))
+        self._responses = Responses(self._auditor)
+        self._queries = Queries(self._auditor)
+        self._clients = Clients(world, workload, self._queries, Random(f"{seed} clients"))
         self._violated: asyncio.Future[None] = loop.create_future()
-        self._handler = StoryHandler(world.story)
+        self._handler = TraceHandler(world.story)
         logging.getLogger().addHandler(self._handler)
         world.listeners.insert(0, self._guarded(self._auditor.take))
         world.on_violation = self._violate
-        self._clients.on_answer = self._guarded(self._answers.take)
+        self._clients.on_response = self._guarded(self._responses.take)
         loop.set_exception_handler(self._note_unhandled)
 
     def listen(self, listener: Callable[[Appended], None]) -> None:
@@ -131,20 +131,20 @@ class _Run:
 
     async def _play(self) -> None:
         self._world.start()
-        working = asyncio.create_task(self._clients.run(self._chance.choice((4, 12))))
-        await self._trouble.run(self._chance.choice((5.0, 15.0, 40.0)))
+        working = asyncio.create_task(self._clients.run(self._rng.choice((4, 12))))
+        await self._fault_schedule.run(self._rng.choice((5.0, 15.0, 40.0)))
         try:
             async with asyncio.timeout(_SETTLING_S_MAX):
                 await working
         except TimeoutError:
-            raise Violated(
+            raise InvariantError(
                 f"{self._clients.waiting} commands have no outcome {_SETTLING_S_MAX} s after the "
                 "faults"
             ) from None
         await self._reach_cases()
-        finish = Finish(self._world, self._auditor, self._questions, Random(f"{self._seed} finish"))
+        finish = Finish(self._world, self._auditor, self._queries, Random(f"{self._seed} finish"))
         await finish.check()
-        self._answers.check_rejected(self._clients.only_rejected)
+        self._responses.check_rejected(self._clients.only_rejected)
 
     async def _reach_cases(self) -> None:
         """Let a client work until everything has happened that each run must test."""
@@ -161,12 +161,12 @@ class _Run:
         def guarded(what: _T) -> None:
             try:
                 take(what)
-            except Violated as violation:
+            except InvariantError as violation:
                 self._violate(violation)
 
         return guarded
 
-    def _violate(self, violation: Violated) -> None:
+    def _violate(self, violation: InvariantError) -> None:
         self._world.story.tell(f"VIOLATED: {violation}")
         if not self._violated.done():
             self._violated.set_exception(violation)
@@ -192,17 +192,17 @@ class _Run:
             faults=dict(self._world.faults),
             cases=dict(self._world.cases),
             outcomes=dict(self._auditor.books.outcomes),
-            answers=self._clients.answer_count,
-            questions=self._questions.count,
+            responses=self._clients.response_count,
+            queries=self._queries.count,
             journals=self._journals_hash(),
         )
 
     def _journals_hash(self) -> bytes:
         digest = blake2b(digest_size=16)
-        for party in parties(PARTITION_COUNT):
-            stream = self._world.server.streams.get(journal_stream(party))
+        for partition in all_partitions(PARTITION_COUNT):
+            stream = self._world.server.streams.get(journal_stream(partition))
             for message in stream.messages if stream is not None else ():
-                digest.update(b"%d %d %d " % (party, message.at_ns, len(message.data)))
+                digest.update(b"%d %d %d " % (partition, message.at_ns, len(message.data)))
                 digest.update(message.data)
         return digest.digest()
 
@@ -211,9 +211,9 @@ class _Run:
 
         Faults of the broker don't count: they come when the waiting process has already died.
         """
-        if isinstance(context.get("exception"), BrokerFault):
+        if isinstance(context.get("exception"), BrokerError):
             return
-        self._violate(Violated(f"{context.get('message')}: {context.get('exception')!r}"))
+        self._violate(InvariantError(f"{context.get('message')}: {context.get('exception')!r}"))
 
 
 async def _turn() -> None:

@@ -12,15 +12,15 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from broker.archive import Archive
-from history.party import PartyHistory
+from infra.broker.archive import Archive
+from infra.storage.partition_store import PartitionStore
 from simulation.cases import ARCHIVED, MERGED, SEALED, killed
 from simulation.loop import Killed
 from simulation.processes import PRESENT, Process
 
 _CASES: Final[dict[Any, str]] = {
-    PartyHistory.store: SEALED,
-    PartyHistory.merge: MERGED,
+    PartitionStore.store: SEALED,
+    PartitionStore.merge: MERGED,
     Archive.store: ARCHIVED,
 }
 _CHANGES_MAX: Final = 6
@@ -35,12 +35,10 @@ class Threads:
     working: "Threads | None" = None
     """The threads of the run that works now. Python keeps an audit hook for ever."""
 
-    def __init__(
-        self, kill: Callable[[Process], None], cases: Counter[str], chance: Random
-    ) -> None:
+    def __init__(self, kill: Callable[[Process], None], cases: Counter[str], rng: Random) -> None:
         self._kill = kill
         self._cases = cases
-        self._left = {case: chance.randint(1, _CHANGES_MAX) for case in _CASES.values()}
+        self._left = {case: rng.randint(1, _CHANGES_MAX) for case in _CASES.values()}
         """Changes of files until a process dies in this kind of work. Negative after that."""
         self._case = ""
         self._has_changed = self._is_dead = False

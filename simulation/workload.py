@@ -26,9 +26,11 @@ from contracts.messages.commands import (
     OpenAccount,
     Transfer,
 )
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 
-_WAYS: Final = tuple(way for way in Coordination if way is not Coordination.NONE)
+_PROTOCOLS: Final = tuple(
+    protocol for protocol in Coordination if protocol is not Coordination.NONE
+)
 _OWNERS: Final = {"a": "ann", "b": "ben"}
 _CALLERS: Final = (
     *[Caller("bank", may_debit_any=True)] * 6,
@@ -41,9 +43,9 @@ _OPEN, _FROZEN, _CLOSED = AccountStatus
 class Workload:
     """The commands of one run, in the order in which clients take them."""
 
-    def __init__(self, chance: Random, slots: SlotMap, *, transfers: int) -> None:
-        self._chance = chance
-        self._is_authenticated = chance.random() < 0.7
+    def __init__(self, rng: Random, slots: SlotMap, *, transfers: int) -> None:
+        self._rng = rng
+        self._is_authenticated = rng.random() < 0.7
         self._left = transfers
         self._numbers = count(1)
         self._ids = dict[tuple[int, str], str]()
@@ -51,8 +53,10 @@ class Workload:
             for kind in ("issuer", "a", "b", "c", "other", "full", "rich", "nobody"):
                 self._ids[partition, kind] = _id_in(slots, partition, kind)
         self._partitions = range(slots.partition_count)
-        self._cross_share = chance.choice((0.3, 0.7, 1.0))
-        self._ways = chance.choice((_WAYS, _WAYS, *((way,) for way in _WAYS)))
+        self._cross_share = rng.choice((0.3, 0.7, 1.0))
+        self._protocols = rng.choice(
+            (_PROTOCOLS, _PROTOCOLS, *((protocol,) for protocol in _PROTOCOLS))
+        )
         self._sent: list[Transfer] = []
 
     def openings(self) -> list[OpenAccount]:
@@ -75,27 +79,27 @@ class Workload:
             self._left -= 1
             command = self._next()
             if self._is_authenticated:
-                command = replace(command, caller=self._chance.choice(_CALLERS))
+                command = replace(command, caller=self._rng.choice(_CALLERS))
             yield command
 
     def handover(self, command: Command) -> ChangeAccount | None:
         """Return a change of owner that races with a transfer: to its caller, or away from it."""
         if not isinstance(command, Transfer) or not command.caller or command.caller.may_debit_any:
             return None
-        owner = self._chance.choice((None, *_OWNERS.values()))
+        owner = self._rng.choice((None, *_OWNERS.values()))
         return (
             None if owner is None else ChangeAccount(command.from_account_id, 0, owner, None, None)
         )
 
     def _next(self) -> ClientCommand:
-        chance = self._chance
-        if self._sent and chance.random() < 0.12:
-            return chance.choice(self._sent[-20:])
-        if self._sent and chance.random() < 0.05:
-            return self._conflicting(chance.choice(self._sent[-20:]))
-        if chance.random() < 0.03:
-            return chance.choice(self.openings())
-        if chance.random() < 0.03:
+        rng = self._rng
+        if self._sent and rng.random() < 0.12:
+            return rng.choice(self._sent[-20:])
+        if self._sent and rng.random() < 0.05:
+            return self._conflicting(rng.choice(self._sent[-20:]))
+        if rng.random() < 0.03:
+            return rng.choice(self.openings())
+        if rng.random() < 0.03:
             return self._change()
         transfer = self._transfer()
         self._sent.append(transfer)
@@ -103,38 +107,38 @@ class Workload:
 
     def _change(self) -> ChangeAccount:
         """Return new terms for an account. The client has to add the sequence that it knows."""
-        chance = self._chance
-        kind = chance.choice(("issuer", "a", "b", "c"))
+        rng = self._rng
+        kind = rng.choice(("issuer", "a", "b", "c"))
         return ChangeAccount(
-            self._ids[chance.choice(self._partitions), kind],
+            self._ids[rng.choice(self._partitions), kind],
             known_sequence=0,
-            owner=chance.choice((_OWNERS.get(kind, ""), "ann")),
-            overdraft_limit_minor=chance.choice((0, 500, 10_000)),
-            status=chance.choice((_OPEN, _OPEN, _OPEN, _FROZEN, _CLOSED)),
+            owner=rng.choice((_OWNERS.get(kind, ""), "ann")),
+            overdraft_limit_minor=rng.choice((0, 500, 10_000)),
+            status=rng.choice((_OPEN, _OPEN, _OPEN, _FROZEN, _CLOSED)),
         )
 
     def _conflicting(self, first: Transfer) -> Transfer:
         """Return a transfer with the same id and other content, or only another way."""
-        chance, way = self._chance, self._chance.choice(_WAYS)
-        kind = chance.random()
+        rng, protocol = self._rng, self._rng.choice(_PROTOCOLS)
+        kind = rng.random()
         if kind < 0.5:
-            return replace(first, coordination=way, amount_minor=first.amount_minor % 1_000 + 1)
+            return replace(
+                first, coordination=protocol, amount_minor=first.amount_minor % 1_000 + 1
+            )
         if kind < 0.7:
-            return replace(first, coordination=way, reference=first.reference + "!")
-        return replace(first, coordination=way)
+            return replace(first, coordination=protocol, reference=first.reference + "!")
+        return replace(first, coordination=protocol)
 
     def _transfer(self) -> Transfer:
-        chance = self._chance
-        payer_at = chance.choice(self._partitions)
-        payee_at = (
-            chance.choice(self._partitions) if chance.random() < self._cross_share else payer_at
-        )
-        payer = self._ids[payer_at, chance.choice(("issuer", "issuer", "a", "a", "b"))]
-        payee = self._ids[payee_at, chance.choice(("a", "a", "b", "b", "issuer"))]
-        if payer == payee and chance.random() < 0.9:
+        rng = self._rng
+        payer_at = rng.choice(self._partitions)
+        payee_at = rng.choice(self._partitions) if rng.random() < self._cross_share else payer_at
+        payer = self._ids[payer_at, rng.choice(("issuer", "issuer", "a", "a", "b"))]
+        payee = self._ids[payee_at, rng.choice(("a", "a", "b", "b", "issuer"))]
+        if payer == payee and rng.random() < 0.9:
             payee = self._ids[payee_at, "c"]
-        amount = chance.choice((1, 7, 10, 40, 100, 250))
-        kind = chance.random()
+        amount = rng.choice((1, 7, 10, 40, 100, 250))
+        kind = rng.random()
         if kind < 0.02:
             payer = self._ids[payer_at, "nobody"]
         elif kind < 0.05:
@@ -143,13 +147,15 @@ class Workload:
             payee = self._ids[payee_at, "other"]
         elif kind < 0.12:
             payer, payee = self._ids[payer_at, "full"], self._ids[payee_at, "rich"]
-            amount = chance.choice((AMOUNT_MINOR_MAX, AMOUNT_MINOR_MAX - 1, AMOUNT_MINOR_MAX // 2))
+            amount = rng.choice((AMOUNT_MINOR_MAX, AMOUNT_MINOR_MAX - 1, AMOUNT_MINOR_MAX // 2))
         elif kind < 0.14:
             payee = self._ids[payee_at, "rich"]
-        currency = "KRW" if chance.random() < 0.02 else "USD"
-        way = chance.choice(self._ways)
-        reference = chance.choice(_REFERENCES)
-        return Transfer(payer, payee, amount, currency, f"t{next(self._numbers)}", way, reference)
+        currency = "KRW" if rng.random() < 0.02 else "USD"
+        protocol = rng.choice(self._protocols)
+        reference = rng.choice(_REFERENCES)
+        return Transfer(
+            payer, payee, amount, currency, f"t{next(self._numbers)}", protocol, reference
+        )
 
 
 def _id_in(slots: SlotMap, partition: int, kind: str) -> str:

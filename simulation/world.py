@@ -11,17 +11,18 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from broker.archive import Archive
-from broker.memory.broker import MemoryServer
-from broker.memory.jetstream import Stream
-from broker.port import BrokerFault, StoredMessage
-from contracts.parties import COORDINATOR, parties
+from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import LEASES_STREAM, journal_stream, journal_subject, queue_stream
-from runtime.process import Fault, Unfit, causes
-from simulation.audit.books import Violated
+from infra.broker.archive import Archive
+from infra.broker.memory.broker import MemoryServer
+from infra.broker.memory.jetstream import Stream
+from infra.broker.port import BrokerError, StoredMessage
+from infra.runtime.process import FatalError, TransientError, causes
+from simulation.audit.books import InvariantError
 from simulation.audit.history import damage
 from simulation.cases import ARCHIVE_READ, OF_EACH_RUN, note_death, note_old_ids
 from simulation.loop import VirtualLoop
+from simulation.network_model import SeededNetworkModel
 from simulation.processes import (
     PARTITION_COUNT,
     Process,
@@ -29,9 +30,8 @@ from simulation.processes import (
     ReaderProcess,
     WriterProcess,
 )
-from simulation.story import Story
 from simulation.threads import Threads
-from simulation.weather import SeededWeather
+from simulation.trace import Trace
 
 _START_MS: Final = 1_700_000_000_000
 _LAYOUTS: Final = (
@@ -40,11 +40,14 @@ _LAYOUTS: Final = (
     ((0, 1, 2, 3), (COORDINATOR,)),
     ((0,), (1,), (2,), (3,), (COORDINATOR,)),
 )
-"""Groups of parties that share a writer process."""
+"""Groups of partitions that share a writer process."""
 
 _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
-_IN_MEMORY: Final = [*(queue_stream(party) for party in parties(PARTITION_COUNT)), LEASES_STREAM]
+_IN_MEMORY: Final = [
+    *(queue_stream(partition) for partition in all_partitions(PARTITION_COUNT)),
+    LEASES_STREAM,
+]
 
 
 class _WatchedArchive(Archive, frozen=True, kw_only=True):
@@ -77,25 +80,25 @@ class World:
         self.faults = Counter[str]()
         self.cases = Counter[str]()
         """Hard cases that were reached."""
-        self.story = Story(loop.time)
+        self.story = Trace(loop.time)
         loop.do = Threads(self.crash, self.cases, Random(f"{seed} deaths")).do
         self.clock_skew_s = 0.0
-        self.weather = SeededWeather(Random(f"{seed} weather"), self.faults)
-        self.server = MemoryServer(self._now_ns, self.weather)
+        self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults)
+        self.server = MemoryServer(self._now_ns, self.network_model)
         self.server.on_stored = self._note_stored
         self.is_server_down = False
         self.listeners: list[Callable[[Appended], None]] = []
         """Functions that get every stored message."""
-        self._chance = Random(f"{seed} world")
+        self._rng = Random(f"{seed} world")
         sizes = Random(f"{seed} snapshots")
         self._snapshot_events = sizes.choice(_WRITERS_EVENTS)
         reader_events = sizes.choice(_READERS_EVENTS)
-        self.on_violation: Callable[[Violated], None] = lambda _violation: None
+        self.on_violation: Callable[[InvariantError], None] = lambda _violation: None
         self._archive = self._make_archive(folder, Random(f"{seed} archive"))
-        chance = Random(f"{seed} processes")
+        rng = Random(f"{seed} processes")
         self._pairs = [
-            self._pair(number, group, folder, chance)
-            for number, group in enumerate(self._chance.choice(_LAYOUTS))
+            self._pair(number, group, folder, rng)
+            for number, group in enumerate(self._rng.choice(_LAYOUTS))
         ]
         self.writers = [writer for pair in self._pairs for writer in pair]
         self.readers = [
@@ -103,23 +106,23 @@ class World:
                 name,
                 self.server,
                 folder,
-                chance,
+                rng,
                 archive=self._archive,
                 snapshot_events=reader_events,
             )
             for name in ("r0", "r1")
         ]
         self.proxies = [
-            ProxyProcess(name, self.server, folder, chance, archive=None) for name in ("p0", "p1")
+            ProxyProcess(name, self.server, folder, rng, archive=None) for name in ("p0", "p1")
         ]
         self._wanted: list[Process] = [
             *(present for present, _ in self._pairs),
             self.readers[0],
             *self.proxies,
         ]
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._wanted.append(self.readers[1])
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             self._wanted += [standby for _, standby in self._pairs]
         for process in self.processes:
             process.on_end = self._note_end
@@ -136,7 +139,7 @@ class World:
 
     @property
     def present_writers(self) -> list[WriterProcess]:
-        """Return the writers that should run; together they can lead all parties."""
+        """Return the writers that should run; together they can lead all partitions."""
         return [writer for writer in self.writers if writer in self._wanted]
 
     @property
@@ -178,12 +181,12 @@ class World:
         self.is_server_down = True
         for process in self.alive:
             process.split(arriving=0)
-        self.server.crash(_IN_MEMORY, self.weather)
+        self.server.crash(_IN_MEMORY, self.network_model)
         asyncio.get_running_loop().call_later(down_s, self._start_server)
 
-    def lose_queues_leader(self, party: int, for_s: float) -> None:
-        """Let a queue refuse messages for a while."""
-        stream, leaderless = queue_stream(party), self.server.leaderless
+    def lose_queues_leader(self, partition: int, for_s: float) -> None:
+        """Let a queue reject messages for a while."""
+        stream, leaderless = queue_stream(partition), self.server.leaderless
         if stream not in leaderless:
             self.faults["queue without a leader"] += 1
             self.story.tell(f"{stream} without a leader, for {for_s:.3f} s")
@@ -212,35 +215,35 @@ class World:
         self.story.tell(f"the clock jumps by {by_s:.3f} s")
         self.clock_skew_s += by_s
 
-    def repeat_frame(self, party: int, chance: Random) -> None:
+    def repeat_frame(self, partition: int, rng: Random) -> None:
         """Append a frame again that the journal holds already, as a lost writer might."""
-        stream = self.server.streams.get(journal_stream(party))
+        stream = self.server.streams.get(journal_stream(partition))
         if stream is not None and stream.messages:
             self.faults["journal frame repeated"] += 1
             self.story.tell(f"an old frame of {stream.name} comes again")
-            self.server.publish(journal_subject(party), chance.choice(stream.messages).data)
+            self.server.publish(journal_subject(partition), rng.choice(stream.messages).data)
 
-    def damage_file(self, chance: Random) -> None:
+    def damage_file(self, rng: Random) -> None:
         """Damage a file of a writer's or reader's history, and mostly kill that process."""
-        self._damage_archive(self._archive.folders[0], chance)
-        process = chance.choice((*self.writers, *self.readers))
-        damaged = damage(process.settings.data_dir / "history", chance)
+        self._damage_archive(self._archive.folders[0], rng)
+        process = rng.choice((*self.writers, *self.readers))
+        damaged = damage(process.settings.data_dir / "history", rng)
         if damaged is None:
             return
         how, file = damaged
         self.faults[f"file {how}"] += 1
         self.story.tell(f"{process.name}: {file.parent.name}/{file.name} is {how}")
-        if chance.random() < 0.7:
+        if rng.random() < 0.7:
             self.crash(process)
 
     # --- inside ---
 
-    def _make_archive(self, folder: Path, chance: Random) -> Archive:
+    def _make_archive(self, folder: Path, rng: Random) -> Archive:
         """Return an archive for tiny parts."""
         folders = folder / "archive-1", folder / "archive-2"
         for each in folders:
             each.mkdir()
-        part_bytes = chance.choice((300, 1_000))
+        part_bytes = rng.choice((300, 1_000))
         return _WatchedArchive(
             folders,
             keep_bytes=2 * part_bytes,
@@ -248,9 +251,9 @@ class World:
             cases=self.cases,
         )
 
-    def _damage_archive(self, folder: Path, chance: Random) -> None:
+    def _damage_archive(self, folder: Path, rng: Random) -> None:
         """Damage a file on one of the archive's disks."""
-        damaged = damage(folder, chance)
+        damaged = damage(folder, rng)
         if damaged is not None:
             how, file = damaged
             self.faults[f"archived part {how}"] += 1
@@ -261,14 +264,14 @@ class World:
             self.story.tell(f"start of {process.name}")
             try:
                 process.start()
-            except Violated as violation:
+            except InvariantError as violation:
                 self.on_violation(violation)
                 return
             if self.is_server_down:
                 process.split(arriving=0)
 
     def _start_later(self, process: Process) -> None:
-        delay_s = 0.05 if self.weather.is_over else self._chance.choice((0.02, 0.3, 2.0))
+        delay_s = 0.05 if self.network_model.is_over else self._rng.choice((0.02, 0.3, 2.0))
         asyncio.get_running_loop().call_later(delay_s, self._start, process)
 
     def _start_server(self) -> None:
@@ -276,39 +279,43 @@ class World:
         self.is_server_down = False
         for process in self.alive:
             assert process.connection is not None
-            delay_s = 0.3 * self._chance.random()
+            delay_s = 0.3 * self._rng.random()
             asyncio.get_running_loop().call_later(delay_s, process.heal, process.connection)
 
     def _note_end(self, process: Process, error: Exception | None) -> None:
         """Note that a process ended by itself."""
         self.story.tell(f"end of {process.name}: {error!r}")
         found = [] if error is None else list(causes(error))
-        unfit = [cause for cause in found if isinstance(cause, Unfit)]
-        bugs = [cause for cause in found if not isinstance(cause, BrokerFault | Fault | Unfit)]
+        fatal = [cause for cause in found if isinstance(cause, FatalError)]
+        bugs = [
+            cause
+            for cause in found
+            if not isinstance(cause, BrokerError | TransientError | FatalError)
+        ]
         if bugs:
-            self.on_violation(Violated(f"{process.name} stopped with a bug: {bugs[0]!r}"))
-        elif unfit:
-            self.on_violation(Violated(f"{process.name} found itself unfit: {unfit[0]}"))
+            self.on_violation(InvariantError(f"{process.name} stopped with a bug: {bugs[0]!r}"))
+        elif fatal:
+            self.on_violation(InvariantError(f"{process.name} found itself unfit: {fatal[0]}"))
         else:
             self._start_later(process)
 
     def _pair(
-        self, number: int, group: tuple[int, ...], folder: Path, chance: Random
+        self, number: int, group: tuple[int, ...], folder: Path, rng: Random
     ) -> tuple[WriterProcess, WriterProcess]:
-        """Return two processes that can lead the same parties."""
+        """Return two processes that can lead the same partitions."""
         first, second = (
             WriterProcess(
                 f"w{number}{letter}",
                 self.server,
                 folder,
-                chance,
+                rng,
                 archive=self._archive,
                 snapshot_events=self._snapshot_events,
             )
             for letter in "ab"
         )
         for process in (first, second):
-            process.parties = frozenset(group)
+            process.all_partitions = frozenset(group)
             process.wall_ns = self._now_ns
         return first, second
 
@@ -330,7 +337,7 @@ class World:
         appended = Appended(stream.name, message, self.now_s())
         for writer in self.writers:
             for leader in writer.leaders:
-                if journal_stream(leader.party) == stream.name:
+                if journal_stream(leader.partition) == stream.name:
                     note_old_ids(leader.machine.rules.outcomes, self.cases)
         for listener in self.listeners:
             listener(appended)

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 import pytest
 
-from broker.nats import broker as nats_broker
-from broker.nats.broker import NatsBroker
+from infra.broker.nats import broker as nats_broker
+from infra.broker.nats.broker import NatsBroker
 
 DEADLINE_S: Final = 60.0
 """Only to end a test that hangs."""

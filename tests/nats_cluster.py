@@ -13,12 +13,12 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
 
-from broker.nats.broker import NatsBroker
-from broker.nats.monitoring import fetch
-from broker.port import NoResponse
 from ewallet.cli.operator.cluster_config import write_files
-from ewallet.embedded.listening import free_loopback_ports
+from ewallet.embedded.ports import free_loopback_ports
 from ewallet.nats.binary import find_nats_server
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.monitoring import fetch
+from infra.broker.port import NoResponseError
 
 SERVERS: Final = 3
 START_S_MAX: Final = 120.0
@@ -157,9 +157,9 @@ class NatsCluster:
 async def leader_of(stream: str, broker: NatsBroker) -> int:
     """Return the number of the server that leads a stream, once there is one."""
     while True:
-        with suppress(NoResponse):
-            answer = await broker.api(f"STREAM.INFO.{stream}")
-            if name := answer.get("cluster", {}).get("leader"):
+        with suppress(NoResponseError):
+            response = await broker.api(f"STREAM.INFO.{stream}")
+            if name := response.get("cluster", {}).get("leader"):
                 return int(name.removeprefix("nats-"))
         await asyncio.sleep(RETRY_S)
 

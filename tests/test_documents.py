@@ -8,7 +8,7 @@ import pytest
 from docs.generate import FOLDER, PAGES
 
 ROOT = Path(__file__).parents[1]
-SERVICES = ("broker", "ewallet", "history", "proxy", "reader", "runtime", "writer")
+SERVICES = ("ewallet", "infra", "proxy", "reader", "writer")
 PAGES_OF_TEXT = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("clients/*/*.md")]
 LINK = re.compile(r"\]\(([^)#:]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')

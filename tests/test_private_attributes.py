@@ -12,7 +12,7 @@ from aiohttp import web
 from nats.aio.client import Client
 from nats.aio.transport import TcpTransport
 
-from broker.nats import wire
+from infra.broker.nats import wire
 from proxy.http import connection
 
 

@@ -4,21 +4,21 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from contracts.messages.commands import Transfer
-from contracts.messages.events import AccountOpened, Event, TransferRejected, TransferRepeated
-from contracts.messages.lists import (
+from contracts.messages.batches import (
     COMPLETED,
-    REPEATED,
+    DUPLICATE,
     Outcomes,
-    TransferList,
+    TransferBatch,
     columns_of,
 )
-from writer.core.machine import QueuedList
+from contracts.messages.commands import Transfer
+from contracts.messages.events import AccountOpened, Event, TransferDeduplicated, TransferRejected
+from writer.core.machine import QueuedBatch
 
 
-def list_of(
+def batch_frame_of(
     transfers: Sequence[Transfer], first_number: int = 1, sender_id: str = "proxy"
-) -> TransferList:
+) -> TransferBatch:
     """Return a list of transfers that have one currency and one caller."""
     ((currency, caller),) = {(each.currency, each.caller) for each in transfers}
     ids = dict.fromkeys(
@@ -26,7 +26,7 @@ def list_of(
     )
     places = {account_id: place for place, account_id in enumerate(ids)}
     references = tuple(each.reference for each in transfers)
-    return TransferList(
+    return TransferBatch(
         sender_id=sender_id,
         first_number=first_number,
         caller=caller,
@@ -41,18 +41,20 @@ def list_of(
     )
 
 
-def queued(transfers: Sequence[Transfer], first_number: int = 1) -> QueuedList:
+def queued(transfers: Sequence[Transfer], first_number: int = 1) -> QueuedBatch:
     """Return a list as it comes out of the queue."""
-    frame = list_of(transfers, first_number)
-    return QueuedList(first_number, frame, columns_of(frame))
+    frame = batch_frame_of(transfers, first_number)
+    return QueuedBatch(first_number, frame, columns_of(frame))
 
 
-def outcomes_of(asked: TransferList, events: Sequence[Event], journal: Sequence[Event]) -> Outcomes:
+def outcomes_of(
+    asked: TransferBatch, events: Sequence[Event], journal: Sequence[Event]
+) -> Outcomes:
     """Return the outcomes that the events of a list tell. They are in the journal, too."""
     opened = [event.account_id for event in journal if isinstance(event, AccountOpened)]
     numbers = {account_id: number for number, account_id in enumerate(opened)}
     codes = bytes(map(_code, events))
-    repeats = [event.first_sequence for event in events if isinstance(event, TransferRepeated)]
+    repeats = [event.first_sequence for event in events if isinstance(event, TransferDeduplicated)]
     return Outcomes(
         codes=codes if any(codes) else b"",
         first_sequences=np.array(repeats, "<i8").tobytes(),
@@ -66,4 +68,4 @@ def outcomes_of(asked: TransferList, events: Sequence[Event], journal: Sequence[
 def _code(event: Event) -> int:
     if isinstance(event, TransferRejected):
         return int(event.reason)
-    return REPEATED if isinstance(event, TransferRepeated) else COMPLETED
+    return DUPLICATE if isinstance(event, TransferDeduplicated) else COMPLETED

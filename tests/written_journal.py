@@ -14,9 +14,9 @@ from typing import Any, Final
 import nats
 from nats.aio.client import Client
 
-from broker.nats.streams import journal_config
 from contracts.subjects import journal_subject
-from ewallet.embedded.listening import free_loopback_ports
+from ewallet.embedded.ports import free_loopback_ports
+from infra.broker.nats.streams import journal_config
 from tests.connecting import DEADLINE_S
 
 _NATS_SERVER: Final = Path(sys.executable).parent / "nats-server"
@@ -29,11 +29,11 @@ def write_journal(
     *,
     settings: dict[str, Any] | None = None,
     delete: int | None = None,
-    shorten_to: int | None = None,
+    truncate_to: int | None = None,
 ) -> None:
     """Start a server on `store`, append to a journal, and stop the server.
 
-    `delete` is a stream sequence to delete. `shorten_to` is one before which all are deleted.
+    `delete` is a stream sequence to delete. `truncate_to` is one before which all are deleted.
     """
 
     async def write(client: Client) -> None:
@@ -50,8 +50,8 @@ def write_journal(
             await jetstream.publish(subject, payload)
         if delete is not None:
             await jetstream.delete_msg(config["name"], delete)
-        if shorten_to is not None:
-            await jetstream.purge_stream(config["name"], seq=shorten_to)
+        if truncate_to is not None:
+            await jetstream.purge_stream(config["name"], seq=truncate_to)
 
     with _server(store) as port:
         asyncio.run(_with_client(port, write))

@@ -3,8 +3,8 @@
 import sys
 from typing import Final
 
-import runtime.without_websocket  # noqa: F401  # before modules that import nats-py
-from runtime.process import run_service
+import infra.runtime.without_websocket  # noqa: F401  # before modules that import nats-py
+from infra.runtime.process import run_service
 from writer.bootstrap import serve
 
 _SWITCH_S: Final = 0.0005

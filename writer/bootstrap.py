@@ -10,76 +10,78 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from broker.archive import Archive
-from broker.nats.broker import NatsBroker
-from broker.nats.monitoring import check_sync_always, watch_health
-from broker.nats.readers_consumers import make_consumers_for_readers
-from broker.port import Broker
-from broker.slot_map import provide_slot_map
-from broker.witness import Witness, witness_path
 from contracts.messages.status import (
     WriterCoordinator,
     WriterPartition,
     WriterStatus,
     encode_status,
 )
-from contracts.parties import COORDINATOR, parties, party_name
-from contracts.partitioning import SlotMap
+from contracts.partitions import COORDINATOR, all_partitions, partition_name
+from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
-from history.party import FILES_MAX, PartyHistory, history_folder
-from runtime.connecting import connect
-from runtime.memory import memory_percent
-from runtime.process import (
+from infra.broker.archive import Archive
+from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.monitoring import check_sync_always, watch_health
+from infra.broker.nats.reader_consumers import make_consumers_for_readers
+from infra.broker.port import Broker
+from infra.broker.slot_map import provide_slot_map
+from infra.runtime.connection import connect
+from infra.runtime.memory import memory_percent
+from infra.runtime.process import (
     allow_files,
+    retry_until_success,
     run_until,
     say_ready,
     unless_stopped,
-    until_answered,
     until_closed,
 )
-from runtime.refusals import Refusals
-from runtime.settings import JournalSettings
+from infra.runtime.quarantine import Quarantine
+from infra.runtime.settings import JournalSettings
+from infra.storage.partition_store import FILES_MAX, PartitionStore, history_folder
 from writer.config import WriterSettings, read_writer_settings
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.leadership.leading import Leading
+from writer.leadership.election import Election
+from writer.service.archiver import Archiver
 from writer.service.clock import Clock
+from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
-from writer.service.party import PartyWriter
-from writer.service.shared import PartyContext, Shared
-from writer.service.shortening import Shortening
+from writer.service.partition_writer import PartitionWriter
+from writer.service.shared import PartitionContext, Shared
 from writer.service.snapshots import Snapshots
 from writer.service.steps import StepSender
-from writer.service.turns import Turns
 
 _random_key: Final = partial(secrets.token_bytes, FINGERPRINT_KEY_BYTES)
 
 
 class Writers(Struct, frozen=True):
-    """All parties of one writer process."""
+    """All partitions of one writer process."""
 
     shared: Shared
-    leading: Leading
-    refusals: Refusals
-    parties: list[PartyWriter]
+    leading: Election
+    rejections: Quarantine
+    all_partitions: list[PartitionWriter]
     nats_faults: dict[str, str] = {}
     """Faults of NATS servers and of the archive, in sentences. The status shows them."""
     archive: Archive | None = None
 
     def works(self) -> list[Coroutine[Any, Any, None]]:
-        """Return the work of this process. A party that fails leaves the others alone."""
+        """Return the work of this process. A partition that fails leaves the others alone."""
         contained = (
-            self.refusals.contain(
-                writer.party, writer.run(), self.leading.mandates[writer.party].refuse
+            self.rejections.contain(
+                writer.partition, writer.run(), self.leading.leaderships[writer.partition].reject
             )
-            for writer in self.parties
+            for writer in self.all_partitions
         )
         shared = self.shared
         works = [shared.clock.run(), self.leading.run(), shared.steps.run(), *contained]
         if self.archive is not None:
-            shortening = Shortening(shared.broker, self.archive, self.nats_faults)
+            archiver = Archiver(shared.broker, self.archive, self.nats_faults)
             works += [
-                shortening.run(lambda: [each.party for each in self.parties if each.leader]),
-                shortening.check(shared.clock.now_ms),
+                archiver.run(
+                    lambda: [each.partition for each in self.all_partitions if each.leader]
+                ),
+                archiver.check(shared.clock.now_ms),
             ]
         return works
 
@@ -87,7 +89,7 @@ class Writers(Struct, frozen=True):
 async def serve(stop: asyncio.Event) -> None:
     """Run a writer with the settings of the environment until `stop` is set."""
     settings = read_writer_settings(os.environ)
-    led = parties(settings.partition_count)
+    led = all_partitions(settings.partition_count)
     allow_files(FILES_MAX * len(led))
     writer_id = f"writer-{secrets.token_hex(6)}"
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
@@ -134,9 +136,9 @@ async def provide(broker: Broker, partition_count: int) -> SlotMap:
     Wait for a cluster that has just started, because it takes seconds to elect leaders.
     """
     streams = partial(broker.provide_streams, partition_count)
-    await until_answered(broker, streams, "the streams")
+    await retry_until_success(broker, streams, "the streams")
     slots = SlotMap(partition_count)
-    await until_answered(broker, partial(provide_slot_map, broker, slots), "the slot map")
+    await retry_until_success(broker, partial(provide_slot_map, broker, slots), "the slot map")
     return slots
 
 
@@ -153,55 +155,57 @@ def make_writers(
     fresh_key: Callable[[], bytes] = _random_key,
     clock: Clock | None = None,
 ) -> Writers:
-    """Make the writers of the parties that this process may lead. The stack closes their files."""
+    """Make the writers of the partitions that this process may lead. The stack closes their files."""
     shared = Shared(
         writer_id,
         broker,
         slots,
         StepSender(broker, writer_id),
-        Turns(),
+        GroupCommit(),
         clock or Clock(),
         fresh_key,
         needs_callers,
     )
-    leading = Leading(broker, writer_id, sorted(led))
+    leading = Election(broker, writer_id, sorted(led))
     reading = asyncio.Lock()
-    refusals = Refusals([party for party in led if party != COORDINATOR] or led)
-    writers = Writers(shared, leading, refusals, [], archive=settings.archive)
-    for party, mandate in leading.mandates.items():
-        path = witness_path(settings.data_dir, party, name)
-        witness = stack.enter_context(closing(Witness(path)))
+    rejections = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
+    writers = Writers(shared, leading, rejections, [], archive=settings.archive)
+    for partition, leadership in leading.leaderships.items():
+        path = high_water_mark_path(settings.data_dir, partition, name)
+        high_water_mark = stack.enter_context(closing(HighWaterMarkFile(path)))
         snapshots = Snapshots(
             broker,
-            party,
-            PartyHistory(history_folder(settings.data_dir, party, name)),
+            partition,
+            PartitionStore(history_folder(settings.data_dir, partition, name)),
             due_events=settings.snapshot_events,
             reading=reading,
         )
-        context = PartyContext(shared, party, mandate, witness, snapshots)
-        writers.parties.append(PartyWriter(context))
+        context = PartitionContext(shared, partition, leadership, high_water_mark, snapshots)
+        writers.all_partitions.append(PartitionWriter(context))
     return writers
 
 
 async def serve_status(broker: Broker, writers: Writers) -> None:
     """Answer requests for this writer's status."""
 
-    async def answer(_request: bytes) -> bytes:
+    async def respond(_request: bytes) -> bytes:
         return encode_status(writer_status(writers))
 
-    await broker.serve(status_subject("writer"), answer)
+    await broker.serve(status_subject("writer"), respond)
 
 
 def writer_status(writers: Writers) -> WriterStatus:
-    """Return this process's status. It names no led party while NATS stores nothing."""
+    """Return this process's status. It names no led partition while NATS stores nothing."""
     can_store = writers.leading.can_store
-    leaders = [each.leader for each in writers.parties if each.leader and can_store]
+    leaders = [each.leader for each in writers.all_partitions if each.leader and can_store]
     return WriterStatus(
         id=writers.shared.writer_id,
-        partitions=[_partition_status(each) for each in leaders if each.party != COORDINATOR],
-        coordinators=[_coordinator_status(each) for each in leaders if each.party == COORDINATOR],
+        partitions=[_partition_status(each) for each in leaders if each.partition != COORDINATOR],
+        coordinators=[
+            _coordinator_status(each) for each in leaders if each.partition == COORDINATOR
+        ],
         standing_by=sorted(writers.leading.present.ready),
-        refused=sorted(writers.refusals.reasons),
+        rejected=sorted(writers.rejections.reasons),
         nats_faults=sorted(writers.nats_faults.values()),
         clock_fault=writers.shared.clock.fault,
         memory_percent=memory_percent(),
@@ -211,7 +215,7 @@ def writer_status(writers: Writers) -> WriterStatus:
 def _partition_status(leader: Leader) -> WriterPartition:
     rules = leader.machine.partition
     return WriterPartition(
-        partition=leader.party,
+        partition=leader.partition,
         epoch=leader.epoch,
         sequence=leader.durable.sequence,
         accounts=len(rules.accounts),
@@ -224,7 +228,7 @@ def _partition_status(leader: Leader) -> WriterPartition:
 
 def _coordinator_status(leader: Leader) -> WriterCoordinator:
     return WriterCoordinator(
-        name=party_name(leader.party),
+        name=partition_name(leader.partition),
         epoch=leader.epoch,
         sequence=leader.durable.sequence,
         unfinished=leader.machine.rules.unfinished_count,
@@ -232,15 +236,15 @@ def _coordinator_status(leader: Leader) -> WriterCoordinator:
     )
 
 
-async def _leave(stop: asyncio.Event, leading: Leading) -> None:
-    """Hand all parties over when `stop` is set, and return."""
+async def _leave(stop: asyncio.Event, leading: Election) -> None:
+    """Hand all partitions over when `stop` is set, and return."""
     await stop.wait()
     await leading.leave()
 
 
 async def _tell_ready(writers: Writers) -> None:
-    """Say ready when every party has a leader, here or elsewhere. Never return."""
-    for mandate in writers.leading.mandates.values():
-        await mandate.settled.wait()
+    """Say ready when every partition has a leader, here or elsewhere. Never return."""
+    for leadership in writers.leading.leaderships.values():
+        await leadership.settled.wait()
     say_ready()
     await asyncio.Event().wait()

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import structs
 
-from runtime.settings import JournalSettings, matching, number, read_settings, setting
+from infra.runtime.settings import JournalSettings, matching, number, read_settings, setting
 
 REPLICAS_MAX: Final = 5
 """Largest number of copies that JetStream keeps of a stream."""

@@ -50,10 +50,10 @@ def open_accounts(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) 
 
     async def open_one(session: aiohttp.ClientSession, account_id: str) -> None:
         body = {"currency": CURRENCY, "overdraft_limit": OVERDRAFT_LIMIT}
-        async with session.put(f"/wallet/accounts/{account_id}", json=body) as answer:
-            if answer.status not in {200, 201}:
-                text = await answer.text()
-                raise BenchError(f"opening {account_id} gave {answer.status}: {text}")
+        async with session.put(f"/wallet/accounts/{account_id}", json=body) as response:
+            if response.status not in {200, 201}:
+                text = await response.text()
+                raise BenchError(f"opening {account_id} gave {response.status}: {text}")
 
     asyncio.run(_for_each(base_url, headers, ids, open_one))
 
@@ -77,8 +77,8 @@ def count_events(base_url: str, headers: Headers = NO_HEADERS) -> int:
 
     async def read(session: aiohttp.ClientSession, path: str) -> None:
         for _ in range(2):  # the first status may have been asked for before this call
-            async with session.get(path) as answer:
-                partitions = (await answer.json())["partitions"]
+            async with session.get(path) as response:
+                partitions = (await response.json())["partitions"]
         counts.extend(partition["writer"]["sequence"] for partition in partitions)
 
     asyncio.run(_for_each(base_url, headers, ["/wallet/status"], read))
@@ -89,10 +89,10 @@ def _read_balances(base_url: str, headers: Headers, ids: list[str]) -> list[Deci
     balances: list[Decimal] = []
 
     async def read_one(session: aiohttp.ClientSession, account_id: str) -> None:
-        async with session.get(f"/wallet/accounts/{account_id}") as answer:
-            if answer.status != 200:
-                raise BenchError(f"reading {account_id} gave {answer.status}")
-            balances.append(Decimal((await answer.json())["balance"]))
+        async with session.get(f"/wallet/accounts/{account_id}") as response:
+            if response.status != 200:
+                raise BenchError(f"reading {account_id} gave {response.status}")
+            balances.append(Decimal((await response.json())["balance"]))
 
     asyncio.run(_for_each(base_url, headers, ids, read_one))
     return balances

@@ -21,7 +21,7 @@ function init(args)
   end
   prefix = args[2] .. "-" .. thread_number .. "-"
   math.randomseed(tonumber(args[3]) + thread_number)
-  counter, refused, first_refusal = 0, 0, ""
+  counter, rejected, first_rejection = 0, 0, ""
   items = tonumber(args[5] or "1")
   distance = tonumber(args[6] or "0")
   local path = items > 1 and "/wallet/transfers" or "/wallet/transfer"
@@ -55,27 +55,27 @@ end
 
 local function is_complete(status, body)
   if items == 1 then return status == 201 end
-  return status == 200 and not body:find('"refused"', 1, true) and not body:find('"pending"', 1, true)
+  return status == 200 and not body:find('"rejected"', 1, true) and not body:find('"pending"', 1, true)
 end
 
 function response(status, headers, body)
   if not is_complete(status, body) then
-    refused = refused + 1
-    if refused == 1 then first_refusal = status .. " " .. body:sub(1, 500) end
+    rejected = rejected + 1
+    if rejected == 1 then first_rejection = status .. " " .. body:sub(1, 500) end
   end
 end
 
 -- One line that bench/loads/wrk.py reads; wrk's own report above it is for people.
 function done(summary, latency, requests)
-  local not_201, refusal = 0, ""
+  local not_201, rejection = 0, ""
   for _, thread in ipairs(threads) do
-    not_201 = not_201 + thread:get("refused")
-    if refusal == "" then refusal = thread:get("first_refusal") end
+    not_201 = not_201 + thread:get("rejected")
+    if rejection == "" then rejection = thread:get("first_rejection") end
   end
   local errors = summary.errors
   io.write(format("RESULT requests=%d duration_us=%d p50_us=%d p99_us=%d not_201=%d ",
     summary.requests, summary.duration, latency:percentile(50), latency:percentile(99), not_201))
   io.write(format("connect=%d read=%d write=%d timeout=%d\n",
     errors.connect, errors.read, errors.write, errors.timeout))
-  if refusal ~= "" then io.write("REFUSAL " .. refusal:gsub("%c", " ") .. "\n") end
+  if rejection ~= "" then io.write("REJECTION " .. rejection:gsub("%c", " ") .. "\n") end
 end

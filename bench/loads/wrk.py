@@ -17,7 +17,7 @@ from bench.settings import BenchError
 SCRIPT = Path(__file__).with_name("transfers.lua")
 REQUEST_TIMEOUT_SECONDS = 10
 _RESULT = re.compile(r"^RESULT (.+)$", re.MULTILINE)
-_REFUSAL = re.compile(r"^REFUSAL (.+)$", re.MULTILINE)
+_REJECTION = re.compile(r"^REJECTION (.+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class LoadResult:
     p50_us: int
     p99_us: int
     faults: int
-    first_refusal: str
+    first_rejection: str
     wrk_cpu_us: int
 
     @property
@@ -60,14 +60,14 @@ def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
         raise BenchError(f"wrk reported no result:\n{output}")
     pairs = (pair.partition("=") for pair in found[1].split())
     numbers = {name: int(number) for name, _, number in pairs}
-    refusal = _REFUSAL.search(output)
+    rejection = _REJECTION.search(output)
     return LoadResult(
         requests=numbers["requests"],
         seconds=numbers["duration_us"] / 1_000_000,
         p50_us=numbers["p50_us"],
         p99_us=numbers["p99_us"],
         faults=sum(numbers[name] for name in ("not_201", "connect", "read", "write", "timeout")),
-        first_refusal=refusal[1] if refusal else "",
+        first_rejection=rejection[1] if rejection else "",
         wrk_cpu_us=wrk_cpu_us,
     )
 
@@ -100,7 +100,7 @@ def run_wrk(
     )
 
 
-def run_lists(
+def run_batches(
     base_url: str,
     accounts: Path,
     *,
@@ -125,7 +125,7 @@ def run_lists(
         "seed": seed,
         "headers": json.dumps(dict(headers)),
     }
-    argv = [sys.executable, "-m", "bench.loads.lists", base_url, str(accounts)]
+    argv = [sys.executable, "-m", "bench.loads.batches", base_url, str(accounts)]
     return parse_wrk(*run_program([*argv, *(f"--{key}={it}" for key, it in options.items())]))
 
 

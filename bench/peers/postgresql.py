@@ -83,7 +83,7 @@ def postgresql_server(folder: Path, binaries: Path) -> Iterator[tuple[int, str]]
 
 
 def _server_user() -> str | None:
-    """Return the user for the server, because PostgreSQL refuses root."""
+    """Return the user for the server, because PostgreSQL rejects root."""
     if os.geteuid() != 0:
         return None
     names = {entry.pw_name for entry in pwd.getpwall()}
@@ -127,5 +127,5 @@ async def _create_schema(dsn: str) -> None:
 
 
 def _version(binaries: Path) -> str:
-    answer = subprocess.run([binaries / "postgres", "--version"], capture_output=True, check=True)
-    return answer.stdout.decode().strip()
+    response = subprocess.run([binaries / "postgres", "--version"], capture_output=True, check=True)
+    return response.stdout.decode().strip()

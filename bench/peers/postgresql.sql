@@ -47,7 +47,7 @@ BEGIN
 END $$;
 
 -- Returns the reason why a transfer could not be made.
-CREATE FUNCTION refusal(payer text, payee text, wanted_currency text)
+CREATE FUNCTION rejection(payer text, payee text, wanted_currency text)
 RETURNS text LANGUAGE sql STABLE AS $$
     SELECT CASE
                WHEN count(*) < 2 THEN 'account_not_found'
@@ -57,8 +57,8 @@ RETURNS text LANGUAGE sql STABLE AS $$
       FROM accounts WHERE account_id IN (payer, payee)
 $$;
 
--- Moves money once per (payer, transaction). `code` is 'completed', 'replayed' or a refusal.
--- A refusal raises inside, which undoes the inserted transfer, and is not remembered.
+-- Moves money once per (payer, transaction). `code` is 'completed', 'replayed' or a rejection.
+-- A rejection raises inside, which undoes the inserted transfer, and is not remembered.
 CREATE FUNCTION transfer(
     payer text, payee text, wanted_minor bigint, wanted_currency text, transaction text,
     OUT code text, OUT balance bigint, OUT seq bigint, OUT at timestamptz
@@ -92,7 +92,7 @@ BEGIN
         RETURNING balance_minor INTO balance;
     END IF;
     IF balance IS NULL OR payee_balance IS NULL THEN
-        RAISE EXCEPTION USING ERRCODE = 'WA001', MESSAGE = refusal(payer, payee, wanted_currency);
+        RAISE EXCEPTION USING ERRCODE = 'WA001', MESSAGE = rejection(payer, payee, wanted_currency);
     END IF;
     INSERT INTO entries (account_id, sequence, amount_minor, balance_minor)
     VALUES (payer, seq, -wanted_minor, balance), (payee, seq, wanted_minor, payee_balance);
@@ -103,7 +103,7 @@ END $$;
 --
 -- The order matters only for balances, so these are followed one by one, in arrays. All rows are
 -- read and written at once. An id that comes twice in one call gets the first code twice.
-CREATE FUNCTION transfer_many(
+CREATE FUNCTION transfer_batch(
     payers text[], payees text[], wanted_minor bigint[], currencies text[], transactions text[],
     OUT codes text[]
 ) LANGUAGE plpgsql AS $$

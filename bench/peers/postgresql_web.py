@@ -30,7 +30,7 @@ OPEN = """
     RETURNING currency = $2 AND overdraft_minor = $3
 """
 BALANCE = "SELECT currency, balance_minor FROM accounts WHERE account_id = $1"
-TRANSFER_MANY = "SELECT transfer_many($1, $2, $3, $4, $5)"
+TRANSFER_MANY = "SELECT transfer_batch($1, $2, $3, $4, $5)"
 QUERIES = (TRANSFER, TRANSFER_MANY, OPEN, BALANCE)
 
 
@@ -86,7 +86,7 @@ class Calls:
         self._idle.append(statements)
 
 
-class RefusedError(Exception):
+class RejectedError(Exception):
     """A request that is answered with a problem document."""
 
     def __init__(self, status: int, code: str) -> None:
@@ -96,11 +96,11 @@ class RefusedError(Exception):
 
 
 def minor_units(amount: str, currency: str) -> int:
-    """Turn "10.5" USD into 1050; refuse an unknown currency or more decimals than it has."""
+    """Turn "10.5" USD into 1050; reject an unknown currency or more decimals than it has."""
     decimals = DECIMALS.get(currency)
     whole, _, fraction = amount.partition(".")
     if decimals is None or len(fraction) > decimals:
-        raise RefusedError(400, "malformed")
+        raise RejectedError(400, "malformed")
     return int(whole + fraction.ljust(decimals, "0"))
 
 
@@ -114,7 +114,7 @@ def decimal_string(minor: int, currency: str) -> str:
     return f"{sign}{digits[:-decimals]}.{digits[-decimals:]}"
 
 
-def answer(status: int, document: dict[str, Any], headers: dict[str, str]) -> web.Response:
+def respond(status: int, document: dict[str, Any], headers: dict[str, str]) -> web.Response:
     headers["Content-Type"] = "application/json"
     return web.Response(
         body=orjson.dumps(document, option=orjson.OPT_UTC_Z), status=status, headers=headers
@@ -136,7 +136,7 @@ class Wallet:
         wanted = self._transfer.decode(await request.read())
         amount_minor = minor_units(wanted.amount, wanted.currency)
         if amount_minor == 0 or wanted.from_account_id == wanted.to_account_id:
-            raise RefusedError(422, "same_account" if amount_minor else "malformed")
+            raise RejectedError(422, "same_account" if amount_minor else "malformed")
         code, balance, sequence, at = await self._calls.row(
             TRANSFER,
             wanted.from_account_id,
@@ -150,7 +150,7 @@ class Wallet:
         if code == "replayed":
             headers["Idempotent-Replayed"] = "true"
         elif code != "completed":
-            raise RefusedError(422, code)
+            raise RejectedError(422, code)
         document = {
             "transaction_id": wanted.transaction_id,
             "from_account_id": wanted.from_account_id,
@@ -162,13 +162,13 @@ class Wallet:
             "sequence": sequence,
             "completed_at": at,
         }
-        return answer(201, document, headers)
+        return respond(201, document, headers)
 
-    async def transfer_many(self, request: web.Request) -> web.Response:
+    async def transfer_batch(self, request: web.Request) -> web.Response:
         wanted = self._transfers.decode(await request.read())
         amounts = [minor_units(each.amount, each.currency) for each in wanted]
         if 0 in amounts or any(each.from_account_id == each.to_account_id for each in wanted):
-            raise RefusedError(422, "malformed")
+            raise RejectedError(422, "malformed")
         columns = (
             [each.from_account_id for each in wanted],
             [each.to_account_id for each in wanted],
@@ -181,7 +181,7 @@ class Wallet:
         outcomes = [
             {"transaction_id": each.transaction_id, "status": code}
             if code == "completed"
-            else {"transaction_id": each.transaction_id, "status": "refused", "code": code}
+            else {"transaction_id": each.transaction_id, "status": "rejected", "code": code}
             for each, code in zip(wanted, codes, strict=True)
         ]
         return web.Response(body=orjson.dumps(outcomes), content_type="application/json")
@@ -192,17 +192,19 @@ class Wallet:
         limit_minor = minor_units(wanted.overdraft_limit, wanted.currency)
         (same,) = await self._calls.row(OPEN, account_id, wanted.currency, limit_minor)
         if not same:
-            raise RefusedError(409, "account_exists")
-        return answer(201, {"account_id": account_id, "currency": wanted.currency}, {})
+            raise RejectedError(409, "account_exists")
+        return respond(201, {"account_id": account_id, "currency": wanted.currency}, {})
 
     async def balance(self, request: web.Request) -> web.Response:
         account_id = request.match_info["account_id"]
         row = await self._calls.row(BALANCE, account_id)
         if row is None:
-            raise RefusedError(404, "account_not_found")
+            raise RejectedError(404, "account_not_found")
         currency, balance_minor = row
         balance = decimal_string(balance_minor, currency)
-        return answer(200, {"account_id": account_id, "currency": currency, "balance": balance}, {})
+        return respond(
+            200, {"account_id": account_id, "currency": currency, "balance": balance}, {}
+        )
 
 
 Handler = Callable[[web.Request], Awaitable[web.Response]]
@@ -219,8 +221,8 @@ def with_problems(handler: Handler) -> Handler:
             return await handler(request)
         except msgspec.DecodeError:  # also the parent of ValidationError
             return problem(400, "malformed")
-        except RefusedError as refused:
-            return problem(refused.status, refused.code)
+        except RejectedError as rejected:
+            return problem(rejected.status, rejected.code)
         except asyncpg.PostgresError as fault:
             if fault.sqlstate != "WA001":
                 raise
@@ -244,7 +246,7 @@ async def serve(dsn: str, port: int, connections: int) -> None:
     wallet = Wallet(calls)
     app = web.Application(client_max_size=4 * 1024 * 1024)
     app.router.add_post("/wallet/transfer", with_problems(wallet.transfer))
-    app.router.add_post("/wallet/transfers", with_problems(wallet.transfer_many))
+    app.router.add_post("/wallet/transfers", with_problems(wallet.transfer_batch))
     app.router.add_put("/wallet/accounts/{account_id}", with_problems(wallet.open_account))
     app.router.add_get("/wallet/accounts/{account_id}", with_problems(wallet.balance))
     runner = web.AppRunner(app, access_log=None)

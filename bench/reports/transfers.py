@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.reports.plot import Row, row_plot
-from bench.rig.measurement import ARROW_ITEMS, BULK_ITEMS, Measurement
+from bench.rig.measurement import ARROW_ITEMS, BATCH_ITEMS, Measurement
 from bench.settings import BenchError
 
 PEER = "postgresql peer"
@@ -158,7 +158,7 @@ def speed_plot(summaries: Sequence[Summary]) -> str:
     return row_plot(rows, ["PostgreSQL", "wallet"])
 
 
-def ways_plot(summaries: Sequence[Summary]) -> str:
+def protocols_plot(summaries: Sequence[Summary]) -> str:
     """Draw the speed of each subject for each number of connections."""
     rows = [
         Row(
@@ -175,9 +175,9 @@ def ways_plot(summaries: Sequence[Summary]) -> str:
 
 
 def _load_title(load: Summary) -> str:
-    lists = {BULK_ITEMS: "JSON lists", ARROW_ITEMS: "Arrow streams"}
-    if load.items in lists:
-        return f"{lists[load.items]} of {load.items:,}"
+    batches = {BATCH_ITEMS: "JSON lists", ARROW_ITEMS: "Arrow streams"}
+    if load.items in batches:
+        return f"{batches[load.items]} of {load.items:,}"
     return f"single requests, {load.connections} connections"
 
 

@@ -9,15 +9,15 @@ from functools import partial
 from pathlib import Path
 
 from bench.loads import accounts
-from bench.loads.wrk import LoadResult, run_lists, run_wrk
+from bench.loads.wrk import LoadResult, run_batches, run_wrk
 from bench.rig.cpu import group_times, machine_busy_us
 from bench.rig.monitor import settle
 from bench.rig.processes import Running
 from bench.settings import BenchError, Settings
 
 WARMUP_CONNECTIONS = 64
-BULK_CONNECTIONS = 8
-BULK_ITEMS = 1_000
+BATCH_CONNECTIONS = 8
+BATCH_ITEMS = 1_000
 """Transfers in a bulk request."""
 ARROW_CONNECTIONS = 2
 """The number that a client with a key may have."""
@@ -36,7 +36,7 @@ class Subject:
     name: str
     partitions: int
     start: Callable[[Path], AbstractContextManager[Running]]
-    lists: Collection[str] = ("JSON", "Arrow")
+    batches: Collection[str] = ("JSON", "Arrow")
     """Kinds of lists to load it with."""
     crosses: bool = False
     """Whether every transfer goes to another partition."""
@@ -89,9 +89,9 @@ def measure(
                 loads.run(f"c{connections}", connections, settings.seconds)
                 for connections in settings.connections
             ]
-            if "JSON" in subject.lists:
-                measured.append(loads.run("bulk", BULK_CONNECTIONS, settings.seconds, BULK_ITEMS))
-            if "Arrow" in subject.lists:
+            if "JSON" in subject.batches:
+                measured.append(loads.run("bulk", BATCH_CONNECTIONS, settings.seconds, BATCH_ITEMS))
+            if "Arrow" in subject.batches:
                 measured += loads.run_arrow(settings.seconds, settings.transfers)
         accounts.check_sum_is_zero(running.base_url, ids, running.headers)
         return measured
@@ -130,7 +130,7 @@ class _Loads:
         name = self._subject.name
         settle(self._running.monitor_url)  # the load before has left transfers under way
         alone = self._measure(
-            name, ARROW_CONNECTIONS, lambda: [self._counted_lists(seconds, transfers)]
+            name, ARROW_CONNECTIONS, lambda: [self._counted_batches(seconds, transfers)]
         )
         half = alone.transfers_per_second / 2
         mixed = [
@@ -145,7 +145,7 @@ class _Loads:
 
     def _mixed(self, seconds: int, turn: int, per_second: float) -> list[tuple[LoadResult, int]]:
         with ThreadPoolExecutor(1) as beside:
-            lists = beside.submit(self._lists, seconds, turn=turn, per_second=per_second)
+            batches = beside.submit(self._batches, seconds, turn=turn, per_second=per_second)
             single = run_wrk(
                 self._running.base_url,
                 self._path,
@@ -155,22 +155,22 @@ class _Loads:
                 seconds=seconds,
                 headers=self._running.headers,
             )
-            return [(single, 1), lists.result()]
+            return [(single, 1), batches.result()]
 
-    def _counted_lists(self, seconds: int, transfers: int) -> tuple[LoadResult, int]:
+    def _counted_batches(self, seconds: int, transfers: int) -> tuple[LoadResult, int]:
         """Load with Arrow lists, and check that each transfer is in a journal once."""
         url, headers = self._running.base_url, self._running.headers
         before = accounts.count_events(url, headers)
-        result, items = self._lists(seconds, transfers)
+        result, items = self._batches(seconds, transfers)
         recorded = accounts.count_events(url, headers) - before
         if recorded != result.requests * items and not result.faults:
             raise BenchError(f"{result.requests * items:,} transfers made {recorded:,} events")
         return result, items
 
-    def _lists(
+    def _batches(
         self, seconds: int, transfers: int = 0, *, turn: int = 0, per_second: float = 0
     ) -> tuple[LoadResult, int]:
-        result = run_lists(
+        result = run_batches(
             self._running.base_url,
             self._path,
             seed=(MIXED_TURNS + 1) * self._round + turn,
@@ -199,7 +199,7 @@ class _Loads:
             if result.faults or not result.requests:
                 raise BenchError(
                     f"{subject}, {connections} connections: {result.faults} of {result.requests}"
-                    f" requests failed; the first: {result.first_refusal!r}"
+                    f" requests failed; the first: {result.first_rejection!r}"
                 )
         (result, items), *others = results
         return Measurement(

@@ -40,6 +40,6 @@ def journal_frames(jsz: dict[str, Any]) -> int:
 def _ask(monitor_url: str) -> dict[str, Any]:
     """Ask the monitoring port, which costs the server no message."""
     opener = build_opener(ProxyHandler({}))
-    with opener.open(f"{monitor_url}/jsz?streams=1", timeout=5) as answer:
-        document: dict[str, Any] = json.load(answer)
+    with opener.open(f"{monitor_url}/jsz?streams=1", timeout=5) as response:
+        document: dict[str, Any] = json.load(response)
     return document

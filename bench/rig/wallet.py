@@ -87,6 +87,6 @@ def _nats_server_version(root: int) -> str:
     """Ask the very binary that runs below `root`."""
     for pid in pids_of("nats-server", root):
         binary = Path(f"/proc/{pid}/exe").readlink()
-        answer = subprocess.run([binary, "--version"], capture_output=True, check=True)
-        return answer.stdout.decode().strip()
+        response = subprocess.run([binary, "--version"], capture_output=True, check=True)
+        return response.stdout.decode().strip()
     return "unknown"

@@ -23,7 +23,7 @@ class Direction(IntEnum):
     """A hold was placed."""
     RELEASE = 4
     """A hold was released, and the posted balance stayed."""
-    TERMS = 5
+    SETTINGS = 5
     """The owner, the overdraft limit or the status changed. Ask a reader for the new terms."""
 
 

@@ -89,7 +89,7 @@ class Transfer(Exact, frozen=True, tag=2):
         return self.from_account_id
 
 
-class ClosePast(_OfAccount, frozen=True, tag=3):
+class CloseTimestamp(_OfAccount, frozen=True, tag=3):
     """Record the present time, so that no later event has an earlier one.
 
     Nothing else changes. The account may be any one of the partition.
@@ -104,7 +104,7 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
 
     known_sequence: int
     """Sequence of the account's opening or newest change, as the client knows it. The command is
-    refused if there was another change since."""
+    rejected if there was another change since."""
     owner: Owner | None
     overdraft_limit_minor: Limit | None
     status: AccountStatus | None
@@ -127,4 +127,4 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
 ClientCommand = OpenAccount | Transfer | ChangeAccount
 """Commands that clients ask for."""
 
-Command = ClientCommand | ClosePast
+Command = ClientCommand | CloseTimestamp

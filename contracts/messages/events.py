@@ -3,7 +3,7 @@
 Journals keep tags and the order of fields for ever: never reuse a tag, only append fields. Recorded
 journals of every format are replayed in `tests/journals`.
 
-Each command causes one event, whether it is accepted or refused. If there is no room for it, or
+Each command causes one event, whether it is accepted or rejected. If there is no room for it, or
 it is fenced off, it causes none, and the proxy sends it again. Commands are decided in order,
 except that one may wait for a locked account while others pass it. A repeated step causes no second
 event.
@@ -51,7 +51,7 @@ class AccountOpened(Exact, frozen=True, tag=1):
     """Name of the caller who may debit it; empty for none."""
 
 
-class AccountOpenRepeated(Exact, frozen=True, tag=2):
+class AccountOpenDeduplicated(Exact, frozen=True, tag=2):
     """An opening was repeated with the same content and gets the first answer."""
 
     account_id: str
@@ -59,7 +59,7 @@ class AccountOpenRepeated(Exact, frozen=True, tag=2):
 
 
 class AccountOpenRejected(Exact, frozen=True, tag=3):
-    """An opening was refused."""
+    """An opening was rejected."""
 
     account_id: str
     reason: Rejection
@@ -75,7 +75,7 @@ class AccountChanged(Exact, frozen=True, tag=13):
 
 
 class AccountChangeRejected(Exact, frozen=True, tag=14):
-    """A change of an account was refused."""
+    """A change of an account was rejected."""
 
     account_id: str
     reason: Rejection
@@ -88,7 +88,7 @@ class TransferCompleted(_OfTransfer, frozen=True, tag=4):
 
 
 class TransferRejected(_OfTransfer, frozen=True, tag=5):
-    """A transfer was refused; nothing moved."""
+    """A transfer was rejected; nothing moved."""
 
     reason: Rejection
     reference: str = ""
@@ -102,13 +102,13 @@ class TransferForbidden(Exact, frozen=True, tag=15):
     """
 
 
-class TransferRepeated(_Named, frozen=True, tag=6):
+class TransferDeduplicated(_Named, frozen=True, tag=6):
     """A transfer was repeated with the same content and gets the first answer."""
 
     first_sequence: int
 
 
-class PastClosed(Exact, frozen=True, tag=12):
+class TimestampClosed(Exact, frozen=True, tag=12):
     """The journal's time moved on. No later event has an earlier time.
 
     A proxy asks for this if a client wants a past balance and no event is later.
@@ -139,7 +139,7 @@ class TransferFinished(_Named, frozen=True, tag=9):
     """
 
     step: Step
-    """The step that ended it: a last step that was taken, or a first step that was refused."""
+    """The step that ended it: a last step that was taken, or a first step that was rejected."""
     reason: Rejection | None
 
 
@@ -158,8 +158,8 @@ class StepTaken(Exact, frozen=True, tag=10):
     reference: str = ""
 
 
-class StepRefused(Exact, frozen=True, tag=11):
-    """The payee's side refused its first step for ever. Nothing moved there."""
+class StepRejected(Exact, frozen=True, tag=11):
+    """The payee's side rejected its first step for ever. Nothing moved there."""
 
     step: Step
     from_account_id: str
@@ -181,8 +181,8 @@ class CoordinationBegun(_OfTransfer, frozen=True, tag=20):
     reference: str = ""
 
 
-class StepAnswerRecorded(_Named, frozen=True, tag=21):
-    """A step that the coordinator waited for was taken or refused."""
+class StepResponseRecorded(_Named, frozen=True, tag=21):
+    """A step that the coordinator waited for was taken or rejected."""
 
     step: Step
     reason: Rejection | None
@@ -195,21 +195,21 @@ class CoordinationTimedOut(_Named, frozen=True, tag=22):
 Event = (
     EpochOpened
     | AccountOpened
-    | AccountOpenRepeated
+    | AccountOpenDeduplicated
     | AccountOpenRejected
     | AccountChanged
     | AccountChangeRejected
     | TransferCompleted
     | TransferRejected
     | TransferForbidden
-    | TransferRepeated
+    | TransferDeduplicated
     | TransferStarted
     | TransferAwaited
     | TransferFinished
     | StepTaken
-    | StepRefused
-    | PastClosed
+    | StepRejected
+    | TimestampClosed
     | CoordinationBegun
-    | StepAnswerRecorded
+    | StepResponseRecorded
     | CoordinationTimedOut
 )

@@ -15,12 +15,12 @@ from msgspec import Meta, Struct
 
 from contracts import legacy_formats
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FRAME_BYTES_MAX, STEP_FRAME_STEPS_MAX
+from contracts.messages.batches import InvalidBatchError, Outcomes, TransferBatch, events_of
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id
 from contracts.messages.events import Event
 from contracts.messages.exact import Exact
-from contracts.messages.lists import NotAList, Outcomes, TransferList, events_of
-from contracts.messages.results import ListResult, Result
+from contracts.messages.results import BatchResult, Result
 from contracts.messages.steps import StepMessage
 
 HASH_BYTES: Final = 32
@@ -31,7 +31,7 @@ _COLUMNS: Final = b"\x02"
 """First byte of frames with transfers as columns."""
 
 
-class Undecodable(Exception):
+class FrameDecodeError(Exception):
     """The bytes are not a frame of the expected kind and version."""
 
 
@@ -45,7 +45,7 @@ class CommandFrame(Exact, frozen=True):
 
 
 class StepFrame(Exact, frozen=True):
-    """Steps from one writer to one party."""
+    """Steps from one writer to one partition."""
 
     sender_id: Id
     first_number: Annotated[int, Meta(ge=1, le=2**53)]
@@ -69,7 +69,7 @@ class Source(Exact, frozen=True):
 
 
 class EventFrame(Exact, frozen=True):
-    """Events of one party, chained to the previous frame by its hash."""
+    """Events of one partition, chained to the previous frame by its hash."""
 
     epoch: int
     first_sequence: int
@@ -105,7 +105,7 @@ class EventFrame(Exact, frozen=True):
         return [source.at_ms for source in self.sources]
 
 
-class DecidedList(Exact, frozen=True):
+class DecidedBatch(Exact, frozen=True):
     """The events of one list of transfers. `expanded` returns them as an ordinary frame."""
 
     epoch: int
@@ -115,7 +115,7 @@ class DecidedList(Exact, frozen=True):
     """Stream sequence of the list in the queue."""
     at_ms: int
     """Time of the decision, Unix ms."""
-    transfers: TransferList
+    transfers: TransferBatch
     outcomes: Outcomes
 
     @property
@@ -129,7 +129,7 @@ class DecidedList(Exact, frozen=True):
         return [self.at_ms]
 
     def expanded(self) -> EventFrame:
-        """Return the same events one by one. Raise NotAList."""
+        """Return the same events one by one. Raise InvalidBatchError."""
         asked, count = self.transfers, self.count
         return EventFrame(
             epoch=self.epoch,
@@ -152,7 +152,7 @@ class ResultFrame(Struct, frozen=True, array_like=True):
     is taken before the fsync."""
     pushed_at_us: int
     """Time at which the reader sent this frame, by its clock, Unix µs."""
-    lists: list[ListResult] = []
+    batches: list[BatchResult] = []
 
 
 _T = TypeVar("_T")
@@ -177,41 +177,41 @@ class _Codec(Generic[_T]):
     def decode(self, data: bytes) -> _T:
         """Return the frame. Raise Undecodable for another kind or encoding."""
         if data[:1] != self._encoding:
-            raise Undecodable(f"{self._kind.__name__}: its first byte is {data[:1]!r}")
+            raise FrameDecodeError(f"{self._kind.__name__}: its first byte is {data[:1]!r}")
         try:
             return self._decoder.decode(memoryview(data)[1:])
         except UNREADABLE as error:
-            raise Undecodable(f"{self._kind.__name__}: {error}") from error
+            raise FrameDecodeError(f"{self._kind.__name__}: {error}") from error
 
 
-class _DecidedListCodec(_Codec[DecidedList]):
-    def decode(self, data: bytes) -> DecidedList:
+class _DecidedListCodec(_Codec[DecidedBatch]):
+    def decode(self, data: bytes) -> DecidedBatch:
         """Return the frame, which may be of a legacy format. Raise Undecodable."""
         try:
             return super().decode(data)
-        except Undecodable:
+        except FrameDecodeError:
             with suppress(*UNREADABLE):
                 return super().decode(data[:1] + legacy_formats.join_account_ids(data[1:]))
             raise
 
 
 COMMAND_FRAME: Final = _Codec(CommandFrame)
-TRANSFER_LIST: Final = _Codec(TransferList, _COLUMNS)
+TRANSFER_BATCH: Final = _Codec(TransferBatch, _COLUMNS)
 STEP_FRAME: Final = _Codec(StepFrame)
 EVENT_FRAME: Final = _Codec(EventFrame)
-DECIDED_LIST: Final = _DecidedListCodec(DecidedList, _COLUMNS)
+DECIDED_BATCH: Final = _DecidedListCodec(DecidedBatch, _COLUMNS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)
 
 
-def decode_commands(data: bytes) -> CommandFrame | TransferList:
+def decode_commands(data: bytes) -> CommandFrame | TransferBatch:
     """Return a frame of commands in its own encoding. Raise Undecodable."""
-    return (TRANSFER_LIST if data[:1] == _COLUMNS else COMMAND_FRAME).decode(data)
+    return (TRANSFER_BATCH if data[:1] == _COLUMNS else COMMAND_FRAME).decode(data)
 
 
-def decode_events(data: bytes) -> EventFrame | DecidedList:
+def decode_events(data: bytes) -> EventFrame | DecidedBatch:
     """Return a frame of a journal in its own encoding. Raise Undecodable."""
-    return (DECIDED_LIST if data[:1] == _COLUMNS else EVENT_FRAME).decode(data)
+    return (DECIDED_BATCH if data[:1] == _COLUMNS else EVENT_FRAME).decode(data)
 
 
 def decode_event_frame(data: bytes) -> EventFrame:
@@ -219,8 +219,8 @@ def decode_event_frame(data: bytes) -> EventFrame:
     frame = decode_events(data)
     try:
         return frame if isinstance(frame, EventFrame) else frame.expanded()
-    except NotAList as error:
-        raise Undecodable(f"DecidedList: {error}") from error
+    except InvalidBatchError as error:
+        raise FrameDecodeError(f"DecidedBatch: {error}") from error
 
 
 class _Outline(Struct, frozen=True, array_like=True):

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from contracts.coordination import Coordination, Step
-from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_NAMES_MAX
+from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_KEYS_MAX
 from contracts.messages.changes import Change
 from contracts.messages.commands import AccountStatus
 from contracts.rejections import Rejection
@@ -127,7 +127,7 @@ class TransfersQuery(Struct, frozen=True, array_like=True, tag=8):
 class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
     """Ask for transfers that have an outcome, by their names."""
 
-    names: Annotated[list[tuple[str, str]], Meta(max_length=OUTCOMES_QUERY_NAMES_MAX)]
+    names: Annotated[list[tuple[str, str]], Meta(max_length=OUTCOMES_QUERY_KEYS_MAX)]
     """(from_account_id, transaction_id) of each."""
     min_sequence: int = 0
 
@@ -150,7 +150,7 @@ class Missing(IntEnum):
 
     ACCOUNT = 1
     TRANSFER = 2
-    MOMENT = 3
+    TIMESTAMP = 3
     """The account was not open yet at that moment."""
     SEQUENCE = 4
     """The reader did not reach the demanded sequence in time."""
@@ -170,7 +170,7 @@ class NotFound(Struct, frozen=True, array_like=True, tag=1):
     missing: Missing
 
 
-class AccountAnswer(Struct, frozen=True, array_like=True, tag=2):
+class AccountResponse(Struct, frozen=True, array_like=True, tag=2):
     """An account at a sequence."""
 
     partition: int
@@ -183,7 +183,7 @@ class AccountAnswer(Struct, frozen=True, array_like=True, tag=2):
     held_minor: int
     owner: str = ""
     status: AccountStatus = AccountStatus.OPEN
-    terms_sequence: int = 0
+    settings_sequence: int = 0
     """Sequence of the account's opening or newest change."""
 
 
@@ -201,7 +201,7 @@ class Entry(Struct, frozen=True, array_like=True):
     reference: str = ""
 
 
-class EntriesAnswer(Struct, frozen=True, array_like=True, tag=3):
+class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
     """A page of entries, newest first."""
 
     partition: int
@@ -213,7 +213,7 @@ class EntriesAnswer(Struct, frozen=True, array_like=True, tag=3):
 
 
 class StepRecord(Struct, frozen=True, array_like=True):
-    """A step that one side of a transfer took or refused."""
+    """A step that one side of a transfer took or rejected."""
 
     step: Step | None
     """The step; None for the start of the transfer, which with choreography is its debit."""
@@ -223,7 +223,7 @@ class StepRecord(Struct, frozen=True, array_like=True):
     reason: Rejection | None
 
 
-class TransferAnswer(Struct, frozen=True, array_like=True, tag=4):
+class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     """A transfer's recorded outcome, or its progress."""
 
     partition: int
@@ -251,7 +251,7 @@ class TransferAnswer(Struct, frozen=True, array_like=True, tag=4):
         return Rank(self.at_ms, self.partition, self.sequence)
 
 
-class CreditStepsAnswer(Struct, frozen=True, array_like=True, tag=5):
+class CreditStepsResponse(Struct, frozen=True, array_like=True, tag=5):
     """Steps of the payee's side, oldest first; none if the partition does not know the transfer."""
 
     partition: int
@@ -276,7 +276,7 @@ class UnfinishedTransfer(Struct, frozen=True, array_like=True):
     reference: str = ""
 
 
-class UnfinishedAnswer(Struct, frozen=True, array_like=True, tag=6):
+class UnfinishedResponse(Struct, frozen=True, array_like=True, tag=6):
     """The oldest unfinished transfers of a partition."""
 
     partition: int
@@ -306,7 +306,7 @@ class AccountChanges(Struct, frozen=True, array_like=True):
     """Whether the gap begins after an event that is not in this history."""
 
 
-class ChangesAnswer(Struct, frozen=True, array_like=True, tag=7):
+class ChangesResponse(Struct, frozen=True, array_like=True, tag=7):
     """The accounts of a `ChangesQuery` at one sequence, in the order of its gaps."""
 
     partition: int
@@ -320,40 +320,40 @@ class ChangesAnswer(Struct, frozen=True, array_like=True, tag=7):
     be open, and another reader may know it."""
 
 
-class AccountsAnswer(Struct, frozen=True, array_like=True, tag=9):
+class AccountsResponse(Struct, frozen=True, array_like=True, tag=9):
     """Accounts of a partition by their ids, and in that order."""
 
-    accounts: dict[str, AccountAnswer]
+    accounts: dict[str, AccountResponse]
     """Fewer than the limit if these are the last."""
 
 
-class TransfersAnswer(Struct, frozen=True, array_like=True, tag=10):
+class TransfersResponse(Struct, frozen=True, array_like=True, tag=10):
     """Transfers of a partition, newest first or in the order of the names in the query."""
 
-    transfers: list[TransferAnswer]
+    transfers: list[TransferResponse]
     """Fewer than the query's limit if these are the last. Names without an outcome are left out."""
 
 
-class TooBusy(Struct, frozen=True, array_like=True, tag=8):
-    """Refuse a query at once, because too many others wait for the reader's disk."""
+class Overloaded(Struct, frozen=True, array_like=True, tag=8):
+    """Reject a query at once, because too many others wait for the reader's disk."""
 
 
-Answer = (
+Response = (
     NotFound
-    | AccountAnswer
-    | EntriesAnswer
-    | TransferAnswer
-    | CreditStepsAnswer
-    | UnfinishedAnswer
-    | ChangesAnswer
-    | AccountsAnswer
-    | TransfersAnswer
-    | TooBusy
+    | AccountResponse
+    | EntriesResponse
+    | TransferResponse
+    | CreditStepsResponse
+    | UnfinishedResponse
+    | ChangesResponse
+    | AccountsResponse
+    | TransfersResponse
+    | Overloaded
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _QUERIES: Final[msgspec.msgpack.Decoder[Query]] = msgspec.msgpack.Decoder(Query)
-_ANSWERS: Final[msgspec.msgpack.Decoder[Answer]] = msgspec.msgpack.Decoder(Answer)
+_RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
 def encode_query(query: Query) -> bytes:
@@ -366,11 +366,11 @@ def decode_query(data: bytes) -> Query:
     return _QUERIES.decode(data)
 
 
-def encode_answer(answer: Answer) -> bytes:
+def encode_response(response: Response) -> bytes:
     """Return the bytes of a reader's reply."""
-    return _ENCODER.encode(answer)
+    return _ENCODER.encode(response)
 
 
-def decode_answer(data: bytes) -> Answer:
+def decode_response(data: bytes) -> Response:
     """Return the answer in a reply. Raise msgspec.DecodeError if there is none."""
-    return _ANSWERS.decode(data)
+    return _RESPONSES.decode(data)

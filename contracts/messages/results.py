@@ -11,24 +11,24 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
 
     request_number: int
     rejection: Rejection | None
-    """Reason for a refusal; None if the command was done."""
+    """Reason for a rejection; None if the command was done."""
     balance_minor: int
     """Posted balance of the payer (or opened account) just after the deciding event."""
     sequence: int
     """Sequence of the deciding event. A repeat names the first one."""
     at_ms: int
     """Time of the deciding event, Unix ms."""
-    repeated: bool
+    duplicate: bool
     """Whether an earlier request was the same. A repeated transfer has only the sequence, and
     the proxy asks for the outcome with an `OutcomesQuery`."""
     coordination: Coordination = Coordination.NONE
-    """The way that was used; NONE also for a transfer that one partition refused alone."""
+    """The way that was used; NONE also for a transfer that one partition rejected alone."""
     to_sequence: int = 0
     """Sequence of the event by which a payee in another partition got the amount. 0 if the reader
     does not know it."""
 
 
-class ListResult(Struct, frozen=True, array_like=True, omit_defaults=True):
+class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):
     """The outcomes of one list of transfers."""
 
     first_number: int
@@ -39,6 +39,6 @@ class ListResult(Struct, frozen=True, array_like=True, omit_defaults=True):
     """See `lists.Outcomes.replayed`."""
 
 
-def repeated_transfer(request_number: int, sequence: int) -> Result:
+def duplicate_transfer(request_number: int, sequence: int) -> Result:
     """Return the result of a repeated transfer: the sequence of its first outcome."""
-    return Result(request_number, None, 0, sequence, 0, repeated=True)
+    return Result(request_number, None, 0, sequence, 0, duplicate=True)

@@ -38,15 +38,15 @@ class WriterCoordinator(Struct, frozen=True):
 
 
 class WriterStatus(Struct, frozen=True, tag="writer"):
-    """A writer process, the parties that it leads, and those that it could lead at once."""
+    """A writer process, the partitions that it leads, and those that it could lead at once."""
 
     id: str
     partitions: list[WriterPartition]
     coordinators: list[WriterCoordinator]
     standing_by: list[int] = []
-    """Parties whose journals the writer has read to the end."""
-    refused: list[int] = []
-    """Parties that the writer can't lead until a person has acted. Its log says why."""
+    """Partitions whose journals the writer has read to the end."""
+    rejected: list[int] = []
+    """Partitions that the writer can't lead until a person has acted. Its log says why."""
     nats_faults: list[str] = []
     """Faults of NATS servers, each a sentence for an operator."""
     clock_fault: str = ""
@@ -86,9 +86,9 @@ class ProxyStatus(Struct, frozen=True, tag="proxy"):
 
     id: str
     completed: int
-    refused: int
+    rejected: int
     latency_counts: list[int]
-    """Number of answers in each class of latency (`proxy.answers.pace`)."""
+    """Number of answers in each class of latency (`proxy.responses.metrics`)."""
 
 
 ServiceStatus = WriterStatus | ReaderStatus | ProxyStatus

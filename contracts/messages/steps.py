@@ -1,4 +1,4 @@
-"""Messages between parties about transfers between partitions. Amounts are minor units.
+"""Messages between partitions about transfers between partitions. Amounts are minor units.
 
 Only writers may publish to the subjects of steps, because a forged credit would make money.
 """
@@ -22,7 +22,7 @@ class Coordinate(Exact, frozen=True, tag=1):
 
 
 class TakeStep(Exact, frozen=True, tag=2):
-    """Ask a party to take a step and to answer. May be sent any number of times."""
+    """Ask a partition to take a step and to answer. May be sent any number of times."""
 
     step: Step
     from_account_id: Id
@@ -31,14 +31,14 @@ class TakeStep(Exact, frozen=True, tag=2):
     currency: Currency
     transaction_id: Id
     reply_to: int
-    """Party that gets the answer."""
+    """Partition that gets the answer."""
     reason: Rejection | None = None
     """Reason for which the transfer is given up, in a step that undoes something."""
     reference: Reference = ""
 
 
-class StepAnswered(Exact, frozen=True, tag=3):
-    """Answer that a step was taken, now or earlier, or why it was refused."""
+class StepResponse(Exact, frozen=True, tag=3):
+    """Answer that a step was taken, now or earlier, or why it was rejected."""
 
     step: Step
     from_account_id: Id
@@ -47,10 +47,10 @@ class StepAnswered(Exact, frozen=True, tag=3):
 
 
 class Tick(Exact, frozen=True, tag=4):
-    """Tell a party that time has passed: it does what is due, and repeats unanswered steps."""
+    """Tell a partition that time has passed: it does what is due, and repeats unanswered steps."""
 
     epoch: int
     """Epoch in which the tick was sent. In a later one it is ignored."""
 
 
-StepMessage = Coordinate | TakeStep | StepAnswered | Tick
+StepMessage = Coordinate | TakeStep | StepResponse | Tick

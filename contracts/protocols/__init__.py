@@ -1,25 +1,27 @@
 """The ways to make a transfer between partitions all-or-nothing, each a table.
 
-`WAYS` has one table for each way. `MOVES` holds everything that their steps do to accounts.
+`PROTOCOLS` has one table for each way. `MOVES` holds everything that their steps do to accounts.
 Postings, partitions, the coordinator, backups and tests read the same tables.
 """
 
 from typing import Final
 
 from contracts.coordination import Coordination
-from contracts.protocols.lifecycle import FINAL, Moves, SideState
+from contracts.protocols.lifecycle import FINAL, LegState, Moves
 from contracts.protocols.saga import CHOREOGRAPHY, ORCHESTRATION
 from contracts.protocols.tcc import TCC
 from contracts.protocols.two_phase_commit import TWO_PHASE_COMMIT
 
-WAYS: Final = {
+PROTOCOLS: Final = {
     Coordination.CHOREOGRAPHY: CHOREOGRAPHY,
     Coordination.ORCHESTRATION: ORCHESTRATION,
     Coordination.TCC: TCC,
     Coordination.TWO_PHASE_COMMIT: TWO_PHASE_COMMIT,
 }
 
-MOVES: Final[Moves] = {at: move for way in WAYS.values() for at, move in way.moves.items()}
+MOVES: Final[Moves] = {
+    at: move for protocol in PROTOCOLS.values() for at, move in protocol.moves.items()
+}
 """All moves. Where two ways have the same state and step, they also have the same move."""
 
 TAKEN_BEFORE: Final = frozenset(
@@ -28,6 +30,6 @@ TAKEN_BEFORE: Final = frozenset(
 """(state of a side, step) of steps that led to this state: such a step is a repeat."""
 
 GIVING_UP: Final = frozenset(
-    step for (_, step), move in MOVES.items() if move.to is SideState.UNDONE
+    step for (_, step), move in MOVES.items() if move.to is LegState.UNDONE
 )
 """Steps that undo or prevent another step."""

@@ -15,7 +15,7 @@ from msgspec import Struct
 from contracts.coordination import Step
 
 
-class SideState(IntEnum):
+class LegState(IntEnum):
     """The state of one side of a transfer."""
 
     ABSENT = 0
@@ -38,24 +38,24 @@ class SideState(IntEnum):
     """The side gave up: nothing moved here, or it was moved back."""
 
 
-FINAL: Final = frozenset({SideState.DONE, SideState.UNDONE})
+FINAL: Final = frozenset({LegState.DONE, LegState.UNDONE})
 
 
 class Move(Struct, frozen=True):
     """The effect of a step: the next state, and changes of the account in units of the amount."""
 
-    to: SideState
+    to: LegState
     posted: int = 0
     held: int = 0
     incoming: int = 0
     """Room kept free below the largest balance."""
-    may_be_refused: bool = False
-    """The side checks its account first. Other steps are never refused."""
+    may_be_rejected: bool = False
+    """The side checks its account first. Other steps are never rejected."""
     receives: bool = False
     """The check is for room, not for funds."""
 
 
-Moves = Mapping[tuple[SideState, Step], Move]
+Moves = Mapping[tuple[LegState, Step], Move]
 """The move that a step makes from a state."""
 
 
@@ -66,9 +66,9 @@ class Stage(Struct, frozen=True):
     then: str
     """The next stage when all steps were taken."""
     otherwise: str | None = None
-    """The next stage as soon as one was refused. None: no step is ever refused."""
+    """The next stage as soon as one was rejected. None: no step is ever rejected."""
     times_out: bool = False
-    """Whether the next stage is `otherwise` too when PARTY_ANSWER_TICKS_MAX ticks passed."""
+    """Whether the next stage is `otherwise` too when STEP_RESPONSE_TICKS_MAX ticks passed."""
 
 
 FINISHED: Final = "finished"
@@ -83,13 +83,13 @@ class Phase(Struct, frozen=True, array_like=True):
     """Steps of this stage without an answer. None when the transfer is finished."""
 
 
-class Way(Struct, frozen=True):
+class Protocol(Struct, frozen=True):
     """One way of coordination."""
 
     start: Move
     """The effect of the start on the payer's side."""
     moves: Moves
-    asks: Mapping[SideState, Step] = {}
+    asks: Mapping[LegState, Step] = {}
     """State of the payer's side → the step that it asks of the payee's partition."""
     reactions: Mapping[tuple[Step, bool], Step] = {}
     """(asked step, whether it was taken) → the payer's own next step."""

@@ -12,24 +12,24 @@ payee's side commits first: when the client gets its answer, the payee has the m
 from typing import Final
 
 from contracts.coordination import Step
-from contracts.protocols.lifecycle import FINISHED, Move, SideState, Stage, Way
+from contracts.protocols.lifecycle import FINISHED, LegState, Move, Protocol, Stage
 
 _DEBIT: Final = (Step.PREPARE_DEBIT,)
 _CREDIT: Final = (Step.PREPARE_CREDIT,)
 
-TWO_PHASE_COMMIT: Final = Way(
-    start=Move(SideState.STARTED),
+TWO_PHASE_COMMIT: Final = Protocol(
+    start=Move(LegState.STARTED),
     moves={
-        (SideState.STARTED, Step.PREPARE_DEBIT): Move(SideState.LOCKED, may_be_refused=True),
-        (SideState.STARTED, Step.ABORT_DEBIT): Move(SideState.UNDONE),
-        (SideState.LOCKED, Step.COMMIT_DEBIT): Move(SideState.DONE, posted=-1),
-        (SideState.LOCKED, Step.ABORT_DEBIT): Move(SideState.UNDONE),
-        (SideState.ABSENT, Step.PREPARE_CREDIT): Move(
-            SideState.LOCKED, may_be_refused=True, receives=True
+        (LegState.STARTED, Step.PREPARE_DEBIT): Move(LegState.LOCKED, may_be_rejected=True),
+        (LegState.STARTED, Step.ABORT_DEBIT): Move(LegState.UNDONE),
+        (LegState.LOCKED, Step.COMMIT_DEBIT): Move(LegState.DONE, posted=-1),
+        (LegState.LOCKED, Step.ABORT_DEBIT): Move(LegState.UNDONE),
+        (LegState.ABSENT, Step.PREPARE_CREDIT): Move(
+            LegState.LOCKED, may_be_rejected=True, receives=True
         ),
-        (SideState.ABSENT, Step.ABORT_CREDIT): Move(SideState.UNDONE),
-        (SideState.LOCKED, Step.COMMIT_CREDIT): Move(SideState.DONE, posted=+1),
-        (SideState.LOCKED, Step.ABORT_CREDIT): Move(SideState.UNDONE),
+        (LegState.ABSENT, Step.ABORT_CREDIT): Move(LegState.UNDONE),
+        (LegState.LOCKED, Step.COMMIT_CREDIT): Move(LegState.DONE, posted=+1),
+        (LegState.LOCKED, Step.ABORT_CREDIT): Move(LegState.UNDONE),
     },
     first=("preparing_debit_first", "preparing_credit_first"),
     stages={

@@ -10,7 +10,7 @@ from ewallet.embedded.child import Child
 from ewallet.embedded.data_folder import lock_folder, open_data_folder
 from ewallet.nats.binary import check_version, find_nats_server
 from ewallet.nats.server import nats_program
-from runtime.settings import ServerSettings, read_settings
+from infra.runtime.settings import ServerSettings, read_settings
 
 
 @asynccontextmanager
@@ -22,8 +22,8 @@ async def server_on(
     check_version(binary)
     folder = open_data_folder(data_dir)
     lock = await lock_folder(folder)  # held until this process ends
-    may_shorten = bool(read_settings(ServerSettings, os.environ).archive)
-    program, _ = nats_program(binary, folder, lock, partitions, may_shorten=may_shorten)
+    may_truncate = bool(read_settings(ServerSettings, os.environ).archive)
+    program, _ = nats_program(binary, folder, lock, partitions, may_truncate=may_truncate)
     server = Child(program)
     running = asyncio.create_task(server.run())
     ready = asyncio.create_task(server.ready.wait())

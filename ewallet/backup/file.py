@@ -5,7 +5,7 @@ r"""The format of a backup file, which is written and read from front to back.
     32 bytes                 BLAKE2b-256 of everything before
 
 The first record is the header and the last one the end. Both are JSON, so that people can read
-them. All others are journal frames as they were stored, each after 2 bytes with its party. Every
+them. All others are journal frames as they were stored, each after 2 bytes with its partition. Every
 frame comes after the frames that caused it. Numbers are big-endian.
 """
 
@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from contracts.chain import Tip, Unchained, follow, genesis
-from contracts.parties import parties, party_name, party_title
+from contracts.partitions import all_partitions, partition_name, partition_title
 
 VERSION: Final = 1
 SEAL_BYTES: Final = 32
@@ -28,12 +28,12 @@ SEAL_BYTES: Final = 32
 _TITLE: Final = b"ewallet backup "
 _TITLE_BYTES_MAX: Final = len(_TITLE) + 8
 _RECORD: Final = struct.Struct(">IB")
-_PARTY: Final = struct.Struct(">H")
+_PARTITION: Final = struct.Struct(">H")
 _HEADER, _FRAME, _END = 1, 2, 3
 _READ_BYTES: Final = 1_024 * 1_024
 
 
-class NotABackup(Exception):
+class InvalidBackupError(Exception):
     """The file is no complete backup that this program can read. The message says why."""
 
 
@@ -63,7 +63,7 @@ class End(Struct, frozen=True):
     """A summary of the backup."""
 
     journals: dict[str, Reached]
-    """Name of a party → end of its journal."""
+    """Name of a partition → end of its journal."""
     unfinished: int
     """Transfers between partitions that were under way. They continue after a restore."""
 
@@ -78,9 +78,9 @@ class BackupWriter:
         self._write(b"%b%d\n" % (_TITLE, VERSION))
         self._record(_HEADER, msgspec.json.encode(header))
 
-    def add(self, party: int, data: bytes) -> None:
-        """Write the next frame of a party's journal."""
-        self._record(_FRAME, _PARTY.pack(party) + data)
+    def add(self, partition: int, data: bytes) -> None:
+        """Write the next frame of a partition's journal."""
+        self._record(_FRAME, _PARTITION.pack(partition) + data)
 
     def end(self, end: End) -> None:
         """Write the last record and the checksum."""
@@ -102,7 +102,7 @@ class Backup:
     """A backup file whose checksum is right, so it is as `ewallet backup` wrote it."""
 
     def __init__(self, path: Path) -> None:
-        """Read the file once. Raise NotABackup, OSError."""
+        """Read the file once. Raise InvalidBackupError, OSError."""
         self._path = path
         self.seal = _checked_seal(path)
         records = self._records()
@@ -112,30 +112,36 @@ class Backup:
         self.end = msgspec.json.decode(end, type=End)
 
     def frames(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (party, frame) in order."""
+        """Yield (partition, frame) in order."""
         for kind, body in self._records():
             if kind == _FRAME:
-                yield _PARTY.unpack_from(body)[0], body[_PARTY.size :]
+                yield _PARTITION.unpack_from(body)[0], body[_PARTITION.size :]
 
     def verify(self) -> None:
         """Check that each journal is one hash chain, from its start to the end record.
 
-        A backup holds only frames that count, so none may be skipped. Raise NotABackup or
-        MadeByAnotherVersion.
+        A backup holds only frames that count, so none may be skipped. Raise InvalidBackupError or
+        UnsupportedFormatError.
         """
-        tips = {party: genesis(party) for party in parties(self.header.partitions)}
+        tips = {
+            partition: genesis(partition) for partition in all_partitions(self.header.partitions)
+        }
         counts = Counter[int]()
-        for party, data in self.frames():
-            if party not in tips:
-                raise NotABackup(f"it has a frame of {party_title(party)}, which its wallet lacks")
-            link = follow(tips[party], data)
+        for partition, data in self.frames():
+            if partition not in tips:
+                raise InvalidBackupError(
+                    f"it has a frame of {partition_title(partition)}, which its wallet lacks"
+                )
+            link = follow(tips[partition], data)
             if isinstance(link, Unchained):
-                raise _broken(party, tips[party], f"the next frame {link.why}")
-            tips[party] = link.tip
-            counts[party] += 1
-        for party, tip in tips.items():
-            if Reached.of(tip, counts[party]) != self.end.journals.get(party_name(party)):
-                raise _broken(party, tip, "it does not lead to the end that the backup records")
+                raise _broken(partition, tips[partition], f"the next frame {link.why}")
+            tips[partition] = link.tip
+            counts[partition] += 1
+        for partition, tip in tips.items():
+            if Reached.of(tip, counts[partition]) != self.end.journals.get(
+                partition_name(partition)
+            ):
+                raise _broken(partition, tip, "it does not lead to the end that the backup records")
 
     def _records(self) -> Iterator[tuple[int, bytes]]:
         """Yield (kind, body)."""
@@ -147,14 +153,14 @@ class Backup:
                 yield kind, file.read(size)
 
 
-def _broken(party: int, tip: Tip, evidence: str) -> NotABackup:
-    return NotABackup(
-        f"the hash chain of {party_title(party)} is broken at sequence {tip.sequence}: {evidence}"
+def _broken(partition: int, tip: Tip, evidence: str) -> InvalidBackupError:
+    return InvalidBackupError(
+        f"the hash chain of {partition_title(partition)} is broken at sequence {tip.sequence}: {evidence}"
     )
 
 
 def _checked_seal(path: Path) -> bytes:
-    """Return the checksum at the end of a file. Raise NotABackup if it or the title is wrong."""
+    """Return the checksum at the end of a file. Raise InvalidBackupError if it or the title is wrong."""
     seal = blake2b(digest_size=SEAL_BYTES)
     left = path.stat().st_size - SEAL_BYTES
     with path.open("rb") as file:
@@ -168,7 +174,9 @@ def _checked_seal(path: Path) -> bytes:
             left -= len(data)
         found = file.read(SEAL_BYTES)
     if left or found != seal.digest():
-        raise NotABackup("its checksum does not match its content: it is damaged or cut off")
+        raise InvalidBackupError(
+            "its checksum does not match its content: it is damaged or cut off"
+        )
     return found
 
 
@@ -176,9 +184,9 @@ def _check_title(first: bytes) -> None:
     title, _, _ = first.partition(b"\n")
     version = title.removeprefix(_TITLE)
     if not title.startswith(_TITLE) or not version.isdigit():
-        raise NotABackup("it is no backup of a wallet")
+        raise InvalidBackupError("it is no backup of a wallet")
     if int(version) != VERSION:
-        raise NotABackup(
+        raise InvalidBackupError(
             f"it has the format version {int(version)}, and this program reads {VERSION}: use the"
             " version of ewallet that made it"
         )

@@ -28,9 +28,9 @@ def accounts() -> None:
 @click.option("--overdraft-limit", help="How far below zero it may go, such as 10.00.")
 @click.option("--owner", help="Name of the client that may pay from it. By default it is you.")
 @asks_wallet
-def open_account(wallet: Wallet, **terms: Any) -> None:
+def open_account(wallet: Wallet, **settings: Any) -> None:
     """Open the account ID. Doing it again changes nothing."""
-    wallet.show(lambda client: client.open_account(**terms), opened_text)
+    wallet.show(lambda client: client.open_account(**settings), opened_text)
 
 
 def opened_text(opened: AccountOpened) -> str:
@@ -64,10 +64,10 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
     help="A frozen account pays nothing, and a closed one also receives nothing.",
 )
 @asks_wallet
-def change_account(wallet: Wallet, **terms: Any) -> None:
+def change_account(wallet: Wallet, **settings: Any) -> None:
     """Change the account ID. Options that you leave out change nothing."""
     wallet.show(
-        lambda client: client.change_account(**terms),
+        lambda client: client.change_account(**settings),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
     )
 

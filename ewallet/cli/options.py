@@ -31,7 +31,7 @@ class IdentifierType(click.ParamType[str]):
 IDENTIFIER: Final = IdentifierType()
 
 COORDINATION: Final = click.Choice(
-    [name for way, name in COORDINATION_NAMES.items() if way is not Coordination.NONE],
+    [name for protocol, name in COORDINATION_NAMES.items() if protocol is not Coordination.NONE],
     case_sensitive=False,
 )
 """How a transfer between partitions is made all-or-nothing. Case does not matter, as in the API."""

@@ -15,7 +15,7 @@ from ewallet.cli.escaping import escape_text, json_line
 from ewallet.cli.options import Function, setting
 from ewallet_client import AsyncWalletClient, UnknownOutcomeError, WalletError
 
-Answer = TypeVar("Answer")
+Response = TypeVar("Response")
 
 EXIT_UNKNOWN_OUTCOME: Final = os.EX_TEMPFAIL
 """75: the change may have happened or not. Run the same command again to find out."""
@@ -34,15 +34,15 @@ class Wallet(Struct, frozen=True):
     options: Mapping[str, Any]
     """Arguments of AsyncWalletClient."""
 
-    def ask(self, question: Callable[[AsyncWalletClient], Awaitable[Answer]]) -> Answer:
+    def ask(self, query: Callable[[AsyncWalletClient], Awaitable[Response]]) -> Response:
         """Return the answer. A fault ends the command with a sentence.
 
         The exit code is 1, or EXIT_UNKNOWN_OUTCOME when a change may have happened.
         """
 
-        async def session() -> Answer:
+        async def session() -> Response:
             async with AsyncWalletClient(**self.options) as client:
-                return await question(client)
+                return await query(client)
 
         try:
             return asyncio.run(session())
@@ -53,12 +53,12 @@ class Wallet(Struct, frozen=True):
 
     def show(
         self,
-        question: Callable[[AsyncWalletClient], Awaitable[Answer]],
-        text_of: Callable[[Answer], str],
+        query: Callable[[AsyncWalletClient], Awaitable[Response]],
+        text_of: Callable[[Response], str],
     ) -> None:
         """Ask, and print the answer: its text, or the JSON document with --json."""
-        answer = self.ask(question)
-        click.echo(json_line(answer) if self.as_json else text_of(answer))
+        response = self.ask(query)
+        click.echo(json_line(response) if self.as_json else text_of(response))
 
 
 def _hint(error: BaseException | None) -> str:

@@ -105,7 +105,7 @@ class Report:
 
     def __init__(self, unit: str, size: int) -> None:
         self._unit = unit
-        self._counts = Counter(completed=0, refused=0, pending=0, unprocessed=size)
+        self._counts = Counter(completed=0, rejected=0, pending=0, unprocessed=size)
         self._replayed = Counter[str]()
         self._in_flight = 0
         self._problems: list[dict[str, Any]] = []
@@ -113,7 +113,9 @@ class Report:
     @property
     def exit_code(self) -> int:
         """0 if every transfer completed, 1 after a rejection, 75 if an outcome is unknown."""
-        return EXIT_UNKNOWN_OUTCOME if self._counts["pending"] else int(self._counts["refused"] > 0)
+        return (
+            EXIT_UNKNOWN_OUTCOME if self._counts["pending"] else int(self._counts["rejected"] > 0)
+        )
 
     def sending(self, count: int) -> None:
         """Note that transfers are about to be sent."""
@@ -176,7 +178,7 @@ def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
             numbers, transfers = iter(batch.numbers), _payload(batch)
             report.sending(len(batch.numbers))
             try:
-                async for outcome in client.transfer_many(transfers, coordination=coordination):
+                async for outcome in client.transfer_batch(transfers, coordination=coordination):
                     report.add(next(numbers), outcome)
             except RejectedError:
                 report.request_rejected()

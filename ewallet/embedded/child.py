@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Final
 
 from ewallet.embedded.data_folder import PRIVATE_FILE, rotate_log
-from ewallet.embedded.tether import die_with
-from runtime.process import Unfit
-from runtime.waiting import first_of
+from ewallet.embedded.parent_death import die_with
+from infra.runtime.process import FatalError
+from infra.runtime.waiting import first_of
 
 EARLY_DEATH_S: Final = 1.0
 """A child that ends sooner than this is restarted after a pause of the same length."""
@@ -121,7 +121,7 @@ class Child:
                 preexec_fn=die_with(os.getpid()),
             )
         except OSError as fault:
-            raise Unfit(
+            raise FatalError(
                 f"{program.name} cannot be started: {program.arguments[0]}: {fault.strerror}"
             ) from fault
         finally:
@@ -152,9 +152,9 @@ class Child:
         """Log a fault. Raise Unfit if a restart can't help."""
         program = self.program
         if code == os.EX_CONFIG:
-            raise Unfit(f"{program.name} refuses to run: {self._last_sentence()}")
+            raise FatalError(f"{program.name} refuses to run: {self._last_sentence()}")
         if program.essential and not self.ready.is_set():
-            raise Unfit(
+            raise FatalError(
                 f"{program.name} {exit_reason(code)} before it was ready: {self._last_sentence()}"
             )
         _LOG.warning(

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX
-from history.checked_file import new_file
-from runtime.process import Unfit
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import new_file
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
 PREDECESSOR_GRACE_S = 5.0
@@ -55,7 +55,7 @@ def open_data_folder(path: Path) -> DataFolder:
         (root / "logs").mkdir(mode=PRIVATE_FOLDER, parents=True, exist_ok=True)
         root.chmod(PRIVATE_FOLDER)
     except OSError as fault:
-        raise Unfit(
+        raise FatalError(
             f"The data folder {root} cannot be made or written: {fault.strerror}"
         ) from fault
     return DataFolder(root)
@@ -75,7 +75,7 @@ async def lock_folder(folder: DataFolder) -> int:
     except TimeoutError:
         holder = os.read(descriptor, 32).decode("ascii", "replace").strip()
         os.close(descriptor)
-        raise Unfit(
+        raise FatalError(
             f"Another `ewallet up` (process {holder or 'unknown'}) or its nats-server runs on the"
             f" data folder {folder.root}: stop it first, or give this one its own folder with"
             " --data-dir or EWALLET_DATA_DIR"

@@ -18,7 +18,7 @@ Stages = Sequence[Sequence[Child]]
 
 
 @dataclass(frozen=True)
-class Crew:
+class ProcessGroup:
     """The children of one wallet, and the tasks of those that were started."""
 
     start_order: Stages
@@ -26,7 +26,9 @@ class Crew:
     tasks: dict[Child, asyncio.Task[None]] = field(default_factory=dict)
 
 
-async def supervise(crew: Crew, stop: asyncio.Event, when_ready: Callable[[], None]) -> bool:
+async def supervise(
+    group: ProcessGroup, stop: asyncio.Event, when_ready: Callable[[], None]
+) -> bool:
     """Run the children until `stop` is set. Return False if one had to be killed.
 
     Call `when_ready` once all are ready. If a child refuses to run, stop the others and raise
@@ -34,25 +36,25 @@ async def supervise(crew: Crew, stop: asyncio.Event, when_ready: Callable[[], No
     """
     asked = asyncio.create_task(stop.wait())
     try:
-        if await _start(crew, asked):
+        if await _start(group, asked):
             when_ready()
-            await asyncio.wait({asked, *crew.tasks.values()}, return_when="FIRST_COMPLETED")
+            await asyncio.wait({asked, *group.tasks.values()}, return_when="FIRST_COMPLETED")
     finally:
         asked.cancel()
-        await _stop(crew)
-    faults = [fault for task in crew.tasks.values() if (fault := task.exception())]
+        await _stop(group)
+    faults = [fault for task in group.tasks.values() if (fault := task.exception())]
     if faults:
         raise faults[0]
-    return all(child.stopped_cleanly for child in crew.tasks)
+    return all(child.stopped_cleanly for child in group.tasks)
 
 
-async def _start(crew: Crew, asked: asyncio.Task[bool]) -> bool:
-    """Start stage by stage. Return False if a child refuses, or a stop is requested meanwhile."""
-    for stage in crew.start_order:
-        crew.tasks.update({child: asyncio.create_task(child.run()) for child in stage})
+async def _start(group: ProcessGroup, asked: asyncio.Task[bool]) -> bool:
+    """Start stage by stage. Return False if a child rejects, or a stop is requested meanwhile."""
+    for stage in group.start_order:
+        group.tasks.update({child: asyncio.create_task(child.run()) for child in stage})
         ready = asyncio.create_task(_all_ready(stage))
         try:
-            await asyncio.wait({ready, asked, *crew.tasks.values()}, return_when="FIRST_COMPLETED")
+            await asyncio.wait({ready, asked, *group.tasks.values()}, return_when="FIRST_COMPLETED")
             if not ready.done():
                 return False
         finally:
@@ -65,9 +67,9 @@ async def _all_ready(stage: Sequence[Child]) -> None:
         await child.ready.wait()
 
 
-async def _stop(crew: Crew) -> None:
-    for stage in crew.stop_order:
-        tasks = [crew.tasks[child] for child in stage if child in crew.tasks]
+async def _stop(group: ProcessGroup) -> None:
+    for stage in group.stop_order:
+        tasks = [group.tasks[child] for child in stage if child in group.tasks]
         for child in stage:
             child.stop()
         if tasks:

@@ -20,15 +20,15 @@ import uvloop
 
 from ewallet.embedded.child import Child, Program
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
-from ewallet.embedded.listening import http_url, reserve_http_port
-from ewallet.embedded.supervisor import Crew, supervise
+from ewallet.embedded.ports import http_url, reserve_http_port
+from ewallet.embedded.supervisor import ProcessGroup, supervise
 from ewallet.nats.binary import check_version, find_nats_server
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
+from infra.runtime.process import FatalError
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.http.certificate import read_certificate
-from runtime.process import Unfit
 
 _LOG = logging.getLogger("ewallet")
 
@@ -81,8 +81,8 @@ def run_up(settings: UpSettings) -> int:
     os.umask(0o077)  # only their owner can read the files of this process and its children
     try:
         return 0 if uvloop.run(_run(settings)) else 1
-    except Unfit as refusal:
-        click.echo(f"ewallet: {refusal}", err=True)
+    except FatalError as rejection:
+        click.echo(f"ewallet: {rejection}", err=True)
         return os.EX_CONFIG
 
 
@@ -95,13 +95,13 @@ async def _run(settings: UpSettings) -> bool:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
         plan = await _settle(settings)
-        crew = _crew(plan)
+        group = _group(plan)
     except OSError as fault:
-        raise Unfit(
+        raise FatalError(
             f"The data folder {settings.data_dir.absolute()} can't be used: {fault}. Make room, or "
             "let it and all files in it belong to the user who runs this."
         ) from fault
-    return await supervise(crew, stop, lambda: _announce(plan, crew))
+    return await supervise(group, stop, lambda: _announce(plan, group))
 
 
 async def _settle(settings: UpSettings) -> Plan:
@@ -116,8 +116,8 @@ async def _settle(settings: UpSettings) -> Plan:
     lock = await lock_folder(folder)  # held until this process ends
     http_port = reserve_http_port(proxy.host, settings.http_port)
     partitions = settings.partitions or folder.partitions or 1
-    may_shorten = bool(proxy.archive)
-    server, nats = nats_program(binary, folder, lock, partitions, may_shorten=may_shorten)
+    may_truncate = bool(proxy.archive)
+    server, nats = nats_program(binary, folder, lock, partitions, may_truncate=may_truncate)
     return Plan(
         settings=settings,
         proxy=proxy,
@@ -131,7 +131,7 @@ async def _settle(settings: UpSettings) -> Plan:
     )
 
 
-def _crew(plan: Plan) -> Crew:
+def _group(plan: Plan) -> ProcessGroup:
     server = Child(plan.server)
     settings = plan.settings
     names = ["writer", *(f"writer-{number}" for number in range(2, settings.writers + 1))]
@@ -141,7 +141,7 @@ def _crew(plan: Plan) -> Crew:
         Child(_service(plan, Role.PROXY, f"proxy-{number}"))
         for number in range(1, settings.proxies + 1)
     ]
-    return Crew(
+    return ProcessGroup(
         start_order=[[server], [*writers, reader, *proxies]],
         # Senders stop before receivers, so that all requests under way are finished.
         stop_order=[proxies, writers, [reader], [server]],
@@ -177,7 +177,7 @@ async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
     return False
 
 
-def _announce(plan: Plan, crew: Crew) -> None:
+def _announce(plan: Plan, group: ProcessGroup) -> None:
     """Print all addresses and paths, and last the line `ready`.
 
     The terminal may be closed by now, as after `nohup`.
@@ -190,7 +190,7 @@ def _announce(plan: Plan, crew: Crew) -> None:
         ("partitions", str(plan.partitions)),
         ("NATS", f"127.0.0.1:{plan.nats.port}, monitoring {plan.nats.monitor_url}"),
         ("NATS server", f"{plan.nats_binary} {plan.nats_version}"),
-        *((child.program.name, _process_and_log(child)) for child in crew.tasks),
+        *((child.program.name, _process_and_log(child)) for child in group.tasks),
     ]
     with suppress(OSError):
         for title, text in rows:

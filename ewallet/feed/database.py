@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import duckdb
 
-from broker.port import Broker
-from ewallet.feed.reading import Cursor, HistoryReplacedError, write_lines
+from ewallet.feed.consumer import Cursor, HistoryReplacedError, write_lines
 from ewallet.feed.tables import EVENTS, LAST_EVENTS, VIEWS
-from runtime.process import Unfit
+from infra.broker.port import Broker
+from infra.runtime.process import FatalError
 
 PIECE_BYTES: Final = 128 * 1024 * 1024
 """Lines that are stored in one transaction. A killed catch-up has to read these again.
@@ -26,7 +26,7 @@ Pieces of a quarter cost DuckDB half as much again, because it compresses 122,88
 MEMORY_MAX: Final = "1GB"
 """Larger questions use the disk, because the wallet may need the rest of the memory."""
 
-DatabaseFault = duckdb.Error
+DatabaseError = duckdb.Error
 """Any error of DuckDB. Its text is for users."""
 
 
@@ -36,7 +36,7 @@ async def catch_up(
     """Add the events that a file lacks, and make the file if it is missing.
 
     `data_dir` holds the journals' high-water marks. Raise Unfit if the file is the copy of another
-    history, BlockingIOError if it is in use, BrokerFault, or DatabaseFault.
+    history, BlockingIOError if it is in use, BrokerError, or DatabaseError.
     """
     with _open(path) as database, ThreadPoolExecutor(1) as thread:
         database.execute(EVENTS)
@@ -48,7 +48,7 @@ async def catch_up(
             )
             await copy.finish()
         except HistoryReplacedError as fault:
-            raise Unfit(
+            raise FatalError(
                 f"{fault} Delete {path} to make it again, or name another file with --database."
             ) from fault
         database.execute(VIEWS)
@@ -101,10 +101,10 @@ class _Copy:
             lines.insert_into("events")
 
 
-def answer(path: Path, query: str) -> Iterator[tuple[Any, ...]]:
+def respond(path: Path, query: str) -> Iterator[tuple[Any, ...]]:
     """Yield the names of the columns, and then the rows. The file can't be changed.
 
-    Raise DatabaseFault.
+    Raise DatabaseError.
     """
     with _open(path, read_only=True) as database:
         database.execute("SET TimeZone = 'UTC'")

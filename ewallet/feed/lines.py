@@ -24,9 +24,9 @@ from contracts.messages.frames import EventFrame
 from contracts.money import format_amount
 from contracts.postings import posted_by
 from contracts.rejections import NOT_REMEMBERED
-from proxy.answers.representations import TransferTerms
 from proxy.problems import BY_REJECTION
 from proxy.requests.instants import format_instant
+from proxy.responses.representations import TransferFields
 
 Fields = dict[str, object]
 
@@ -80,19 +80,23 @@ def _account_changed(event: AccountChanged) -> Fields:
 
 
 def _transfer_completed(event: TransferCompleted) -> Fields:
-    return {"type": "transfer_completed", **_terms(event)}
+    return {"type": "transfer_completed", **_settings(event)}
 
 
 def _transfer_rejected(event: TransferRejected) -> Fields | None:
     """Leave out what did not use up the transaction id: it may name another transfer."""
     if event.reason in NOT_REMEMBERED:
         return None
-    return {"type": "transfer_rejected", **_terms(event), "code": BY_REJECTION[event.reason].code}
+    return {
+        "type": "transfer_rejected",
+        **_settings(event),
+        "code": BY_REJECTION[event.reason].code,
+    }
 
 
 def _transfer_started(event: TransferStarted) -> Fields:
     coordination = COORDINATION_NAMES[event.coordination]
-    return {"type": "transfer_started", **_terms(event), "coordination": coordination}
+    return {"type": "transfer_started", **_settings(event), "coordination": coordination}
 
 
 def _transfer_finished(event: TransferFinished) -> Fields:
@@ -117,12 +121,12 @@ def _step_taken(event: StepTaken) -> Fields | None:
     if not posted:
         return None
     kind = "transfer_completed" if posted > 0 else "transfer_debited"
-    return {"type": kind, **_terms(event), "step": event.step.name.lower()}
+    return {"type": kind, **_settings(event), "step": event.step.name.lower()}
 
 
-def _terms(
+def _settings(
     event: TransferCompleted | TransferRejected | TransferStarted | StepTaken,
-) -> TransferTerms:
+) -> TransferFields:
     return {
         "transaction_id": event.transaction_id,
         "from_account_id": event.from_account_id,

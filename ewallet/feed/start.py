@@ -9,10 +9,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from broker.port import Broker, BrokerFault, JournalShortened, StoredMessage
 from contracts.chain import Chained, Tip, follow, genesis, tip_after
-from contracts.messages.frames import DecidedList, EventFrame, Undecodable, decode_events
+from contracts.messages.frames import DecidedBatch, EventFrame, FrameDecodeError, decode_events
 from contracts.subjects import journal_stream
+from infra.broker.port import Broker, BrokerError, JournalTruncatedError, StoredMessage
 
 WINDOW: Final = 32
 """Number of messages that show which frames count."""
@@ -31,20 +31,20 @@ async def find_start(broker: Broker, partition: int, after: float, end: int) -> 
     """Return a place from which all events after the sequence `after` can be read.
 
     `end` is the stream sequence of the journal's last message. The place is close to the event, or
-    in rare doubt the journal's start. Raise BrokerFault.
+    in rare doubt the journal's start. Raise BrokerError.
     """
     stream = journal_stream(partition)
 
     async def stored(place: int) -> StoredMessage:
         message = await broker.stored_message(stream, place)
         if message is None:
-            raise BrokerFault(f"Message {place} of {stream} can't be read now. Try again")
+            raise BrokerError(f"Message {place} of {stream} can't be read now. Try again")
         return message
 
     async def is_before(place: int) -> bool:
         try:
             frame = _frame(await stored(place))
-        except JournalShortened:  # without the archive, only what NATS has can be read
+        except JournalTruncatedError:  # without the archive, only what NATS has can be read
             return True
         return frame is not None and frame.first_sequence <= after
 
@@ -84,8 +84,8 @@ def _successors(tip: Tip, messages: Sequence[StoredMessage]) -> int:
     return count
 
 
-def _frame(message: StoredMessage) -> EventFrame | DecidedList | None:
+def _frame(message: StoredMessage) -> EventFrame | DecidedBatch | None:
     try:
         return decode_events(message.data)
-    except Undecodable:
+    except FrameDecodeError:
         return None

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from contracts.subjects import (
-    ASKERS_INBOXES,
     LEADER_ELECTED,
+    REQUESTERS_INBOXES,
     consumer_subject,
     status_subject,
 )
@@ -17,7 +17,7 @@ from ewallet.nats.permissions import ASKED, Role
 
 WALLET: Final = "WALLET"
 """Also the folder of the streams in a server's store."""
-ASKERS: Final = "ASKERS"
+REQUESTERS: Final = "ASKERS"
 """The account of readers and proxies. It has no streams: they ask those of the other account."""
 
 _COMMANDS: Final = "wallet.cmd.*"
@@ -28,7 +28,7 @@ _REQUESTS: Final = {
 }
 """Requests to JetStream, and their subjects in a mapping. Each user may send only some of them."""
 _TO_WALLET: Final = (consumer_subject("*"), "$JS.FC.>", status_subject(Role.WRITER.value))
-_TO_ASKERS: Final = (*(f"{inbox}>" for inbox in ASKERS_INBOXES), f"{LEADER_ELECTED}.*")
+_TO_REQUESTERS: Final = (*(f"{inbox}>" for inbox in REQUESTERS_INBOXES), f"{LEADER_ELECTED}.*")
 
 
 def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:
@@ -44,11 +44,11 @@ def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:
             "exports": [
                 {"service": _COMMANDS},
                 *({"service": f"$JS.API.{request}"} for request in _REQUESTS),
-                *({"stream": subject} for subject in _TO_ASKERS),
+                *({"stream": subject} for subject in _TO_REQUESTERS),
             ],
-            "imports": [_imported("stream", ASKERS, subject) for subject in _TO_WALLET],
+            "imports": [_imported("stream", REQUESTERS, subject) for subject in _TO_WALLET],
         },
-        ASKERS: {
+        REQUESTERS: {
             "users": [users[Role.READER], users[Role.PROXY]],
             "exports": [{"stream": subject} for subject in _TO_WALLET],
             "imports": [
@@ -57,7 +57,7 @@ def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:
                     _imported("service", WALLET, f"$JS.API.{request}") | {"to": f"{ASKED}{mapped}"}
                     for request, mapped in _REQUESTS.items()
                 ),
-                *(_imported("stream", WALLET, subject) for subject in _TO_ASKERS),
+                *(_imported("stream", WALLET, subject) for subject in _TO_REQUESTERS),
             ],
             "mappings": {
                 **{f"$JS.API.{each}": f"{ASKED}{mapped}" for each, mapped in _REQUESTS.items()},

@@ -13,9 +13,9 @@ from enum import Enum
 from typing import Final
 
 from contracts import subjects
-from contracts.parties import parties
+from contracts.partitions import all_partitions
 
-_ANSWERS: Final = tuple(f"{inbox}>" for inbox in subjects.ASKERS_INBOXES)
+_RESPONSES: Final = tuple(f"{inbox}>" for inbox in subjects.REQUESTERS_INBOXES)
 """The subjects for answers. NATS's `allow_responses` would allow a role to write anywhere: it could
 send itself a message with any reply subject."""
 
@@ -52,45 +52,48 @@ class Permissions:
 
 
 def permissions_of_roles(
-    partition_count: int, *, may_shorten: bool = False
+    partition_count: int, *, may_truncate: bool = False
 ) -> Mapping[Role, Permissions]:
     """Return the permissions of each role in a wallet with this number of partitions.
 
-    With `may_shorten`, writers may delete the old messages of journals.
+    With `may_truncate`, writers may delete the old messages of journals.
     """
     partitions = range(partition_count)
     return {
-        Role.WRITER: _writer(partitions, may_shorten=may_shorten),
+        Role.WRITER: _writer(partitions, may_truncate=may_truncate),
         Role.READER: _reader(partitions),
         Role.PROXY: _proxy(partitions),
     }
 
 
-def _writer(partitions: Sequence[int], *, may_shorten: bool) -> Permissions:
-    """Return the permissions of a writer, which may lead any party.
+def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
+    """Return the permissions of a writer, which may lead any partition.
 
     Only writers may send steps, because a forged credit would create money.
     """
-    all_parties = parties(len(partitions))
-    shortened = all_parties if may_shorten else ()
+    led = all_partitions(len(partitions))
+    truncated = led if may_truncate else ()
     streams = [
         stream
-        for party in all_parties
-        for stream in (subjects.journal_stream(party), subjects.queue_stream(party))
+        for partition in led
+        for stream in (subjects.journal_stream(partition), subjects.queue_stream(partition))
     ]
     buckets = (subjects.WALLET_STREAM, subjects.LEASES_STREAM)
     return Permissions(
         publish=(
-            *(subjects.journal_subject(party) for party in all_parties),
-            *(subjects.step_subject(party) for party in all_parties),
+            *(subjects.journal_subject(partition) for partition in led),
+            *(subjects.step_subject(partition) for partition in led),
             *(f"$JS.API.STREAM.CREATE.{stream}" for stream in (*streams, *buckets)),
-            *_following((*streams, subjects.LEASES_STREAM)),
-            *(f"$JS.API.STREAM.PURGE.{subjects.journal_stream(party)}" for party in shortened),
+            *_consumer((*streams, subjects.LEASES_STREAM)),
+            *(
+                f"$JS.API.STREAM.PURGE.{subjects.journal_stream(partition)}"
+                for partition in truncated
+            ),
             f"$JS.API.{_READ_WALLET}",
             subjects.SLOT_MAP_SUBJECT,
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password
             subjects.LEASES_SUBJECTS,
-            *_ANSWERS,
+            *_RESPONSES,
         ),
         subscribe=(
             _inbox(Role.WRITER),
@@ -151,7 +154,7 @@ def _inbox(role: Role) -> str:
     return f"{subjects.inbox_prefix(role.value)}.>"
 
 
-def _following(streams: Iterable[str]) -> Iterator[str]:
+def _consumer(streams: Iterable[str]) -> Iterator[str]:
     """Yield the subjects for reading streams, with consumers and by sequence."""
     yield "$JS.API.INFO"
     yield "$JS.API.STREAM.INFO.*"  # any: a writer also checks that there are not too many

@@ -9,7 +9,7 @@ from typing import Final
 
 from ewallet.embedded.child import Program
 from ewallet.embedded.data_folder import DataFolder, write_private
-from ewallet.embedded.listening import free_loopback_ports
+from ewallet.embedded.ports import free_loopback_ports
 from ewallet.nats.configuration import HOST, NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
 
@@ -29,14 +29,14 @@ def new_nats_settings(folder: DataFolder) -> NatsSettings:
 
 
 def nats_program(
-    binary: Path, folder: DataFolder, lock: int, partitions: int, *, may_shorten: bool
+    binary: Path, folder: DataFolder, lock: int, partitions: int, *, may_truncate: bool
 ) -> tuple[Program, NatsSettings]:
     """Write a new configuration, and return the program with its settings.
 
     The server inherits `lock`, the descriptor that `lock_folder` returned.
     """
     settings = new_nats_settings(folder)
-    permissions = permissions_of_roles(partitions, may_shorten=may_shorten)
+    permissions = permissions_of_roles(partitions, may_truncate=may_truncate)
     write_private(folder.nats_configuration, render(settings, permissions))
 
     async def await_ready(_: asyncio.subprocess.Process) -> bool:

@@ -14,12 +14,18 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import hdrs, web
 
-from broker.port import Broker, BrokerFault
+from infra.broker.port import Broker, BrokerError
 from proxy.access.hosts import is_own_page
 from proxy.access.identity import ANYBODY, Identity, Scope
 from proxy.access.keys import KEY_PREFIX, ApiKey, digest_of, read_keys
-from proxy.answers.overview import token_keys_problem
-from proxy.problems import NOT_ALLOWED, ORIGIN_NOT_ALLOWED, UNAUTHENTICATED, FieldProblem, Problem
+from proxy.problems import (
+    INSUFFICIENT_SCOPE,
+    ORIGIN_NOT_ALLOWED,
+    UNAUTHENTICATED,
+    FieldProblem,
+    Problem,
+)
+from proxy.responses.overview import token_keys_problem
 
 if TYPE_CHECKING:
     from proxy.access.tokens import Tokens
@@ -56,7 +62,7 @@ class Authenticator:
         if scope in identity.scopes:
             return identity
         raise Problem(
-            NOT_ALLOWED,
+            INSUFFICIENT_SCOPE,
             f"Your API key or token does not have the scope `{scope}`. Use another one.",
         )
 
@@ -119,7 +125,7 @@ class Authenticator:
     async def _follow_keys(self, broker: Broker, on_change: Callable[[], None]) -> None:
         while True:
             await asyncio.sleep(REFRESH_S)
-            with suppress(BrokerFault, TimeoutError):
+            with suppress(BrokerError, TimeoutError):
                 async with asyncio.timeout(REFRESH_S):
                     self.use_keys(await read_keys(broker))
             known = self._known.items()

@@ -8,8 +8,8 @@ from weakref import WeakValueDictionary
 
 from aiohttp import web
 
+from infra.runtime.quotas import Rate
 from proxy.access.quota import Limits, Quota
-from runtime.quotas import Rate
 
 
 class Callers:

@@ -11,9 +11,15 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from broker.port import AppendRefused, Broker, BrokerFault, BrokerUnfit, NoResponse
 from contracts.messages.frames import UNREADABLE
 from contracts.subjects import API_KEYS_SUBJECT
+from infra.broker.port import (
+    AppendRejectedError,
+    Broker,
+    BrokerError,
+    FatalBrokerError,
+    NoResponseError,
+)
 from proxy.access.identity import Identity, Scope, identify
 
 KEY_PREFIX: Final = "ewk_"
@@ -71,7 +77,7 @@ def make_key(
 
 
 async def read_keys(broker: Broker) -> list[ApiKey]:
-    """Return all keys that are not revoked. Raise BrokerUnfit if the list is damaged."""
+    """Return all keys that are not revoked. Raise FatalBrokerError if the list is damaged."""
     keys, _ = await _read(broker)
     return keys
 
@@ -79,19 +85,19 @@ async def read_keys(broker: Broker) -> list[ApiKey]:
 async def change_keys(broker: Broker, change: Callable[[list[ApiKey]], list[ApiKey]]) -> None:
     """Replace the list by the changed one. No change of another operator is lost.
 
-    Raise BrokerFault if that fails.
+    Raise BrokerError if that fails.
     """
     for _ in range(_TRIES):
         keys, revision = await _read(broker)
         data = msgspec.json.encode(change(keys))
         try:
             await broker.put(API_KEYS_SUBJECT, data, expected_revision=revision)
-        except AppendRefused:
+        except AppendRejectedError:
             continue  # another operator was faster
-        except NoResponse as fault:
-            raise BrokerFault(_UNCONFIRMED) from fault
+        except NoResponseError as fault:
+            raise BrokerError(_UNCONFIRMED) from fault
         return
-    raise BrokerFault("Other operators change the API keys now. Nothing was changed. Try again.")
+    raise BrokerError("Other operators change the API keys now. Nothing was changed. Try again.")
 
 
 async def _read(broker: Broker) -> tuple[list[ApiKey], int]:
@@ -102,6 +108,6 @@ async def _read(broker: Broker) -> tuple[list[ApiKey], int]:
     try:
         return _LIST.decode(found.data), found.sequence
     except UNREADABLE as error:
-        raise BrokerUnfit(
+        raise FatalBrokerError(
             f"The list of API keys (key `api-keys` of the bucket `WALLET`) is damaged: {error}."
         ) from error

@@ -14,8 +14,8 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.limits import HELD_REQUESTS_MAX
+from infra.runtime.quotas import BURST_S, Rate
 from proxy.problems import RETRY_AFTER_S, TOO_MANY_REQUESTS, Problem
-from runtime.quotas import BURST_S, Rate
 
 _TURNS_PER_PASS: Final = 8
 

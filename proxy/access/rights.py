@@ -5,9 +5,9 @@ opening an account with a limit, raising a limit, and giving an account with a l
 """
 
 from contracts.messages.commands import ChangeAccount, OpenAccount
-from contracts.messages.queries import AccountAnswer
+from contracts.messages.queries import AccountResponse
 from proxy.access.identity import Identity, Scope
-from proxy.problems import NOT_ALLOWED, Problem
+from proxy.problems import INSUFFICIENT_SCOPE, Problem
 
 
 def check_opening(command: OpenAccount, identity: Identity) -> None:
@@ -17,12 +17,12 @@ def check_opening(command: OpenAccount, identity: Identity) -> None:
         _check_issues(identity, "Opening an account with an overdraft limit")
 
 
-def check_change(command: ChangeAccount, known: AccountAnswer, identity: Identity) -> None:
+def check_change(command: ChangeAccount, known: AccountResponse, identity: Identity) -> None:
     """Raise Problem if the client may not make this change to the account `known`.
 
     A stale `known` is safe: the writer rejects the command if the account has changed since.
     """
-    assert command.known_sequence == known.terms_sequence
+    assert command.known_sequence == known.settings_sequence
     owner, limit_minor, _ = command.applied_to(
         known.owner, known.overdraft_limit_minor, known.status
     )
@@ -37,14 +37,15 @@ def check_reads_all(identity: Identity) -> None:
     """Raise Problem if the client may only read its own accounts."""
     if identity.owner is not None:
         raise Problem(
-            NOT_ALLOWED, "This needs the scope `every-account`. Use another API key or token."
+            INSUFFICIENT_SCOPE,
+            "This needs the scope `every-account`. Use another API key or token.",
         )
 
 
 def _check_owner(owner: str, identity: Identity) -> None:
     if identity.owner not in {None, owner}:
         raise Problem(
-            NOT_ALLOWED,
+            INSUFFICIENT_SCOPE,
             "Without the scope `every-account`, your accounts can only have you as `owner`. Leave"
             " it out.",
         )
@@ -53,5 +54,6 @@ def _check_owner(owner: str, identity: Identity) -> None:
 def _check_issues(identity: Identity, action: str) -> None:
     if Scope.ISSUE not in identity.scopes:
         raise Problem(
-            NOT_ALLOWED, f"{action} needs the scope `issue`. Use an API key or token that has it."
+            INSUFFICIENT_SCOPE,
+            f"{action} needs the scope `issue`. Use an API key or token that has it.",
         )

@@ -13,7 +13,7 @@ const SILENCE_MS = 5000; // a browser may need minutes to notice a dead connecti
 export class Status {
   report = null; // the newest one
   state = "resting"; // of the connection
-  paces = restored(); // times, then completed, refused, median and 99 % latency at each
+  paces = restored(); // times, then completed, rejected, median and 99 % latency at each
   faults = new Map(); // each present fault, and the time at which this tab first saw it
   #onChange;
   #end = null; // aborts the requests; null while no reports are wanted
@@ -65,10 +65,10 @@ export class Status {
   #take(report) {
     this.faults = noteFaults(this.faults, report, this.report === null);
     this.report = report;
-    const { at, pace } = report;
-    if (pace === null) return;
+    const { at, metrics } = report;
+    if (metrics === null) return;
     this.paces = withPoint(this.paces, [Date.parse(at) / 1000,
-      pace.completed_per_s, pace.refused_per_s, pace.latency_p50_ms, pace.latency_p99_ms]);
+      metrics.completed_per_s, metrics.rejected_per_s, metrics.latency_p50_ms, metrics.latency_p99_ms]);
   }
 }
 

@@ -7,18 +7,18 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
-from broker.port import Broker, Disconnected, NoResponse, NotTaken
 from contracts.limits import ABSENCE_MS_MAX
 from contracts.messages.commands import Command, OpenAccount
-from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, Undecodable
-from contracts.messages.results import ListResult, Result
-from contracts.partitioning import SlotMap
+from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, FrameDecodeError
+from contracts.messages.results import BatchResult, Result
+from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, result_subject
-from proxy.answers.timing import Timing
-from proxy.gateway.closed import Closed
-from proxy.gateway.held import Held, HeldRequests, parties_of
-from proxy.problems import NO_ROOM, UNAVAILABLE, Problem
-from runtime.waiting import let_more_arrive
+from infra.broker.port import Broker, DisconnectedError, NoResponseError, NotAcceptedError
+from infra.runtime.waiting import let_more_arrive
+from proxy.gateway.admission import Admission
+from proxy.gateway.held import Held, HeldRequests, route_of
+from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
+from proxy.responses.timing import Timing
 
 _log = logging.getLogger(__name__)
 
@@ -44,9 +44,9 @@ class Commands:
         self._held: HeldRequests[Waiter] = HeldRequests(
             proxy_id, slots.partition_count, _FRAMES_IN_FLIGHT_MAX
         )
-        self.closed = Closed()
+        self.closed = Admission()
         """The commands that the writers can't take, by their last status."""
-        self.lists_answered: Callable[[Iterable[Result | ListResult]], None] | None = None
+        self.on_batch_results: Callable[[Iterable[Result | BatchResult]], None] | None = None
         """Called with the results that belong to no held request."""
         self._absent_since_ms: dict[int, int] = {}
         """Partitions whose queue did not take the last command, with the time of the first one."""
@@ -69,9 +69,9 @@ class Commands:
         """
         if self._is_stopping:
             raise Problem(UNAVAILABLE, _STOPPING)
-        lane = parties_of(command, self._slots)
-        if not self._held.has_room(lane):
-            raise Problem(NO_ROOM)
+        lane = route_of(command, self._slots)
+        if not self._held.has_capacity(lane):
+            raise Problem(OVERLOADED)
         if self.closed:
             reason = self.closed.reason(lane, is_opening=isinstance(command, OpenAccount))
             if reason is not None:
@@ -87,16 +87,16 @@ class Commands:
         """Reserve consecutive request numbers for a list, and return the first."""
         return self._held.reserve_numbers(count)
 
-    async def send_list(self, partition: int, data: bytes, *, is_repeat: bool) -> None:
+    async def send_batch(self, partition: int, data: bytes, *, is_resend: bool) -> None:
         """Send a list of transfers as soon as the partition's queue takes it."""
         while True:
             try:
-                return await self._deliver(partition, data, is_repeat=is_repeat)
-            except (Disconnected, NotTaken) as fault:
+                return await self._deliver(partition, data, is_resend=is_resend)
+            except (DisconnectedError, NotAcceptedError) as fault:
                 await self._wait_for_queue(partition, fault)
 
     def stop_waiting(self) -> None:
-        """End all waits for results as if their time were up, and refuse further commands."""
+        """End all waits for results as if their time were up, and reject further commands."""
         self._is_stopping = True
         for held in self._held.give_up(sys.maxsize):
             self._give_up(held)
@@ -116,38 +116,40 @@ class Commands:
                         held.timing.sent()
                 try:
                     data = COMMAND_FRAME.encode(sent.frame)
-                    await self._deliver(partition, data, is_repeat=sent.is_repeat)
-                except (Disconnected, NotTaken) as fault:
+                    await self._deliver(partition, data, is_resend=sent.is_resend)
+                except (DisconnectedError, NotAcceptedError) as fault:
                     self._held.not_sent(sent)
                     await self._wait_for_queue(partition, fault)
                 else:
-                    self._keep_timer(sent.landed_at_ms)
+                    self._keep_timer(sent.acknowledged_at_ms)
 
-    async def _deliver(self, partition: int, data: bytes, *, is_repeat: bool) -> None:
+    async def _deliver(self, partition: int, data: bytes, *, is_resend: bool) -> None:
         """Send a frame. Ask for an acknowledgement if it is a repeat, or if the last one failed.
 
-        Raise Disconnected or NotTaken.
+        Raise Disconnected or NotAcceptedError.
         """
         subject = command_subject(partition)
-        if not is_repeat and partition not in self._absent_since_ms:
+        if not is_resend and partition not in self._absent_since_ms:
             await self._broker.publish(subject, data)
             return
-        with suppress(NoResponse):  # the queue may have taken it, so it counts as sent
+        with suppress(NoResponseError):  # the queue may have taken it, so it counts as sent
             await self._broker.offer(subject, data)
             self._absent_since_ms.pop(partition, None)
 
-    async def _wait_for_queue(self, partition: int, fault: Disconnected | NotTaken) -> None:
+    async def _wait_for_queue(
+        self, partition: int, fault: DisconnectedError | NotAcceptedError
+    ) -> None:
         """Wait after a frame did not leave.
 
-        If the queue is away longer than a failover, refuse all commands that were never sent.
+        If the queue is away longer than a failover, reject all commands that were never sent.
         """
-        if isinstance(fault, Disconnected):
+        if isinstance(fault, DisconnectedError):
             _log.warning("Commands for partition %s wait for NATS: %s", partition, fault)
             await self._broker.connected()
             return
         now_ms = self._now_ms()
         if now_ms - self._absent_since_ms.setdefault(partition, now_ms) >= ABSENCE_MS_MAX:
-            for held in self._held.refuse_unsent(partition):
+            for held in self._held.reject_unsent(partition):
                 self._give_up(held)
         await asyncio.sleep(_RETRY_S)  # noqa: TID251  # a new queue sends no message
 
@@ -156,24 +158,24 @@ class Commands:
     def _receive_results(self, data: bytes) -> None:
         try:
             frame = RESULT_FRAME.decode(data)
-        except Undecodable as error:
+        except FrameDecodeError as error:
             _log.error("Results can't be read: %s. Run all services of one version.", error)
             return
-        landed = set[int]()
-        others: list[Result | ListResult] = [*frame.lists]
+        acknowledged = set[int]()
+        others: list[Result | BatchResult] = [*frame.batches]
         for result in frame.results:
             held = self._held.answered(result)
             if held is None:
                 others.append(result)
                 continue
-            landed.add(held.partition)
+            acknowledged.add(held.partition)
             if held.timing is not None:
                 held.timing.answered(frame.journaled_at_us, frame.pushed_at_us)
             if not held.waiter.done():
                 held.waiter.set_result(result if held.is_conclusive(result) else None)
-        if others and self.lists_answered is not None:
-            self.lists_answered(others)
-        for partition in landed:
+        if others and self.on_batch_results is not None:
+            self.on_batch_results(others)
+        for partition in acknowledged:
             self._wake_sender(partition)
 
     def _keep_timer(self, deadline_ms: int) -> None:

@@ -13,27 +13,26 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
-from broker.port import Broker
-from contracts.identifiers import Name
-from contracts.limits import OUTCOMES_QUERY_NAMES_MAX, SEQUENCE_WAIT_MS
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
+from contracts.messages.batches import COMPLETED, DUPLICATE
 from contracts.messages.commands import Command, Transfer
-from contracts.messages.lists import COMPLETED, REPEATED
 from contracts.messages.queries import (
-    AccountAnswer,
     AccountQuery,
-    AccountsAnswer,
+    AccountResponse,
     AccountsQuery,
-    Answer,
+    AccountsResponse,
     CreditStepsQuery,
     EntriesQuery,
     Missing,
     NotFound,
     OutcomesQuery,
     Query,
-    TransferAnswer,
+    Response,
     TransferQuery,
-    TransfersAnswer,
+    TransferResponse,
     TransfersQuery,
+    TransfersResponse,
 )
 from contracts.messages.results import Result
 from contracts.messages.status import (
@@ -43,19 +42,20 @@ from contracts.messages.status import (
     WriterStatus,
     decode_status,
 )
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
-from proxy.answers.outcomes import PENDING, BatchResult
-from proxy.answers.overview import GatewayStatus
-from proxy.answers.pace import Pace
-from proxy.answers.timing import Timing
-from proxy.gateway.bulk import Bulk
-from proxy.gateway.closed import Closed
+from infra.broker.port import Broker
+from proxy.gateway.admission import Admission
+from proxy.gateway.batch_sender import BatchSender
+from proxy.gateway.closed_timestamps import ClosedTimestamps
 from proxy.gateway.commands import Commands
-from proxy.gateway.past import Past
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
+from proxy.responses.metrics import TransferMetrics
+from proxy.responses.outcomes import PENDING, BatchResult
+from proxy.responses.overview import GatewayStatus
+from proxy.responses.timing import Timing
 
 _log = logging.getLogger(__name__)
 
@@ -63,7 +63,7 @@ _T = TypeVar("_T")
 
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
-"""Pause between two status requests, which tell what the writers refuse."""
+"""Pause between two status requests, which tell what the writers reject."""
 
 
 OneAccountQuery = AccountQuery | EntriesQuery | TransferQuery | CreditStepsQuery
@@ -77,14 +77,16 @@ class Gateway:
         self._broker = broker
         self.slots: Final = slots
         """The partition of each account."""
-        self.pace: Final = Pace()
+        self.metrics: Final = TransferMetrics()
         """Counters of the transfers that this process has answered."""
         self._loop = asyncio.get_running_loop()
         self._commands = Commands(broker, proxy_id, slots)
         self._readers = Readers(broker)
-        self._bulk = Bulk(self._commands, slots)
-        self._commands.lists_answered = self._bulk.receive
-        self._past = Past(lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter)
+        self._batch_sender = BatchSender(self._commands, slots)
+        self._commands.on_batch_results = self._batch_sender.receive
+        self._past = ClosedTimestamps(
+            lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter
+        )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request that is under way."""
 
@@ -106,7 +108,7 @@ class Gateway:
         result = await held.waiter
         if result is None or not isinstance(command, Transfer):
             return result
-        if result.repeated:
+        if result.duplicate:
             repeat = {(command.from_account_id, command.transaction_id): result.sequence}
             found = await self._first_outcomes(repeat, held.deadline_ms / 1_000)
             if not found:
@@ -120,8 +122,8 @@ class Gateway:
                 at_ms=first.at_ms,
                 coordination=first.coordination,
             )
-        is_refused = result.rejection is not None
-        self.pace.note(perf_counter() - began_s, completed=not is_refused, refused=is_refused)
+        is_rejected = result.rejection is not None
+        self.metrics.note(perf_counter() - began_s, completed=not is_rejected, rejected=is_rejected)
         return result
 
     async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
@@ -131,80 +133,82 @@ class Gateway:
         client then repeats it.
         """
         began_s, until_s = perf_counter(), self._loop.time() + wait_ms / 1_000
-        outcomes = await self._bulk.submit(transfers, wait_ms)
-        codes, repeated = outcomes.codes, np.flatnonzero(outcomes.codes == REPEATED)
-        if len(repeated):
-            names = transfers.names(repeated)
-            sequences = outcomes.sequences[repeated].tolist()
+        outcomes = await self._batch_sender.submit(transfers, wait_ms)
+        codes, duplicate = outcomes.codes, np.flatnonzero(outcomes.codes == DUPLICATE)
+        if len(duplicate):
+            names = transfers.names(duplicate)
+            sequences = outcomes.sequences[duplicate].tolist()
             repeats = dict(zip(names, sequences, strict=True))
             found = await self._first_outcomes(repeats, until_s)
-            codes[repeated] = [
+            codes[duplicate] = [
                 (found[name].rejection or COMPLETED) if name in found else PENDING for name in names
             ]
         completed = int(np.count_nonzero(codes == COMPLETED))
-        refused = len(codes) - completed - int(np.count_nonzero(codes == PENDING))
-        self.pace.note(perf_counter() - began_s, completed=completed, refused=refused)
+        rejected = len(codes) - completed - int(np.count_nonzero(codes == PENDING))
+        self.metrics.note(perf_counter() - began_s, completed=completed, rejected=rejected)
         return BatchResult(codes, outcomes.replayed & (codes != PENDING))
 
     async def _first_outcomes(
-        self, repeats: Mapping[Name, int], until_s: float
-    ) -> dict[Name, TransferAnswer]:
+        self, repeats: Mapping[IdempotencyKey, int], until_s: float
+    ) -> dict[IdempotencyKey, TransferResponse]:
         """Return the first outcomes of repeated transfers, as far as readers find them in time.
 
         Each comes with a sequence at which readers know its first outcome. `until_s` is a time of
         the event loop's clock.
         """
-        by_partition: dict[int, list[Name]] = defaultdict(list)
+        by_partition: dict[int, list[IdempotencyKey]] = defaultdict(list)
         for name in repeats:
             by_partition[self.slots.partition_of(name[0])].append(name)
-        found: dict[Name, TransferAnswer] = {}
+        found: dict[IdempotencyKey, TransferResponse] = {}
         with suppress(TimeoutError, Problem):
             async with asyncio.timeout_at(until_s):
                 for partition, names in by_partition.items():
-                    for at in range(0, len(names), OUTCOMES_QUERY_NAMES_MAX):
-                        some = names[at : at + OUTCOMES_QUERY_NAMES_MAX]
+                    for at in range(0, len(names), OUTCOMES_QUERY_KEYS_MAX):
+                        some = names[at : at + OUTCOMES_QUERY_KEYS_MAX]
                         query = OutcomesQuery(some, max(repeats[name] for name in some))
-                        answer = await self.ask_partition(partition, query)
-                        if isinstance(answer, TransfersAnswer):  # it reached the sequence in time
-                            for each in answer.transfers:
+                        response = await self.ask_partition(partition, query)
+                        if isinstance(
+                            response, TransfersResponse
+                        ):  # it reached the sequence in time
+                            for each in response.transfers:
                                 found[each.from_account_id, each.transaction_id] = each
         return found
 
     def stop_waiting(self) -> None:
-        """End all waits as if their time were up, and refuse further commands."""
+        """End all waits as if their time were up, and reject further commands."""
         self._commands.stop_waiting()
-        self._bulk.stop_waiting()
+        self._batch_sender.stop_waiting()
         self._readers.stop_waiting()
 
-    async def ask(self, query: OneAccountQuery) -> Answer:
+    async def ask(self, query: OneAccountQuery) -> Response:
         """Ask a reader of the account's partition. Raise Problem if none answers in time."""
         partition = self.slots.partition_of(query.account_id)
-        answer = await self.ask_partition(partition, query)
-        if isinstance(answer, NotFound) and answer.missing is Missing.LATER_EVENT:
+        response = await self.ask_partition(partition, query)
+        if isinstance(response, NotFound) and response.missing is Missing.LATER_EVENT:
             assert isinstance(query, AccountQuery | EntriesQuery | TransferQuery)
             assert query.at_ms is not None
             sequence = await self._past.close(partition, query.account_id, query.at_ms)
             query = replace(query, min_sequence=max(sequence, query.min_sequence))
-            answer = await self.ask_partition(partition, query)
-        return answer
+            response = await self.ask_partition(partition, query)
+        return response
 
-    async def accounts(self, query: AccountsQuery) -> dict[str, AccountAnswer]:
+    async def accounts(self, query: AccountsQuery) -> dict[str, AccountResponse]:
         """Return accounts of all partitions by their ids, and in that order. Raise Problem.
 
         The last page is shorter than the query's limit.
         """
-        answers = await self.ask_everywhere(query, AccountsAnswer)
-        found = [account for answer in answers for account in answer.accounts.items()]
+        responses = await self.ask_everywhere(query, AccountsResponse)
+        found = [account for response in responses for account in response.accounts.items()]
         return dict(sorted(found, key=itemgetter(0))[: query.limit])
 
-    async def transfers(self, query: TransfersQuery) -> list[TransferAnswer]:
+    async def transfers(self, query: TransfersQuery) -> list[TransferResponse]:
         """Return transfers of all partitions, newest first. Raise Problem.
 
         The next page begins before `rank` of the last one. The last page is shorter than the
         query's limit.
         """
-        answers = await self.ask_everywhere(query, TransfersAnswer)
-        found = [transfer for answer in answers for transfer in answer.transfers]
+        responses = await self.ask_everywhere(query, TransfersResponse)
+        found = [transfer for response in responses for transfer in response.transfers]
         return sorted(found, key=attrgetter("rank"), reverse=True)[: query.limit]
 
     async def ask_everywhere(self, query: Query, kind: type[_T]) -> list[_T]:
@@ -214,14 +218,14 @@ class Gateway:
         """
         found: list[_T] = []
         for partition in range(self.slots.partition_count):
-            answer = await self.ask_partition(partition, query)
-            if isinstance(answer, NotFound):
-                raise Problem(BY_MISSING[answer.missing])
-            assert isinstance(answer, kind)
-            found.append(answer)
+            response = await self.ask_partition(partition, query)
+            if isinstance(response, NotFound):
+                raise Problem(BY_MISSING[response.missing])
+            assert isinstance(response, kind)
+            found.append(response)
         return found
 
-    async def ask_partition(self, partition: int, query: Query) -> Answer:
+    async def ask_partition(self, partition: int, query: Query) -> Response:
         """Ask a reader of a partition, or raise Problem."""
         return await self._readers.ask(partition, query)
 
@@ -235,21 +239,23 @@ class Gateway:
         return await asyncio.shield(self._status_request)
 
     async def _ask_status(self) -> GatewayStatus:
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(
                 self._broker.request_all(status_subject(role), b"", timeout_s=_STATUS_WAIT_S)
                 for role in ("writer", "reader", "proxy")
             ),
             return_exceptions=True,
         )
-        found = [status for role in answers if isinstance(role, list) for status in _readable(role)]
+        found = [
+            status for role in responses if isinstance(role, list) for status in _readable(role)
+        ]
         status = GatewayStatus(
             writers=[status for status in found if isinstance(status, WriterStatus)],
             readers=[status for status in found if isinstance(status, ReaderStatus)],
             is_connected=self._broker.is_connected,
             proxies=[status for status in found if isinstance(status, ProxyStatus)],
         )
-        self._commands.closed = Closed(status.writers, is_full=status.is_full)
+        self._commands.closed = Admission(status.writers, is_full=status.is_full)
         return status
 
     async def _learn_what_is_closed(self) -> None:

@@ -15,7 +15,7 @@ Commands are grouped without a timer. While `frames_in_flight_max` frames of a p
 flight, new commands wait, and leave together in the next frame.
 
 A frame has landed with its first answer, because then the writer has read all of it. It also counts
-as landed after LANDED_AFTER_MS. It may hold only transfers that wait for other partitions, and
+as landed after ACKNOWLEDGED_AFTER_MS. It may hold only transfers that wait for other partitions, and
 these must not delay the rest.
 
 Requests to a partition without a leader are held until their deadline. They take at most as much
@@ -33,18 +33,18 @@ from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, HELD_REQUESTS_MAX, RESE
 from contracts.messages.commands import ChangeAccount, Command, Transfer
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
-from contracts.partitioning import SlotMap
 from contracts.rejections import PROVISIONAL
-from proxy.answers.timing import Timing
+from contracts.slot_map import SlotMap
+from proxy.responses.timing import Timing
 
 W = TypeVar("W")
 
-NeededParties = tuple[int, int, bool]
+Route = tuple[int, int, bool]
 """The payer's partition, the payee's partition, and whether a command needs the coordinator."""
 
 
-def parties_of(command: Command, slots: SlotMap) -> NeededParties:
-    """Return the parties that a command needs."""
+def route_of(command: Command, slots: SlotMap) -> Route:
+    """Return the partitions that a command needs."""
     payer = slots.partition_of(command.routing_account_id)
     if not isinstance(command, Transfer):
         return payer, payer, False
@@ -52,7 +52,7 @@ def parties_of(command: Command, slots: SlotMap) -> NeededParties:
     return payer, payee, payee != payer and command.coordination in COORDINATED
 
 
-LANDED_AFTER_MS: Final = 50
+ACKNOWLEDGED_AFTER_MS: Final = 50
 """Longer than a partition needs for a frame at full load, and hardly noticed by a client."""
 
 
@@ -60,7 +60,7 @@ class Held(Struct, Generic[W], eq=False):
     """A request without an answer. `waiter` belongs to the caller."""
 
     command: Command
-    lane: NeededParties
+    lane: Route
     waiter: W
     wait_ms: int
     deadline_ms: int
@@ -95,14 +95,14 @@ class SentFrame(Struct, Generic[W], eq=False):
     frame: CommandFrame
     partition: int
     held: list[Held[W]]
-    landed_at_ms: int
+    acknowledged_at_ms: int
     """Time at which it counts as landed. `keep_time` is due then."""
     late_at_ms: int
     is_in_flight: bool = True
     """Whether it has not landed yet."""
 
     @property
-    def is_repeat(self) -> bool:
+    def is_resend(self) -> bool:
         """Whether its first command was sent before. Commands to repeat come before new ones."""
         return len(self.held[0].numbers) > 1
 
@@ -120,7 +120,7 @@ class HeldRequests(Generic[W]):
         self._frames_in_flight_max = frames_in_flight_max
         self._next_number = 1
         self._count = 0
-        self._by_lane: Counter[NeededParties] = Counter()
+        self._by_lane: Counter[Route] = Counter()
         self._waiting: list[deque[Held[W]]] = [deque() for _ in range(partition_count)]
         self._in_flight = [0] * partition_count
         self._sent: dict[int, tuple[Held[W], SentFrame[W]]] = {}
@@ -139,13 +139,13 @@ class HeldRequests(Generic[W]):
         self._next_number += count
         return first
 
-    def has_room(self, lane: NeededParties) -> bool:
+    def has_capacity(self, lane: Route) -> bool:
         """Return whether one more request may be held."""
         has_others = len(self._waiting) > 1
         return len(self) + has_others * self._by_lane[lane] < HELD_REQUESTS_MAX
 
     def add(
-        self, command: Command, lane: NeededParties, waiter: W, *, now_ms: int, wait_ms: int
+        self, command: Command, lane: Route, waiter: W, *, now_ms: int, wait_ms: int
     ) -> Held[W]:
         """Hold a request for wait_ms."""
         held = Held(command, lane, waiter, wait_ms, now_ms + wait_ms)
@@ -173,8 +173,8 @@ class HeldRequests(Generic[W]):
             return None
         first = self.reserve_numbers(len(held))
         frame = CommandFrame(self._proxy_id, first, [request.command for request in held])
-        landed_at_ms, late_at_ms = now_ms + LANDED_AFTER_MS, now_ms + RESEND_AFTER_MS
-        sent = SentFrame(frame, partition, held, landed_at_ms, late_at_ms)
+        acknowledged_at_ms, late_at_ms = now_ms + ACKNOWLEDGED_AFTER_MS, now_ms + RESEND_AFTER_MS
+        sent = SentFrame(frame, partition, held, acknowledged_at_ms, late_at_ms)
         for number, request in enumerate(held, first):
             request.numbers.append(number)
             self._sent[number] = request, sent
@@ -194,10 +194,10 @@ class HeldRequests(Generic[W]):
                 self._sent.pop(request.numbers.pop(), None)
             self._wait_again(sent)
 
-    def refuse_unsent(self, partition: int) -> list[Held[W]]:
+    def reject_unsent(self, partition: int) -> list[Held[W]]:
         """Settle and return the requests that wait and were never sent."""
-        refused = [held for held in self._waiting[partition] if not held.numbers]
-        return self._settle_all(refused)
+        rejected = [held for held in self._waiting[partition] if not held.numbers]
+        return self._settle_all(rejected)
 
     def answered(self, result: Result) -> Held[W] | None:
         """Settle and return the request of a result; None if the result settles none."""
@@ -205,7 +205,7 @@ class HeldRequests(Generic[W]):
         if found is None:
             return None
         held, sent = found
-        self._land(sent)
+        self._acknowledge(sent)
         if result.rejection in PROVISIONAL:
             held.rejected += (result.request_number,)
             if result.request_number != held.numbers[-1]:
@@ -226,8 +226,8 @@ class HeldRequests(Generic[W]):
         If a result of a late frame still arrives, it counts.
         """
         self._drop_done()
-        for sent in takewhile(lambda sent: sent.landed_at_ms <= now_ms, self._frames):
-            self._land(sent)
+        for sent in takewhile(lambda sent: sent.acknowledged_at_ms <= now_ms, self._frames):
+            self._acknowledge(sent)
         while self._frames and self._frames[0].late_at_ms <= now_ms:
             self._wait_again(self._frames.popleft())
 
@@ -235,20 +235,20 @@ class HeldRequests(Generic[W]):
         """Return when `give_up` or `keep_time` is due next; None if nothing is held."""
         waits = self._by_wait_ms.values()
         deadlines = [next(iter(same_wait)).deadline_ms for same_wait in waits if same_wait]
-        deadlines += [sent.landed_at_ms for sent in self._frames if sent.is_in_flight][:1]
+        deadlines += [sent.acknowledged_at_ms for sent in self._frames if sent.is_in_flight][:1]
         deadlines += [sent.late_at_ms for sent in self._frames][:1]
         return min(deadlines, default=None)
 
     def _drop_done(self) -> None:
         while self._frames and self._frames[0].is_done:
-            self._land(self._frames.popleft())
+            self._acknowledge(self._frames.popleft())
 
     def _wait_again(self, sent: SentFrame[W]) -> None:
-        self._land(sent)
+        self._acknowledge(sent)
         unsettled = [held for held in sent.held if not held.is_settled]
         self._waiting[sent.partition].extendleft(reversed(unsettled))
 
-    def _land(self, sent: SentFrame[W]) -> None:
+    def _acknowledge(self, sent: SentFrame[W]) -> None:
         if sent.is_in_flight:
             sent.is_in_flight = False
             self._in_flight[sent.partition] -= 1

@@ -8,17 +8,17 @@ from aiohttp import web
 from msgspec import Struct, field
 
 from contracts.coordination import Coordination
+from infra.runtime.wall_clock import unix_ms
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
-from proxy.answers.pace import PaceMeter
 from proxy.gateway.gateway import Gateway
 from proxy.live.watches import Watches
 from proxy.live.websocket import WebSocketListener
-from proxy.requests.examination import Values
 from proxy.requests.fields import CHOICES_DEFAULT
-from runtime.wall_clock import unix_ms
+from proxy.requests.validation import Values
+from proxy.responses.metrics import MetricsSampler
 
 
 class App(Struct, eq=False):
@@ -40,10 +40,10 @@ class App(Struct, eq=False):
     """Longest time from the head to the end of the body."""
     now_ms: Callable[[], int] = unix_ms
     """The clock, Unix ms."""
-    meter: PaceMeter = field(default_factory=PaceMeter)
-    json_lists: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 16))
+    meter: MetricsSampler = field(default_factory=MetricsSampler)
+    json_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 16))
     """Lists of transfers that are read and carried out. Each takes up to 20 MB of memory."""
-    arrow_lists: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
+    arrow_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
     """The same for Arrow streams, which take up to 80 MB."""
     watching: set[WebSocketListener] = field(default_factory=set)
     """Clients that watch accounts."""

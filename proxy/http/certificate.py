@@ -5,7 +5,7 @@ import ssl
 from pathlib import Path
 from typing import Final
 
-from runtime.process import Unfit
+from infra.runtime.process import FatalError
 
 _log = logging.getLogger(__name__)
 
@@ -19,7 +19,7 @@ class Certificate:
         try:
             self._context = self._load()
         except OSError as fault:
-            raise Unfit(self._sentence(fault)) from fault
+            raise FatalError(self._sentence(fault)) from fault
 
     def context(self) -> ssl.SSLContext:
         """Return the context for the next connection, with the newest valid pair.
@@ -66,5 +66,7 @@ def read_certificate(certificate: str | None, key: str | None) -> Certificate | 
     if certificate and key:
         return Certificate(certificate, key)
     if certificate or key:
-        raise Unfit("EWALLET_TLS_CERT and EWALLET_TLS_KEY belong together: set both, or neither.")
+        raise FatalError(
+            "EWALLET_TLS_CERT and EWALLET_TLS_KEY belong together: set both, or neither."
+        )
     return None

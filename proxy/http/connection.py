@@ -15,14 +15,14 @@ from proxy.http.app import App
 from proxy.http.responses import WholeResponse, problem_response
 from proxy.live.websocket import WebSocketListener
 from proxy.problems import (
-    HEAD_TOO_LARGE,
+    HEADERS_TOO_LARGE,
     INTERNAL_ERROR,
     MALFORMED_HTTP,
     TOO_MANY_REQUESTS,
     Problem,
 )
 
-_LAST: Final = {MALFORMED_HTTP, HEAD_TOO_LARGE, INTERNAL_ERROR}
+_LAST: Final = {MALFORMED_HTTP, HEADERS_TOO_LARGE, INTERNAL_ERROR}
 """After these problems the connection closes, because the next request can't be found."""
 
 
@@ -158,7 +158,7 @@ class Connection(web.RequestHandler):
         if isinstance(exc, Problem):
             problem = exc
         elif status == HTTPStatus.BAD_REQUEST:  # clients can't fill the log with these
-            problem = Problem(HEAD_TOO_LARGE if isinstance(exc, LineTooLong) else MALFORMED_HTTP)
+            problem = Problem(HEADERS_TOO_LARGE if isinstance(exc, LineTooLong) else MALFORMED_HTTP)
         else:
             self.log_exception("A request got 500 because of a bug. Report it.", exc_info=exc)
             problem = Problem(INTERNAL_ERROR)

@@ -15,7 +15,7 @@ from aiohttp import hdrs
 from msgspec import Struct
 
 from proxy.http.app import App, Request
-from proxy.http.calls.table import GROUPS
+from proxy.http.endpoints.table import GROUPS
 from proxy.http.errors_page import errors_page
 from proxy.http.openapi import describe
 from proxy.http.responses import JSON, WholeResponse

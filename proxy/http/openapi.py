@@ -10,9 +10,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import fields
 
-from contracts.limits import BULK_TRANSFERS_MAX
+from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from proxy.access.authentication import COOKIE
-from proxy.http.calls.call import Call, CallGroup, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
 from proxy.http.responses import ARROW, JSON, JSON_LINES, PROBLEM_JSON
 from proxy.problems import ProblemDocument, ProblemKind
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS
@@ -81,7 +81,7 @@ _REQUEST_HEADERS: Final = {
 }
 
 
-def describe(groups: Sequence[CallGroup]) -> dict[str, Any]:
+def describe(groups: Sequence[EndpointGroup]) -> dict[str, Any]:
     """Return the whole document."""
     calls = [call for group in groups for call in group.calls]
     kinds: list[type] = [ProblemDocument]
@@ -103,7 +103,7 @@ def describe(groups: Sequence[CallGroup]) -> dict[str, Any]:
     }
 
 
-def _operation(call: Call) -> dict[str, Any]:
+def _operation(call: Endpoint) -> dict[str, Any]:
     summary, _, description = (getdoc(call.handler) or "").partition("\n\n")
     described: dict[str, Any] = {"operationId": call.name, "summary": summary.removesuffix(".")}
     if description:
@@ -117,8 +117,8 @@ def _operation(call: Call) -> dict[str, Any]:
     if call.body:
         described["requestBody"] = {"required": True, "content": _request_content(call)}
     replies = {str(reply.status): _reply(reply) for reply in call.replies}
-    if call.is_bulk:
-        replies["200"]["content"] = _lists_of(*call.replies[0].kinds)
+    if call.is_batch:
+        replies["200"]["content"] = _batches_of(*call.replies[0].kinds)
     if call.scope is not None:
         # A wallet without authentication needs neither.
         described["security"] = [{}, *({name: [call.scope]} for name in _SECURITY_SCHEMES)]
@@ -126,27 +126,27 @@ def _operation(call: Call) -> dict[str, Any]:
     return described
 
 
-def _request_content(call: Call) -> dict[str, Any]:
+def _request_content(call: Endpoint) -> dict[str, Any]:
     """Describe the body of a request. The example of a list has all single examples in it."""
     assert call.body is not None
     examples: dict[str, Any] = {name: {"value": body} for name, body in call.examples.items()}
     content = {JSON: {"schema": _reference(call.body)}}
-    if call.is_bulk:
+    if call.is_batch:
         examples = {"list": {"value": list(call.examples.values())}}
-        content = _lists_of(call.body)
+        content = _batches_of(call.body)
     if examples:
         content[JSON]["examples"] = examples
     return content
 
 
-def _lists_of(kind: type) -> dict[str, Any]:
+def _batches_of(kind: type) -> dict[str, Any]:
     """Describe the forms of a list: a JSON array, a line for each item, and an Arrow stream."""
     items = _reference(kind)
-    array = {"type": "array", "items": items, "maxItems": BULK_TRANSFERS_MAX}
+    array = {"type": "array", "items": items, "maxItems": JSON_BATCH_TRANSFERS_MAX}
     return {JSON: {"schema": array}, JSON_LINES: {"schema": items}, ARROW: {}}
 
 
-def _parameters(call: Call) -> list[dict[str, Any]]:
+def _parameters(call: Endpoint) -> list[dict[str, Any]]:
     schemas = _properties(call.parameters)
     described = []
     for field in fields(call.parameters):

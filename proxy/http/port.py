@@ -61,7 +61,7 @@ class Handshakes:
 
     async def _shake_hands(self, client: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        with suppress(OSError):  # the client speaks no TLS, refuses the certificate, or has gone
+        with suppress(OSError):  # the client speaks no TLS, rejects the certificate, or has gone
             await loop.connect_accepted_socket(
                 self._serve,
                 client,

@@ -10,9 +10,9 @@ from msgspec import Struct
 
 from proxy.access.hosts import is_allowed
 from proxy.http.app import App, Request
-from proxy.http.calls.call import Call
-from proxy.http.calls.table import CALLS
 from proxy.http.connection import Connection
+from proxy.http.endpoints.endpoint import Endpoint
+from proxy.http.endpoints.table import ENDPOINTS
 from proxy.http.files import read_files, serve_file, serve_root
 from proxy.problems import (
     HOST_NOT_ALLOWED,
@@ -23,8 +23,8 @@ from proxy.problems import (
     FieldProblem,
     Problem,
 )
-from proxy.requests.examination import Values, examine
 from proxy.requests.parameters import Pairs, split_query
+from proxy.requests.validation import Values, validate
 
 _HOSTS_REMEMBERED: Final = 64
 
@@ -38,18 +38,18 @@ class Routes:
     def __init__(self, app: App) -> None:
         self._app = app
         self._is_allowed = lru_cache(_HOSTS_REMEMBERED)(partial(is_allowed, names=app.hosts))
-        self._addresses: defaultdict[str, dict[str, Call]] = defaultdict(dict)
+        self._addresses: defaultdict[str, dict[str, Endpoint]] = defaultdict(dict)
         """The calls of each address by method. Some addresses have parameters in them."""
         files = read_files().items()
-        pages = [Call("GET", path, partial(serve_file, file)) for path, file in files]
-        for call in (*CALLS, Call("GET", "/", serve_root), *pages):
+        pages = [Endpoint("GET", path, partial(serve_file, file)) for path, file in files]
+        for call in (*ENDPOINTS, Endpoint("GET", "/", serve_root), *pages):
             for method in ("GET", "HEAD") if call.method == "GET" else (call.method,):
                 self._addresses[call.path][method] = call
 
     async def dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer a request. Raise Problem if it is refused.
+        """Answer a request. Raise Problem if it is rejected.
 
-        Requests without a known client, and refused ones, let others go first.
+        Requests without a known client, and rejected ones, let others go first.
         """
         connection, anonymous = request.protocol, self._app.callers.anonymous
         assert isinstance(connection, Connection)
@@ -71,7 +71,7 @@ class Routes:
 
     async def _check(
         self, request: web.BaseRequest, connection: Connection
-    ) -> tuple[Call, Request]:
+    ) -> tuple[Endpoint, Request]:
         """Return the call of a request, and the request with its client and parameters.
 
         Raise Problem if it has no call, or if its client may not make it.
@@ -87,12 +87,12 @@ class Routes:
         call = methods[request.method]
         identity = await app.authenticator.authorize(request, call.scope)
         quota = app.callers.anonymous if call.scope is None else connection.admit(identity.name)
-        values, errors = examine(call.parameters, given) if given else _defaults(call.parameters)
+        values, errors = validate(call.parameters, given) if given else _defaults(call.parameters)
         if errors:
             raise Problem(INVALID_REQUEST, errors=errors)
         return call, Request(request, values, identity, quota)
 
-    def _find(self, request: web.BaseRequest) -> tuple[dict[str, Call], Pairs]:
+    def _find(self, request: web.BaseRequest) -> tuple[dict[str, Endpoint], Pairs]:
         """Return the methods of an address, and all parameters in it. Raise Problem."""
         if request.raw_path in self._addresses:  # as in nearly every request
             return self._addresses[request.raw_path], []
@@ -107,7 +107,7 @@ class Routes:
 def _check_form(request: web.BaseRequest) -> None:
     """Raise Problem unless all servers on the way agree on the host, the path and the end.
 
-    aiohttp refuses most doubtful requests. But it accepts `Transfer-Encoding: gzip, chunked`, an
+    aiohttp rejects most doubtful requests. But it accepts `Transfer-Encoding: gzip, chunked`, an
     empty coding and, against RFC 9112 section 6.1, HTTP/1.0. A load balancer may find another end
     there. Then one of the two takes a part of the body for a request.
     """
@@ -121,7 +121,7 @@ def _check_form(request: web.BaseRequest) -> None:
 @cache
 def _defaults(form: type[Struct]) -> tuple[Values, list[FieldProblem]]:
     """Return the values and errors of a request without parameters, as most are."""
-    return examine(form, [])
+    return validate(form, [])
 
 
 def _match(template: str, path: str) -> Pairs | None:

@@ -32,7 +32,7 @@ _LAST_REQUESTS_S: Final = 0.5
 """How long a stopping server waits for results, and for the next request on each open connection.
 The answer to that request tells the client that the connection closes."""
 
-_LAST_ANSWERS_S: Final = 1.0
+_LAST_RESPONSES_S: Final = 1.0
 """How long the last answers may take after that. Thousands of them need less. After twice this
 time, requests whose bodies still arrive are cut off."""
 
@@ -81,7 +81,7 @@ class HttpServer(web.Server):
                     await self._all_closed.wait()
         self._app.gateway.stop_waiting()
         self.pre_shutdown()  # closes idle connections
-        await self.shutdown(_LAST_ANSWERS_S)
+        await self.shutdown(_LAST_RESPONSES_S)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Count a connection.

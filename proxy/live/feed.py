@@ -8,7 +8,7 @@ A new listener waits until a reader is asked for the changes that it has missed.
 the account's state after them. If the account has changed again meanwhile, a reader is asked for
 the rest. Otherwise the listener is live: frames bring it every change, until one is missing.
 
-If an account gets new terms, all its listeners wait again. The reader then refuses clients that no
+If an account gets new terms, all its listeners wait again. The reader then rejects clients that no
 longer own the account.
 
 Several readers push the same changes, so a frame only counts from the last known sequence on. This
@@ -22,7 +22,7 @@ from typing import Generic, TypeVar
 from msgspec import Struct, structs
 
 from contracts.messages.changes import Change, ChangeFrame, Direction
-from contracts.messages.queries import AccountChanges, ChangesAnswer, Gap, Missing, NotFound
+from contracts.messages.queries import AccountChanges, ChangesResponse, Gap, Missing, NotFound
 from proxy.live.messages import AccountMessage, change_message, live_error, state_message
 from proxy.problems import BY_MISSING, Problem
 
@@ -41,7 +41,7 @@ class Watch(Struct, Generic[L], eq=False):
     """The listener has all changes up to this sequence; None if it wants no past."""
     after_ms: int | None = None
     """The time that the listener claims for that event, until a reader has verified it."""
-    terms: AccountChanges | None = None
+    settings: AccountChanges | None = None
     """The answer that made it live, without changes; None while it is not live."""
 
 
@@ -130,7 +130,7 @@ class Feed(Generic[L]):
         return [some[at : at + most] for some in (known, ahead) for at in range(0, len(some), most)]
 
     def answered(
-        self, gaps: Sequence[OpenGap[L]], answer: ChangesAnswer | NotFound | None
+        self, gaps: Sequence[OpenGap[L]], response: ChangesResponse | NotFound | None
     ) -> list[Delivery[L]]:
         """Handle the answer about a group of gaps; None if no reader answered."""
         # The answer does not concern listeners that have left since, even if they came back.
@@ -139,10 +139,10 @@ class Feed(Generic[L]):
         ]
         self._waiting |= {each: None for _, watches in present for each in watches}
         deliveries: list[Delivery[L]] = []
-        if isinstance(answer, ChangesAnswer):
-            self._answered = max(self._answered, answer.sequence)
-            for (gap, watches), found in zip(present, answer.accounts, strict=False):
-                messages = self._fill(gap, watches, found, answer) if watches else []
+        if isinstance(response, ChangesResponse):
+            self._answered = max(self._answered, response.sequence)
+            for (gap, watches), found in zip(present, response.accounts, strict=False):
+                messages = self._fill(gap, watches, found, response) if watches else []
                 deliveries += [([each.listener for each in watches], news) for news in messages]
         return deliveries
 
@@ -151,29 +151,29 @@ class Feed(Generic[L]):
         gap: Gap,
         watches: list[Watch[L]],
         found: AccountChanges | None,
-        answer: ChangesAnswer,
+        response: ChangesResponse,
     ) -> list[AccountMessage]:
         """Return what the waiting listeners of a gap get. Those that miss nothing more are live."""
         after, changed = gap.after_sequence or 0, self._changed.get(gap.account_id, 0)
         if found is not None and found.is_replaced:
-            return self._refuse(watches, Missing.HISTORY)
-        if after > answer.sequence:
+            return self._reject(watches, Missing.HISTORY)
+        if after > response.sequence:
             is_unknown = after > max(self.seen or 0, self._answered)
-            return self._refuse(watches, Missing.SEQUENCE) if is_unknown else []
+            return self._reject(watches, Missing.SEQUENCE) if is_unknown else []
         if found is None:
-            is_certain = answer.is_up_to_date and changed <= answer.sequence
-            return self._refuse(watches, Missing.ACCOUNT) if is_certain else []
-        terms = structs.replace(found, changes=[])
+            is_certain = response.is_up_to_date and changed <= response.sequence
+            return self._reject(watches, Missing.ACCOUNT) if is_certain else []
+        settings = structs.replace(found, changes=[])
         for watch in watches:
-            watch.after, watch.after_ms = answer.sequence, None
-            if changed <= answer.sequence:
-                watch.terms = terms
+            watch.after, watch.after_ms = response.sequence, None
+            if changed <= response.sequence:
+                watch.settings = settings
                 del self._waiting[watch]
         is_conflated = gap.after_sequence is not None and after < found.complete_after
-        missed = [change_message(self.partition, terms, each) for each in found.changes]
-        return [*missed, state_message(gap.account_id, found, answer, is_conflated=is_conflated)]
+        missed = [change_message(self.partition, settings, each) for each in found.changes]
+        return [*missed, state_message(gap.account_id, found, response, is_conflated=is_conflated)]
 
-    def _refuse(self, watches: list[Watch[L]], missing: Missing) -> list[AccountMessage]:
+    def _reject(self, watches: list[Watch[L]], missing: Missing) -> list[AccountMessage]:
         account_id = watches[0].account_id
         for watch in watches:
             self.unsubscribe(watch.listener, account_id)
@@ -185,21 +185,21 @@ class Feed(Generic[L]):
         live = [
             each
             for each in self._accounts[change.account_id].values()
-            if each.terms is not None and (each.after or 0) < change.sequence
+            if each.settings is not None and (each.after or 0) < change.sequence
         ]
-        if change.direction is Direction.TERMS:
+        if change.direction is Direction.SETTINGS:
             self._wait_again(live, change.sequence)
-        terms = live[0].terms if live else None
-        if terms is None:  # no listener is live, or all wait for new terms
+        settings = live[0].settings if live else None
+        if settings is None:  # no listener is live, or all wait for new terms
             return []
-        message = change_message(self.partition, terms, change)
+        message = change_message(self.partition, settings, change)
         return [([each.listener for each in live], message)]
 
     def _wait_again(self, watches: Iterable[Watch[L]], seen: int) -> None:
         """Let the live ones of some listeners wait. They have all changes up to a sequence."""
         for watch in watches:
-            if watch.terms is not None:
-                watch.after, watch.terms = max(watch.after or 0, seen), None
+            if watch.settings is not None:
+                watch.after, watch.settings = max(watch.after or 0, seen), None
                 self._waiting[watch] = None
 
     def _is_present(self, watch: Watch[L]) -> bool:

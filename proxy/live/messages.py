@@ -9,13 +9,13 @@ from msgspec import Meta
 
 from contracts.cursors import EventCursor
 from contracts.messages.changes import Change, Direction
-from contracts.messages.queries import AccountChanges, ChangesAnswer
+from contracts.messages.queries import AccountChanges, ChangesResponse
 from contracts.money import format_amount
-from proxy.answers.outcomes import TransferOutcome
-from proxy.answers.representations import Moment, PartitionNumber, Text
 from proxy.problems import FieldProblem, Problem
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.instants import format_instant
+from proxy.responses.outcomes import TransferOutcome
+from proxy.responses.representations import PartitionNumber, Text, Timestamp
 
 _NAMES: Final = {
     Direction.DEBIT: "debit",
@@ -49,7 +49,7 @@ class _AccountNews(TypedDict):
     cursor: Annotated[
         str, Meta(description="Opaque. To resume after this message, send it in `from_cursor`.")
     ]
-    at: Moment
+    at: Timestamp
     conflated: Annotated[
         bool, Meta(description="Whether changes before this message were left out.")
     ]
@@ -127,42 +127,42 @@ def live_error(problem: Problem, account_id: str | None = None) -> LiveError:
 
 
 def state_message(
-    account_id: str, found: AccountChanges, answer: ChangesAnswer, *, is_conflated: bool
+    account_id: str, found: AccountChanges, response: ChangesResponse, *, is_conflated: bool
 ) -> StateMessage:
     """Describe the state of an account that a reader has found."""
-    at, balances = (answer.sequence, answer.at_ms), (found.posted_minor, found.held_minor)
-    newest = Change(account_id, *at, *balances, "", 0, Direction.TERMS)
+    at, balances = (response.sequence, response.at_ms), (found.posted_minor, found.held_minor)
+    newest = Change(account_id, *at, *balances, "", 0, Direction.SETTINGS)
     return {
         "type": "state",
-        **_account_news(answer.partition, found, newest, is_conflated=is_conflated),
+        **_account_news(response.partition, found, newest, is_conflated=is_conflated),
         "overdraft_limit": format_amount(found.overdraft_limit_minor, found.currency),
         "owner": found.owner,
         "status": found.status.name.lower(),
     }
 
 
-def change_message(partition: int, terms: AccountChanges, change: Change) -> ChangeMessage:
+def change_message(partition: int, settings: AccountChanges, change: Change) -> ChangeMessage:
     """Describe a change of an account."""
     return {
         "type": "change",
-        **_account_news(partition, terms, change, is_conflated=False),
+        **_account_news(partition, settings, change, is_conflated=False),
         "transaction_id": change.transaction_id,
         "direction": _NAMES[change.direction],
-        "amount": format_amount(change.amount_minor, terms.currency),
+        "amount": format_amount(change.amount_minor, settings.currency),
         "reference": change.reference,
     }
 
 
 def _account_news(
-    partition: int, terms: AccountChanges, change: Change, *, is_conflated: bool
+    partition: int, settings: AccountChanges, change: Change, *, is_conflated: bool
 ) -> _AccountNews:
-    available_minor = change.posted_minor - change.held_minor + terms.overdraft_limit_minor
+    available_minor = change.posted_minor - change.held_minor + settings.overdraft_limit_minor
     return {
         "account_id": change.account_id,
-        "currency": terms.currency,
-        "balance": format_amount(change.posted_minor, terms.currency),
-        "held": format_amount(change.held_minor, terms.currency),
-        "available": format_amount(available_minor, terms.currency),
+        "currency": settings.currency,
+        "balance": format_amount(change.posted_minor, settings.currency),
+        "held": format_amount(change.held_minor, settings.currency),
+        "available": format_amount(available_minor, settings.currency),
         "partition": partition,
         "sequence": change.sequence,
         "cursor": str(EventCursor(change.sequence, change.at_ms)),

@@ -78,8 +78,8 @@ class ClientOutbox:
         self._on_stuck = on_stuck
         self._loop = asyncio.get_running_loop()
         self.is_closed = False
-        self._has_room = asyncio.Event()
-        self._has_room.set()
+        self._has_capacity = asyncio.Event()
+        self._has_capacity.set()
         self._waiting: deque[tuple[News, bool]] = deque()
         """Each with whether older news of its account was left out."""
         self._timer: asyncio.TimerHandle | None = None
@@ -91,7 +91,7 @@ class ClientOutbox:
 
     def tell(self, news: News) -> None:
         """Send news, or keep it while the client is paused."""
-        if self._has_room.is_set():
+        if self._has_capacity.is_set():
             self.send(news.frame(is_conflated=False))
             return
         self._waiting.append((news, False))
@@ -110,10 +110,10 @@ class ClientOutbox:
         if not self.is_closed:
             self._transport.write(data)
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until the client has read enough to get more."""
-        while not self._has_room.is_set():
-            await self._has_room.wait()
+        while not self._has_capacity.is_set():
+            await self._has_capacity.wait()
 
     def hang_up(self, last: bytes = b"") -> None:
         """Send last bytes, and close the connection when the client has read them."""
@@ -125,14 +125,14 @@ class ClientOutbox:
     def pause(self) -> None:
         """Stop writing news, because the buffer is full."""
         if not self.is_closed:
-            self._has_room.clear()
+            self._has_capacity.clear()
             self._check_later()
 
     def resume(self) -> None:
         """Write the waiting news, because the buffer has room again."""
         self._stop_checking()
-        self._has_room.set()
-        while self._waiting and self._has_room.is_set():
+        self._has_capacity.set()
+        while self._waiting and self._has_capacity.is_set():
             news, is_conflated = self._waiting.popleft()
             self._transport.write(news.frame(is_conflated=is_conflated))
 
@@ -141,7 +141,7 @@ class ClientOutbox:
         self.is_closed = True
         self._waiting.clear()
         self._stop_checking()
-        self._has_room.set()
+        self._has_capacity.set()
 
     def _conflate(self) -> None:
         """Keep only the newest news of each account."""

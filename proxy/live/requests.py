@@ -7,10 +7,10 @@ from msgspec import Meta, Struct
 
 from contracts.cursors import CURSOR_LENGTH_MAX, parse_cursor
 from contracts.identifiers import is_identifier
-from proxy.problems import INVALID_REQUEST, NOT_JSON, Problem
-from proxy.requests.examination import printable
+from proxy.problems import INVALID_JSON, INVALID_REQUEST, Problem
 from proxy.requests.fields import Identifier, invalid
-from proxy.requests.forms import TransferForm
+from proxy.requests.schemas import TransferRequest
+from proxy.requests.validation import printable
 
 MESSAGE_ACCOUNTS_MAX: Final = 200
 """Accounts in one message. A connection may send any number of messages."""
@@ -50,7 +50,7 @@ class Ping(Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag=
 
 
 class SendTransfer(
-    TransferForm, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="transfer"
+    TransferRequest, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="transfer"
 ):
     """Make a transfer. The `outcome` with its transaction id is the answer."""
 
@@ -84,7 +84,9 @@ def parse_operation(text: str) -> Operation:
     except msgspec.ValidationError as error:
         raise Problem(INVALID_REQUEST, f"The message is not valid: {error}. Correct it.") from None
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise Problem(NOT_JSON, f"The message is not a JSON object: {error}. Correct it.") from None
+        raise Problem(
+            INVALID_JSON, f"The message is not a JSON object: {error}. Correct it."
+        ) from None
     if isinstance(operation, Ping):
         return operation
     errors = [

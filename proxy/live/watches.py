@@ -11,18 +11,18 @@ from functools import partial
 from operator import attrgetter
 from typing import Final, Protocol
 
-from broker.port import Broker, Disconnected
 from contracts.cursors import EventCursor
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_EVERY_MS, REPLAY_CHANGES_MAX
-from contracts.messages.frames import CHANGE_FRAME, Undecodable
-from contracts.messages.queries import Answer, ChangesAnswer, ChangesQuery, NotFound, Query
-from contracts.partitioning import SlotMap
+from contracts.messages.frames import CHANGE_FRAME, FrameDecodeError
+from contracts.messages.queries import ChangesQuery, ChangesResponse, NotFound, Query, Response
+from contracts.slot_map import SlotMap
 from contracts.subjects import change_subject, listen_subject
+from infra.broker.port import Broker, DisconnectedError
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.live.feed import Delivery, Feed, OpenGap
 from proxy.live.outbox import News
-from proxy.problems import NO_ROOM_TO_WATCH, Problem
+from proxy.problems import TOO_MANY_SUBSCRIPTIONS, Problem
 
 _log = logging.getLogger(__name__)
 
@@ -33,7 +33,7 @@ _COLLECTED_S: Final = 0.02
 """Gaps are collected for this long, because thousands of clients may connect at once."""
 
 _RETRY_S: Final = 1.0
-"""Pause before a query without an answer is sent again. A busy reader refuses at once."""
+"""Pause before a query without an answer is sent again. A busy reader rejects at once."""
 
 
 class Listener(Hashable, Protocol):
@@ -51,7 +51,7 @@ class Watches:
     """The watched accounts of one proxy process."""
 
     def __init__(
-        self, broker: Broker, slots: SlotMap, ask: Callable[[int, Query], Awaitable[Answer]]
+        self, broker: Broker, slots: SlotMap, ask: Callable[[int, Query], Awaitable[Response]]
     ) -> None:
         """`ask` asks a reader of a partition, or raises Problem."""
         self._broker = broker
@@ -69,7 +69,7 @@ class Watches:
         With a cursor, the listener first gets all changes after it.
         """
         if self._count >= WATCHES_MAX or not listener.quota.watches.try_acquire():
-            raise Problem(NO_ROOM_TO_WATCH)
+            raise Problem(TOO_MANY_SUBSCRIPTIONS)
         self._count += 1
         partition = self._slots.partition_of(account_id)
         feed = self._feeds.get(partition)
@@ -102,7 +102,7 @@ class Watches:
         while not feed.is_idle:
             try:
                 await self._broker.publish(listen_subject(partition), b"")
-            except Disconnected:
+            except DisconnectedError:
                 _log.debug("Readers will hear later that partition %s is watched.", partition)
             await asyncio.sleep(LISTEN_EVERY_MS / 1_000)  # a heartbeat
         del self._feeds[partition]
@@ -111,7 +111,7 @@ class Watches:
     def _receive(self, feed: Feed[Listener], data: bytes) -> None:
         try:
             frame = CHANGE_FRAME.decode(data)
-        except Undecodable as error:
+        except FrameDecodeError as error:
             _log.error(
                 "Changes of partition %s can't be read: %s. Run all services of one version.",
                 feed.partition,
@@ -136,15 +136,15 @@ class Watches:
             limit=REPLAY_CHANGES_MAX,
             min_sequence=feed.seen or 0,
         )
-        answer = None
+        response = None
         try:
             found = await self._ask_reader(feed.partition, query)
-            assert isinstance(found, ChangesAnswer | NotFound)
-            answer = found
+            assert isinstance(found, ChangesResponse | NotFound)
+            response = found
         except Problem as fault:
             _log.warning("Live changes are late, and are asked for again: %s", fault)
             await asyncio.sleep(_RETRY_S)  # a reader that has time again sends no message
-        self._deliver(feed, feed.answered(gaps, answer))
+        self._deliver(feed, feed.answered(gaps, response))
 
     def _deliver(self, feed: Feed[Listener], deliveries: Iterable[Delivery[Listener]]) -> None:
         for listeners, message in deliveries:

@@ -15,7 +15,6 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from contracts.cursors import parse_cursor
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
-from proxy.answers.outcomes import TransferOutcome
 from proxy.live.messages import LiveMessage, Pong, Unsubscribed, live_error
 from proxy.live.outbox import ClientOutbox, News, websocket_frame
 from proxy.live.requests import (
@@ -27,6 +26,7 @@ from proxy.live.requests import (
 )
 from proxy.live.watches import Watches
 from proxy.problems import INVALID_REQUEST, TOO_MANY_ACCOUNTS, Problem
+from proxy.responses.outcomes import TransferOutcome
 
 CONNECTION_ACCOUNTS_MAX: Final = 1_000
 """Accounts that one connection may watch."""
@@ -79,12 +79,12 @@ class WebSocketListener:
         try:
             async for message in websocket:
                 if message.type is not WSMsgType.TEXT:
-                    self._refuse(Problem(INVALID_REQUEST, "The message is binary. Send JSON text."))
+                    self._reject(Problem(INVALID_REQUEST, "The message is binary. Send JSON text."))
                 elif has_transfer(message.data):
                     await self._begin_transfer(message.data)
                 else:
                     await self._receive_paced(message.data)
-                await self.outbox.wait_for_room()
+                await self.outbox.wait_for_capacity()
                 await self.quota.wait_for_turn()  # thousands of messages may have arrived at once
         finally:
             self.close()
@@ -97,7 +97,7 @@ class WebSocketListener:
             try:
                 begun = self.receive(text)
             except Problem as problem:
-                self._refuse(problem)
+                self._reject(problem)
                 return
             if begun:
                 await asyncio.sleep(begun / self.quota.limits.subscriptions_per_s)
@@ -150,13 +150,13 @@ class WebSocketListener:
         for account_id in dict.fromkeys(operation.accounts):
             self._unwatch(account_id)
             if len(self._accounts) >= CONNECTION_ACCOUNTS_MAX:
-                self._refuse(Problem(TOO_MANY_ACCOUNTS), account_id)
+                self._reject(Problem(TOO_MANY_ACCOUNTS), account_id)
                 continue
             cursor = parse_cursor(operation.from_cursor.get(account_id, ""))
             try:
                 self._watches.watch(self, account_id, cursor)
             except Problem as problem:
-                self._refuse(problem, account_id)
+                self._reject(problem, account_id)
             else:
                 self._accounts[account_id] = None
 
@@ -166,7 +166,7 @@ class WebSocketListener:
             self._watches.unwatch(self, account_id)
         self.outbox.forget(account_id)
 
-    def _refuse(self, problem: Problem, account_id: str | None = None) -> None:
+    def _reject(self, problem: Problem, account_id: str | None = None) -> None:
         self._say(live_error(problem, account_id))
 
     def _say(self, message: LiveMessage) -> None:

@@ -18,12 +18,12 @@ from numpy.typing import NDArray
 from contracts.coordination import Coordination
 from contracts.identifiers import ID_PATTERN, has_id_characters
 from contracts.limits import ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
+from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller
-from contracts.messages.lists import Texts, texts_in
 from contracts.money import DECIMALS
 from contracts.references import is_reference
-from proxy.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
-from proxy.requests.arrow_messages import NotArrow, check_messages
+from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
+from proxy.requests.arrow_messages import InvalidArrowError, check_messages
 from proxy.requests.columns import Strings, Transfers
 
 
@@ -50,9 +50,9 @@ def read_transfers(
         if "reference" in columns:
             references, mask = _references(columns["reference"])
             masks.append(mask)
-    except (NotArrow, pa.ArrowException, OSError, UnicodeDecodeError) as error:
+    except (InvalidArrowError, pa.ArrowException, OSError, UnicodeDecodeError) as error:
         why = str(error).partition("\n")[0]
-        raise Problem(NOT_ARROW, f"{NOT_ARROW.detail} The error: {why}.") from None
+        raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} The error: {why}.") from None
     is_valid = np.logical_and.reduce(masks)
     valid = checked
     if not is_valid.all():
@@ -70,12 +70,12 @@ def _columns(
 ) -> Transfers:
     both = [table[name].combine_chunks() for name in ("from_account_id", "to_account_id")]
     accounts = pa.concat_arrays(both).dictionary_encode()
-    sides = accounts.indices.to_numpy().astype(np.int64)
+    legs = accounts.indices.to_numpy().astype(np.int64)
     currencies = table["currency"].combine_chunks().dictionary_encode()
     return Transfers(
         account_ids=_strings(accounts.dictionary),
-        payers=sides[: table.num_rows],
-        payees=sides[table.num_rows :],
+        payers=legs[: table.num_rows],
+        payees=legs[table.num_rows :],
         amounts_minor=table["amount_minor"].to_numpy(),
         currency_codes=_strings(currencies.dictionary),
         currencies=currencies.indices.to_numpy().astype(np.int64),
@@ -176,12 +176,12 @@ def _read(body: bytes) -> Any:
 def _check_schema(schema: Any) -> None:
     names = schema.names
     if len(set(names)) < len(names) or not _RULES.keys() <= set(names) <= _COLUMNS:
-        raise NotArrow(f"its columns are {', '.join(names)[:200]}")
+        raise InvalidArrowError(f"its columns are {', '.join(names)[:200]}")
     for field in schema:
         kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
         is_text = pa.types.is_string(kind) or pa.types.is_large_string(kind)
         if field.type != pa.int64() if field.name == "amount_minor" else not is_text:
-            raise NotArrow(f"the column {field.name} is of type {str(field.type)[:50]}")
+            raise InvalidArrowError(f"the column {field.name} is of type {str(field.type)[:50]}")
 
 
 def _combined(column: Any) -> Any:

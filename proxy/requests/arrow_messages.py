@@ -33,7 +33,7 @@ _PAIR_BYTES_MIN: Final = 16
 """A key-value pair takes at least this much of a header besides its text, unless it is shared."""
 
 
-class NotArrow(Exception):
+class InvalidArrowError(Exception):
     """The body is not a stream of transfers. The message says why."""
 
 
@@ -87,14 +87,14 @@ def _unpack(layout: str, data: bytes, position: int) -> int:
 
 
 def check_messages(body: bytes) -> None:
-    """Raise NotArrow unless pyarrow can read the stream in time and memory linear in its size."""
+    """Raise InvalidArrowError unless pyarrow can read the stream in time and memory linear in its size."""
     try:
         for index, message in enumerate(_messages(body)):
             if index >= _MESSAGES_MAX:
-                raise NotArrow("it has too many batches")
+                raise InvalidArrowError("it has too many batches")
             _check_message(message, is_first=index == 0)
     except struct.error:
-        raise NotArrow("it is truncated or damaged") from None
+        raise InvalidArrowError("it is truncated or damaged") from None
 
 
 def _messages(body: bytes) -> Iterator[_Table]:
@@ -107,10 +107,10 @@ def _messages(body: bytes) -> Iterator[_Table]:
         position += 4
         if size == 0:
             if position < len(body):  # pyarrow would silently ignore a second stream
-                raise NotArrow("more data follows the end of the stream")
+                raise InvalidArrowError("more data follows the end of the stream")
             return
         if size > _HEADER_BYTES_MAX:
-            raise NotArrow("it is in another format, or a message header is too large")
+            raise InvalidArrowError("it is in another format, or a message header is too large")
         header = body[position : position + size]
         message = _Table(header, _unpack("<I", header, 0))
         yield message
@@ -119,34 +119,34 @@ def _messages(body: bytes) -> Iterator[_Table]:
 
 def _check_message(message: _Table, *, is_first: bool) -> None:
     if message.length(4):  # custom_metadata
-        raise NotArrow("a message has custom metadata, which only the schema may have")
+        raise InvalidArrowError("a message has custom metadata, which only the schema may have")
     kind, content = message.number(1, "B"), message.table(2)
     if kind not in ({_SCHEMA} if is_first else {_DICTIONARY_BATCH, _RECORD_BATCH}):
-        raise NotArrow("it is not a schema followed by record batches")
+        raise InvalidArrowError("it is not a schema followed by record batches")
     if kind == _SCHEMA:
         _check_schema(content)
         return
     if kind == _DICTIONARY_BATCH:
         if content.number(2, "B"):  # isDelta
-            raise NotArrow("it adds to a dictionary")
+            raise InvalidArrowError("it adds to a dictionary")
         content = content.table(1)
     if content.has(3):  # compression
-        raise NotArrow("it is compressed")
+        raise InvalidArrowError("it is compressed")
 
 
 def _check_schema(schema: _Table) -> None:
     if schema.length(1) > _FIELDS_MAX:
-        raise NotArrow(f"it has {schema.length(1):,} columns")
+        raise InvalidArrowError(f"it has {schema.length(1):,} columns")
     fields = list(schema.tables(1))
     for field in fields:
         if field.length(5):  # children
             name = field.text(0)[:50].decode(errors="replace")
-            raise NotArrow(f"the column {name} is of a nested type")
+            raise InvalidArrowError(f"the column {name} is of a nested type")
     unclaimed = len(schema.data)
     for metadata in (schema.tables(2), *(field.tables(6) for field in fields)):
         for pair in metadata:
             unclaimed -= _PAIR_BYTES_MIN + pair.length(0) + pair.length(1)
             if unclaimed < 0:
-                raise NotArrow("its metadata is larger than the header that contains it")
+                raise InvalidArrowError("its metadata is larger than the header that contains it")
             if pair.text(0) == b"ARROW:extension:name":  # pyarrow would run that type's parser
-                raise NotArrow("a column is of an extension type")
+                raise InvalidArrowError("a column is of an extension type")

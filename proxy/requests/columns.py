@@ -8,9 +8,9 @@ from msgspec import Struct
 from numpy.typing import NDArray
 
 from contracts.coordination import Coordination
+from contracts.messages.batches import Numbers, Texts, texts_in
 from contracts.messages.commands import Caller, Transfer
-from contracts.messages.lists import Numbers, Texts, texts_in
-from proxy.requests.forms import TransferForm
+from proxy.requests.schemas import TransferRequest
 
 Strings = NDArray[Any]
 """An array of `str` objects."""
@@ -59,7 +59,7 @@ class Transfers(Struct, frozen=True):
 
 
 def columns_of(
-    transfers: Sequence[Transfer | TransferForm],
+    transfers: Sequence[Transfer | TransferRequest],
     amounts_minor: Sequence[int],
     coordination: Coordination,
     caller: Caller | None,
@@ -69,12 +69,12 @@ def columns_of(
     payees = [each.to_account_id for each in transfers]
     ids = [each.transaction_id for each in transfers]
     references = [each.reference for each in transfers]
-    account_ids, sides = _encoded([*payers, *payees])
+    account_ids, legs = _encoded([*payers, *payees])
     currency_codes, currencies = _encoded([each.currency for each in transfers])
     return Transfers(
         account_ids=account_ids,
-        payers=sides[: len(payers)],
-        payees=sides[len(payers) :],
+        payers=legs[: len(payers)],
+        payees=legs[len(payers) :],
         amounts_minor=np.array(amounts_minor, np.int64),
         currency_codes=currency_codes,
         currencies=currencies,

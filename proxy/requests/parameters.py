@@ -13,7 +13,6 @@ from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import PAGE_ENTRIES_DEFAULT
 from contracts.messages.queries import AccountsQuery, EntriesQuery
 from proxy.problems import INVALID_REQUEST, Problem
-from proxy.requests.examination import Values
 from proxy.requests.fields import (
     COORDINATION_HEADER,
     COORDINATIONS,
@@ -25,6 +24,7 @@ from proxy.requests.fields import (
     PageLimit,
     Sequence,
 )
+from proxy.requests.validation import Values
 
 Pairs = list[tuple[str, str]]
 """Names and values of parameters in their order. A name may come twice."""

@@ -11,19 +11,20 @@ from msgspec.structs import replace
 
 from contracts.accounts import Accounts
 from contracts.coordination import CREDIT_STEPS, Coordination
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.messages.events import (
-    StepRefused,
+    StepRejected,
     StepTaken,
     TransferAwaited,
     TransferFinished,
     TransferStarted,
 )
-from contracts.messages.results import Result, repeated_transfer
+from contracts.messages.results import Result, duplicate_transfer
 from contracts.postings import LegEvent, leg_after, leg_postings
 from contracts.rejections import Rejection
 from reader.core.changes import change_of
 from reader.core.context import Applier, Context
+from reader.core.memtable import Memtable
 from reader.core.rows import (
     HOLDS,
     NO_ACCOUNT,
@@ -34,7 +35,6 @@ from reader.core.rows import (
     UnfinishedRow,
     credit_name,
 )
-from reader.core.unstored import Unstored
 
 WAITING_REQUESTS_MAX: Final = 64
 """Requests that may wait for one outcome: the first, and the newest others. The proxy of a
@@ -47,7 +47,7 @@ _START: Final = int(StepKind.START)
 _DEBIT: Final = int(StepKind.DEBIT)
 _OUTCOME: Final = int(StepKind.OUTCOME)
 _CREDIT: Final = int(StepKind.CREDIT)
-_COORDINATIONS: Final = {int(way): way for way in Coordination}
+_COORDINATIONS: Final = {int(protocol): protocol for protocol in Coordination}
 
 
 class StartedTransfer:
@@ -61,9 +61,9 @@ class StartedTransfer:
         """Requests that wait for the outcome: (proxy id, request number, whether it is a repeat).
         Not stored: after a restart the proxies send them again."""
 
-    def add_request(self, proxy_id: str, request_number: int, *, repeated: bool) -> None:
+    def add_request(self, proxy_id: str, request_number: int, *, duplicate: bool) -> None:
         """Remember one more request that waits for the outcome."""
-        self.requests.append((proxy_id, request_number, repeated))
+        self.requests.append((proxy_id, request_number, duplicate))
         if len(self.requests) > WAITING_REQUESTS_MAX:
             del self.requests[1]  # never the first one: its result says that nothing was repeated
 
@@ -72,7 +72,11 @@ class CoordinatedTransfers:
     """This partition's sides of transfers between partitions."""
 
     def __init__(
-        self, state: State, accounts: Accounts, unstored: Unstored, payments: dict[Name, int]
+        self,
+        state: State,
+        accounts: Accounts,
+        memtable: Memtable,
+        payments: dict[IdempotencyKey, int],
     ) -> None:
         """Continue from the transfers that are unfinished in a state.
 
@@ -83,9 +87,9 @@ class CoordinatedTransfers:
         self.legs = dict(state.legs)
         """The unfinished legs of both payers and payees."""
         self._accounts = accounts
-        self._unstored = unstored
+        self._memtable = memtable
         self._payments = payments
-        self._unfinished: dict[Name, StartedTransfer] = {}
+        self._unfinished: dict[IdempotencyKey, StartedTransfer] = {}
         for row in state.unfinished:
             name = (accounts.account_ids[row.start.account], row.start.transaction_id)
             self._unfinished[name] = StartedTransfer(row)
@@ -98,7 +102,7 @@ class CoordinatedTransfers:
             TransferAwaited: self._transfer_awaited,
             TransferFinished: self._transfer_finished,
             StepTaken: self._step_taken,
-            StepRefused: self._add_credit_step,
+            StepRejected: self._add_credit_step,
         }
 
     @property
@@ -106,7 +110,7 @@ class CoordinatedTransfers:
         """Number of transfers that are started and have no outcome."""
         return len(self._unfinished)
 
-    def unfinished(self, name: Name) -> StartedTransfer | None:
+    def unfinished(self, name: IdempotencyKey) -> StartedTransfer | None:
         """Return a transfer that is started and has no outcome."""
         return self._unfinished.get(name)
 
@@ -144,13 +148,13 @@ class CoordinatedTransfers:
         name = (event.from_account_id, event.transaction_id)
         assert name not in self._unfinished, "a name is taken once"
         self._unfinished[name] = transfer = StartedTransfer(UnfinishedRow(start, start))
-        transfer.add_request(context.sender_id, request_number, repeated=False)
+        transfer.add_request(context.sender_id, request_number, duplicate=False)
 
     def _transfer_awaited(
         self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
     ) -> None:
         transfer = self._unfinished[event.from_account_id, event.transaction_id]
-        transfer.add_request(context.sender_id, request_number, repeated=True)
+        transfer.add_request(context.sender_id, request_number, duplicate=True)
 
     def _transfer_finished(
         self, event: TransferFinished, sequence: int, _number: int, context: Context
@@ -158,12 +162,12 @@ class CoordinatedTransfers:
         name = (event.from_account_id, event.transaction_id)
         outcome = self._add_debit_step(event, sequence, context)
         to_sequence = self._payments.pop(name, 0)
-        pending = self._unstored.pending
+        pending = self._memtable.pending
         pending.names[name] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
-        for proxy_id, request_number, repeated in self._unfinished.pop(name).requests:
-            if repeated:
-                result = repeated_transfer(request_number, sequence)
+        for proxy_id, request_number, duplicate in self._unfinished.pop(name).requests:
+            if duplicate:
+                result = duplicate_transfer(request_number, sequence)
             else:
                 result = _outcome_result(outcome, request_number, to_sequence)
             context.results.setdefault(proxy_id, []).append(result)
@@ -175,9 +179,9 @@ class CoordinatedTransfers:
             self._add_debit_step(event, sequence, context)
 
     def _add_credit_step(
-        self, event: StepTaken | StepRefused, sequence: int, _number: int, context: Context
+        self, event: StepTaken | StepRejected, sequence: int, _number: int, context: Context
     ) -> None:
-        """Add the row of a step that the payee's side took or refused."""
+        """Add the row of a step that the payee's side took or rejected."""
         payer_id, payee_id = event.from_account_id, event.to_account_id
         payee = self._accounts.numbers.get(payee_id, NO_ACCOUNT)
         row = StepRow(
@@ -185,7 +189,7 @@ class CoordinatedTransfers:
             at_ms=context.at_ms,
             kind=_CREDIT,
             step=int(event.step),
-            reason=int(event.reason) if isinstance(event, StepRefused) else 0,
+            reason=int(event.reason) if isinstance(event, StepRejected) else 0,
             coordination=0,
             account=payee,
             unopened_id=payee_id if payee == NO_ACCOUNT else "",
@@ -200,7 +204,7 @@ class CoordinatedTransfers:
             if len(self._payments) > PAYMENTS_MAX:
                 del self._payments[next(iter(self._payments))]  # the oldest one
         name = credit_name(payer_id, event.transaction_id, event.step)
-        self._unstored.pending.names[name] = sequence
+        self._memtable.pending.names[name] = sequence
 
     # --- rows ---
 
@@ -241,7 +245,7 @@ class CoordinatedTransfers:
                 balance_minor=accounts.posted_minor[account],
                 held_minor=accounts.held_minor[account],
             )
-        pending = self._unstored.pending
+        pending = self._memtable.pending
         pending.rows.append(row)
         if row.moved_minor:
             pending.sequences_of[account].append(row.sequence)
@@ -261,7 +265,7 @@ def _outcome_result(row: StepRow, request_number: int, to_sequence: int) -> Resu
         balance_minor=row.balance_minor,
         sequence=row.sequence,
         at_ms=row.at_ms,
-        repeated=False,
+        duplicate=False,
         coordination=_COORDINATIONS[row.coordination],
         to_sequence=to_sequence,
     )

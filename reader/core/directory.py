@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedList
 
-from contracts.accounts import Accounts, Terms
+from contracts.accounts import Accounts, AccountSettings
 from contracts.messages.events import AccountChanged, AccountOpened
 
 _AFTER_OWNER: Final = "\0"
@@ -18,7 +18,7 @@ class Account(NamedTuple):
 
     number: int
     currency: str
-    terms: Terms
+    settings: AccountSettings
     posted_minor: int
     held_minor: int
     opened_sequence: int
@@ -56,7 +56,7 @@ class Directory:
         return Account(
             number=number,
             currency=accounts.currency(number),
-            terms=accounts.terms(number),
+            settings=accounts.settings(number),
             posted_minor=accounts.posted_minor[number],
             held_minor=accounts.held_minor[number],
             opened_sequence=accounts.opened_sequence[number],

@@ -15,9 +15,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.lists import Texts, texts_in
+from contracts.messages.batches import Texts, texts_in
 
 Sums = NDArray[np.uint64]
 """Four sums for each name, or for a part of it."""
@@ -31,7 +31,7 @@ _SEQUENCE_BYTES: Final = 6
 NO_RECORDS: Final = np.empty((0, 4 * _SUMS + _SEQUENCE_BYTES), np.uint8)
 
 
-class NameFingerprints:
+class KeyFingerprints:
     """Makes the fingerprints of one partition."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class NameFingerprints:
         """Return the part of transaction ids."""
         return _sums(ids, self._factors[1])
 
-    def names(self, names: Sequence[Name]) -> Sums:
+    def names(self, names: Sequence[IdempotencyKey]) -> Sums:
         """Return the sums of some names."""
         payers, transactions = zip(*names, strict=True) if names else ((), ())
         return self.payers(_joined(payers)) + self.transactions(_joined(transactions))

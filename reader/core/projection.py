@@ -10,42 +10,42 @@ from typing import Final
 import numpy as np
 
 from contracts.accounts import Accounts
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
+from contracts.messages.batches import numbers_of
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     EpochOpened,
-    PastClosed,
+    TimestampClosed,
     TransferCompleted,
+    TransferDeduplicated,
     TransferForbidden,
     TransferRejected,
-    TransferRepeated,
 )
-from contracts.messages.frames import DecidedList, EventFrame
-from contracts.messages.lists import numbers_of
-from contracts.messages.results import Result, repeated_transfer
+from contracts.messages.frames import DecidedBatch, EventFrame
+from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import NOT_REMEMBERED, Rejection
+from reader.core.batch_rows import BatchRows
 from reader.core.changes import changes_of
 from reader.core.context import Applier, Context
 from reader.core.coordinated import CoordinatedTransfers
 from reader.core.directory import Directory
-from reader.core.listed import ListRows
+from reader.core.memtable import Memtable
 from reader.core.rows import (
     NO_ACCOUNT,
     OUTCOMES,
-    TERMS,
+    SETTINGS,
     Cursor,
-    MomentRow,
     RejectionRow,
+    SettingsRow,
     State,
-    TermsRow,
+    TimestampRow,
     TransferRow,
 )
-from reader.core.unstored import Unstored
 
 COLUMNS_MIN: Final = 256
 """Shorter lists are applied as single events. Columns would save little time, and look-ups would
@@ -55,48 +55,50 @@ have to search hundreds of lists."""
 class Projection:
     """The accounts of one partition at `cursor`, and what happened to them."""
 
-    def __init__(self, state: State, unstored: Unstored, payments: dict[Name, int]) -> None:
+    def __init__(
+        self, state: State, memtable: Memtable, payments: dict[IdempotencyKey, int]
+    ) -> None:
         """Continue from a state. New rows collect in `unstored`. See CoordinatedTransfers."""
         self.cursor = state.cursor
         self.at_ms = state.at_ms
         """Time of the newest event. The tip's can be later, because a source may have no events."""
-        self.unstored = unstored
-        unstored.fingerprints.use(state.fingerprint_key)
+        self.memtable = memtable
+        memtable.fingerprints.use(state.fingerprint_key)
         self.accounts = accounts = Accounts(checks_limits=False)
         """The accounts, to be read only. Their limits were enforced by the writer."""
         if state.accounts:
-            accounts.thaw(iter(state.accounts))
+            accounts.load_state(iter(state.accounts))
         self.directory = Directory(accounts)
-        self.coordinated = CoordinatedTransfers(state, accounts, unstored, payments)
+        self.coordinated = CoordinatedTransfers(state, accounts, memtable, payments)
         # A dict is the quickest way from an event to its method.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
             AccountOpened: self._account_opened,
-            AccountOpenRepeated: self._account_open_repeated,
+            AccountOpenDeduplicated: self._account_open_deduplicated,
             AccountOpenRejected: self._account_rejected,
             AccountChanged: self._account_changed,
             AccountChangeRejected: self._account_rejected,
             TransferCompleted: self._transfer_completed,
             TransferRejected: self._transfer_rejected,
             TransferForbidden: self._transfer_forbidden,
-            TransferRepeated: self._transfer_repeated,
-            PastClosed: self._past_closed,
+            TransferDeduplicated: self._transfer_deduplicated,
+            TimestampClosed: self._timestamp_closed,
             **self.coordinated.appliers,
         }
 
     def apply(
-        self, frame: EventFrame | DecidedList, cursor: Cursor, changes: list[Change] | None = None
+        self, frame: EventFrame | DecidedBatch, cursor: Cursor, changes: list[Change] | None = None
     ) -> dict[str, list[Result]]:
         """Apply the frame that leads to a cursor, and return its results by proxy, in order.
 
         A decided list returns none, because its outcomes are in the frame. The changes of accounts
         are appended to `changes`, if it is given.
         """
-        if isinstance(frame, DecidedList):
+        if isinstance(frame, DecidedBatch):
             if frame.count < COLUMNS_MIN:
                 self.apply(frame.expanded(), cursor, changes)
             else:
-                self._apply_list(frame, changes)
+                self._apply_batch(frame, changes)
                 self.cursor = cursor
             return {}
         results: dict[str, list[Result]] = {}
@@ -110,20 +112,20 @@ class Projection:
             if at_ms != self.at_ms:
                 self._note_time(sequence, at_ms)
             context = Context(at_ms, source.sender_id, results, changes)
-            answers = results.setdefault(source.sender_id, [])
+            responses = results.setdefault(source.sender_id, [])
             request_number = source.first_number
             for event in islice(events, source.count):
                 result = appliers[type(event)](event, sequence, request_number, context)
                 if result is not None:
-                    answers.append(result)
+                    responses.append(result)
                 sequence += 1
                 request_number += 1
         assert sequence == cursor.tip.sequence + 1, "chain and projection count alike"
         self.cursor = cursor
         # Many sources are steps of writers, which get no results.
-        return {sender_id: answers for sender_id, answers in results.items() if answers}
+        return {sender_id: responses for sender_id, responses in results.items() if responses}
 
-    def _apply_list(self, decided: DecidedList, changes: list[Change] | None) -> None:
+    def _apply_batch(self, decided: DecidedBatch, changes: list[Change] | None) -> None:
         """Apply a list as if its events had come one by one."""
         if decided.at_ms != self.at_ms:
             self._note_time(decided.first_sequence, decided.at_ms)
@@ -131,32 +133,32 @@ class Projection:
         is_known = numbers != NO_ACCOUNT
         before = np.zeros(len(numbers), np.int64)
         before[is_known] = np.frombuffer(self.accounts.posted_minor, np.int64)[numbers[is_known]]
-        group = ListRows(decided, numbers, before, self.unstored.fingerprints)
+        group = BatchRows(decided, numbers, before, self.memtable.fingerprints)
         self.accounts.post_net(numbers, group.changes_minor)
-        self.unstored.add(group)
+        self.memtable.add(group)
         if changes is not None:
             for transfer in group.transfers:
                 changes += changes_of(transfer, self.accounts)
 
     def _note_time(self, sequence: int, at_ms: int) -> None:
         self.at_ms = at_ms
-        self.unstored.pending.rows.append(MomentRow(sequence, at_ms))
+        self.memtable.pending.rows.append(TimestampRow(sequence, at_ms))
 
     # --- one event each: see `Applier` ---
 
     def _epoch_opened(
         self, event: EpochOpened, _sequence: int, _number: int, _context: Context
     ) -> None:
-        self.unstored.fingerprints.use(event.fingerprint_key)
+        self.memtable.fingerprints.use(event.fingerprint_key)
 
     def _account_opened(
         self, event: AccountOpened, sequence: int, request_number: int, context: Context
     ) -> Result:
         self.directory.open(event, sequence, context.at_ms)
-        return Result(request_number, None, 0, sequence, context.at_ms, repeated=False)
+        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
 
-    def _account_open_repeated(
-        self, event: AccountOpenRepeated, _sequence: int, request_number: int, _context: Context
+    def _account_open_deduplicated(
+        self, event: AccountOpenDeduplicated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
         number = self.accounts.numbers[event.account_id]
         return Result(
@@ -165,14 +167,14 @@ class Projection:
             balance_minor=0,
             sequence=self.accounts.opened_sequence[number],
             at_ms=self.accounts.opened_at_ms[number],
-            repeated=True,
+            duplicate=True,
         )
 
     def _account_changed(
         self, event: AccountChanged, sequence: int, request_number: int, context: Context
     ) -> Result:
         number = self.accounts.numbers[event.account_id]
-        terms = TermsRow(
+        settings = SettingsRow(
             sequence=sequence,
             at_ms=context.at_ms,
             account=number,
@@ -181,9 +183,9 @@ class Projection:
             status=int(event.status),
         )
         self.directory.change(event, sequence)
-        pending = self.unstored.pending
-        pending.rows.append(terms)
-        pending.sequences_of[TERMS + number].append(sequence)
+        pending = self.memtable.pending
+        pending.rows.append(settings)
+        pending.sequences_of[SETTINGS + number].append(sequence)
         posted_minor, held_minor = (
             self.accounts.posted_minor[number],
             self.accounts.held_minor[number],
@@ -198,10 +200,10 @@ class Projection:
                     held_minor=held_minor,
                     transaction_id="",
                     amount_minor=0,
-                    direction=Direction.TERMS,
+                    direction=Direction.SETTINGS,
                 )
             )
-        return Result(request_number, None, posted_minor, sequence, context.at_ms, repeated=False)
+        return Result(request_number, None, posted_minor, sequence, context.at_ms, duplicate=False)
 
     def _account_rejected(
         self,
@@ -216,13 +218,13 @@ class Projection:
             balance_minor=self.directory.posted_minor(event.account_id),
             sequence=sequence,
             at_ms=context.at_ms,
-            repeated=False,
+            duplicate=False,
         )
 
-    def _past_closed(
-        self, _event: PastClosed, sequence: int, request_number: int, context: Context
+    def _timestamp_closed(
+        self, _event: TimestampClosed, sequence: int, request_number: int, context: Context
     ) -> Result:
-        return Result(request_number, None, 0, sequence, context.at_ms, repeated=False)
+        return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
 
     def _transfer_completed(
         self, event: TransferCompleted, sequence: int, request_number: int, context: Context
@@ -244,7 +246,7 @@ class Projection:
             payer_balance,
             accounts.posted_minor[payee],
         )
-        pending = self.unstored.pending
+        pending = self.memtable.pending
         pending.rows.append(row)
         pending.names[accounts.account_ids[payer], transaction_id] = sequence
         sequences_of = pending.sequences_of
@@ -272,7 +274,7 @@ class Projection:
                 reason=int(event.reason),
                 balance_minor=balance_minor,
             )
-            pending = self.unstored.pending
+            pending = self.memtable.pending
             pending.rows.append(row)
             pending.names[row.payer_id, row.transaction_id] = sequence
             pending.sequences_of[OUTCOMES].append(sequence)
@@ -282,16 +284,16 @@ class Projection:
             balance_minor=balance_minor,
             sequence=sequence,
             at_ms=context.at_ms,
-            repeated=False,
+            duplicate=False,
         )
 
     def _transfer_forbidden(
         self, _event: TransferForbidden, sequence: int, request_number: int, context: Context
     ) -> Result:
         reason = Rejection.NOT_YOUR_ACCOUNT
-        return Result(request_number, reason, 0, sequence, context.at_ms, repeated=False)
+        return Result(request_number, reason, 0, sequence, context.at_ms, duplicate=False)
 
-    def _transfer_repeated(
-        self, event: TransferRepeated, _sequence: int, request_number: int, _context: Context
+    def _transfer_deduplicated(
+        self, event: TransferDeduplicated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
-        return repeated_transfer(request_number, event.first_sequence)
+        return duplicate_transfer(request_number, event.first_sequence)

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple, get_args
 from msgspec import Struct
 
 from contracts.chain import Tip
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.postings import OpenLeg
-from history.rows import Row, StoredRow
+from infra.storage.rows import Row, StoredRow
 
 BEFORE_ANY_TIME: Final = -1
 """Time of the newest event, Unix ms, while there is no event."""
@@ -20,7 +20,7 @@ BEFORE_ANY_TIME: Final = -1
 # Keys of rows. The entries of an account's statement have the account's number as their key.
 HOLDS: Final = 1 << 28
 """Added to an account's number: steps that changed what it holds."""
-TERMS: Final = 2 << 28
+SETTINGS: Final = 2 << 28
 """Added to an account's number: changes of its terms."""
 OUTCOMES: Final = 3 << 28
 """Outcomes of all transfers of the partition's payers."""
@@ -34,11 +34,11 @@ class Cursor(NamedTuple):
     """0 before the first frame."""
 
 
-class MomentRow(Row, frozen=True, tag=1):
+class TimestampRow(Row, frozen=True, tag=1):
     """The first event of a new time. Every event has the time of the newest row up to it."""
 
 
-class TermsRow(Row, frozen=True, tag=2):
+class SettingsRow(Row, frozen=True, tag=2):
     """The new owner, limit and status of an account, which count from a sequence on."""
 
     account: int
@@ -68,7 +68,7 @@ class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
 
 
 class RejectionRow(Row, frozen=True, tag=4):
-    """A refused transfer that used up its transaction id. Its accounts need not exist."""
+    """A rejected transfer that used up its transaction id. Its accounts need not exist."""
 
     payer_id: str
     payee_id: str
@@ -91,7 +91,7 @@ class StepKind(IntEnum):
     OUTCOME = 2
     """The payer's side ended: this is the transfer's outcome."""
     CREDIT = 3
-    """The payee's side took or refused a step."""
+    """The payee's side took or rejected a step."""
 
 
 NO_ACCOUNT: Final = -1
@@ -147,7 +147,7 @@ EntryRow = TransferRow | StepRow
 OutcomeRow = TransferRow | RejectionRow | StepRow
 """The outcome of a transfer. A step is one if its kind is OUTCOME."""
 
-AnyRow = MomentRow | TermsRow | TransferRow | RejectionRow | StepRow
+AnyRow = TimestampRow | SettingsRow | TransferRow | RejectionRow | StepRow
 
 _KINDS: Final[dict[int, type[AnyRow]]] = {
     kind.__struct_config__.tag: kind for kind in get_args(AnyRow)
@@ -159,7 +159,7 @@ def row_of(stored: StoredRow) -> AnyRow:
     return _KINDS[stored[0]](*stored[1:])
 
 
-def credit_name(payer_id: str, transaction_id: str, step: int) -> Name:
+def credit_name(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
     """Return the name under which a step of the payee's side is found. Ids have no spaces."""
     return payer_id, f"{transaction_id} {step:d}"
 
@@ -185,7 +185,7 @@ class State(Struct, frozen=True, array_like=True, tag=3):
     """See `EpochOpened`. Empty before the first."""
     unfinished: Sequence[UnfinishedRow] = ()
     """In the order of their starts."""
-    legs: Sequence[tuple[Name, OpenLeg]] = ()
+    legs: Sequence[tuple[IdempotencyKey, OpenLeg]] = ()
     """The unfinished legs of both payers and payees."""
     accounts: Sequence[bytes] = ()
-    """The chunks of `Accounts.freeze`. Empty before the first snapshot."""
+    """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

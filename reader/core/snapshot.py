@@ -10,16 +10,16 @@ from reader.core.projection import Projection
 from reader.core.rows import State
 
 
-def freeze(projection: Projection) -> Iterator[bytes]:
+def dump_state(projection: Projection) -> Iterator[bytes]:
     """Return the present state as chunks, which a thread may read while the projection goes on."""
     state = State(
         projection.cursor,
         projection.at_ms,
-        projection.unstored.fingerprints.key,
+        projection.memtable.fingerprints.key,
         projection.coordinated.unfinished_rows,
         [*projection.coordinated.legs.items()],
     )
-    return chain(map(msgpack.encode, [state]), projection.accounts.freeze())
+    return chain(map(msgpack.encode, [state]), projection.accounts.dump_state())
 
 
 def state_in(chunks: Iterator[bytes]) -> State:

@@ -7,42 +7,42 @@ from itertools import islice
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
-    AccountAnswer,
     AccountQuery,
-    AccountsAnswer,
+    AccountResponse,
     AccountsQuery,
-    Answer,
-    EntriesAnswer,
+    AccountsResponse,
     EntriesQuery,
+    EntriesResponse,
     Entry,
     Missing,
     NotFound,
+    Response,
 )
 from reader.core.directory import Account
 from reader.core.projection import Projection
 from reader.core.rows import EntryRow, StepRow
 from reader.queries.history import History
-from reader.queries.look_ups import LookUps
+from reader.queries.lookups import Lookups
 
 
-class AccountAnswers:
+class AccountQueryHandler:
     """Answers about the accounts of one partition.
 
     An account of another owner than the query's is missing, exactly as if it did not exist.
     """
 
     def __init__(
-        self, partition: int, projection: Projection, past: History, look_ups: LookUps
+        self, partition: int, projection: Projection, past: History, lookups: Lookups
     ) -> None:
-        """Use `past` in the thread of `look_ups`."""
+        """Use `past` in the thread of `lookups`."""
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
         self._directory = projection.directory
         self._past = past
-        self._look_ups = look_ups
+        self._lookups = lookups
 
-    async def answer(self, query: AccountQuery | EntriesQuery | AccountsQuery) -> Answer:
+    async def respond(self, query: AccountQuery | EntriesQuery | AccountsQuery) -> Response:
         """Answer a query whose demanded sequence is reached."""
         if isinstance(query, AccountsQuery):
             return self._list(query)
@@ -53,23 +53,23 @@ class AccountAnswers:
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            return await self._look_ups.in_past(
+            return await self._lookups.in_past(
                 lambda: self._entries_then(account, query, tip), query.owner
             )
         if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
-            return self._account_answer(account, tip, at_ms)
-        return await self._look_ups.in_past(
+            return self._account_response(account, tip, at_ms)
+        return await self._lookups.in_past(
             lambda: self._account_then(account, query, tip), query.owner
         )
 
-    def _list(self, query: AccountsQuery) -> AccountsAnswer:
+    def _list(self, query: AccountsQuery) -> AccountsResponse:
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         ids = islice(self._directory.ids_after(query.after_account_id, query.owner), limit)
         accounts = ((each, self._directory.account(each)) for each in ids)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
-        return AccountsAnswer(
+        return AccountsResponse(
             {
-                each: self._account_answer(account, tip, at_ms)
+                each: self._account_response(account, tip, at_ms)
                 for each, account in accounts
                 if account
             }
@@ -77,48 +77,48 @@ class AccountAnswers:
 
     # --- in the thread ---
 
-    def _account_then(self, account: Account, query: AccountQuery, tip: int) -> Answer:
+    def _account_then(self, account: Account, query: AccountQuery, tip: int) -> Response:
         sequence = tip
         if query.at_ms is not None:
             sequence = self._past.sequence_at(query.at_ms, tip)
         if query.at_sequence is not None:
             sequence = min(sequence, query.at_sequence)
         if sequence < account.opened_sequence:
-            return NotFound(self._partition, max(sequence, 0), Missing.MOMENT)
-        terms = self._past.terms_at(account.number, sequence)
+            return NotFound(self._partition, max(sequence, 0), Missing.TIMESTAMP)
+        settings = self._past.settings_at(account.number, sequence)
         then = account._replace(
-            terms=terms or self._accounts.opening_terms(account.number),
+            settings=settings or self._accounts.opening_settings(account.number),
             posted_minor=self._past.posted_at(account.number, sequence),
             held_minor=self._past.held_at(account.number, sequence),
         )
-        return self._account_answer(then, sequence, self._past.time_of(sequence))
+        return self._account_response(then, sequence, self._past.time_of(sequence))
 
-    def _account_answer(self, account: Account, sequence: int, at_ms: int) -> AccountAnswer:
-        terms = account.terms
-        return AccountAnswer(
+    def _account_response(self, account: Account, sequence: int, at_ms: int) -> AccountResponse:
+        settings = account.settings
+        return AccountResponse(
             partition=self._partition,
             sequence=sequence,
             at_ms=at_ms,
             currency=account.currency,
-            overdraft_limit_minor=terms.overdraft_limit_minor,
+            overdraft_limit_minor=settings.overdraft_limit_minor,
             posted_minor=account.posted_minor,
             held_minor=account.held_minor,
-            owner=terms.owner,
-            status=terms.status,
-            terms_sequence=terms.sequence,
+            owner=settings.owner,
+            status=settings.status,
+            settings_sequence=settings.sequence,
         )
 
-    def _entries_then(self, account: Account, query: EntriesQuery, tip: int) -> Answer:
+    def _entries_then(self, account: Account, query: EntriesQuery, tip: int) -> Response:
         """Return a page of the statement as it was at a moment, by default at the tip."""
         sequence = tip if query.at_ms is None else self._past.sequence_at(query.at_ms, tip)
         if sequence < account.opened_sequence:
-            return NotFound(self._partition, sequence, Missing.MOMENT)
+            return NotFound(self._partition, sequence, Missing.TIMESTAMP)
         before = sequence + 1
         if query.before_sequence is not None:
             before = min(before, query.before_sequence)
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         page = self._past.page(account.number, before, query.from_ms or 0, limit)
-        return EntriesAnswer(
+        return EntriesResponse(
             partition=self._partition,
             sequence=sequence,
             currency=account.currency,

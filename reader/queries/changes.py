@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from contracts.limits import CHANGES_ANSWER_CHANGES_MAX
+from contracts.limits import CHANGES_RESPONSE_CHANGES_MAX
 from contracts.messages.changes import Change
 from contracts.messages.queries import AccountChanges, Gap
 from reader.core.changes import change_of
@@ -24,7 +24,7 @@ def changed_accounts(
     found: list[AccountChanges | None] = []
     changes = 0
     for gap, account in gaps:
-        if found and changes + limit > CHANGES_ANSWER_CHANGES_MAX:
+        if found and changes + limit > CHANGES_RESPONSE_CHANGES_MAX:
             break
         if account is None:
             found.append(None)
@@ -49,11 +49,11 @@ def _changed_account(
             changes.append(change_of(row, account.number, gap.account_id, held_minor))
     return AccountChanges(
         currency=account.currency,
-        overdraft_limit_minor=account.terms.overdraft_limit_minor,
+        overdraft_limit_minor=account.settings.overdraft_limit_minor,
         posted_minor=account.posted_minor,
         held_minor=account.held_minor,
         complete_after=tip if rows is None or after is None else min(after, tip),
         changes=changes,
-        owner=account.terms.owner,
-        status=account.terms.status,
+        owner=account.settings.owner,
+        status=account.settings.status,
     )

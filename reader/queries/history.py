@@ -9,30 +9,30 @@ from typing import NamedTuple
 
 import numpy as np
 
-from contracts.accounts import Terms
+from contracts.accounts import AccountSettings
 from contracts.coordination import CREDIT_STEPS
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.messages.commands import AccountStatus
-from history.checked_file import Damaged
-from history.ids import NAME_BYTES
-from history.party import PartyHistory
-from history.segments import NO_KEYS, Segment
+from infra.storage.checked_file import CorruptFileError
+from infra.storage.ids import KEY_BYTES
+from infra.storage.partition_store import PartitionStore
+from infra.storage.segments import NO_KEYS, Segment
 from reader.core.fingerprints import NO_RECORDS, fingerprints_of
+from reader.core.memtable import AnyRows, Memtable
 from reader.core.rows import (
     HOLDS,
     OUTCOMES,
-    TERMS,
+    SETTINGS,
     AnyRow,
     EntryRow,
     OutcomeRow,
     RejectionRow,
+    SettingsRow,
     StepRow,
-    TermsRow,
     TransferRow,
     credit_name,
     row_of,
 )
-from reader.core.unstored import AnyRows, Unstored
 
 
 class Page(NamedTuple):
@@ -50,8 +50,8 @@ _Part = AnyRows | Segment
 class History:
     """The past of one partition. All look-ups raise Damaged if a file that they need is lost."""
 
-    def __init__(self, unstored: Unstored, files: PartyHistory) -> None:
-        self._unstored = unstored
+    def __init__(self, memtable: Memtable, files: PartitionStore) -> None:
+        self._memtable = memtable
         self._files = files
 
     # --- entries ---
@@ -74,14 +74,16 @@ class History:
         newest = self._sequences(HOLDS + account, sequence + 1, 1)
         return self._step(newest[0]).held_minor if newest else 0
 
-    def terms_at(self, account: int, sequence: int) -> Terms | None:
+    def settings_at(self, account: int, sequence: int) -> AccountSettings | None:
         """Return an account's terms after a sequence, None if they are those of its opening."""
-        newest = self._sequences(TERMS + account, sequence + 1, 1)
+        newest = self._sequences(SETTINGS + account, sequence + 1, 1)
         if not newest:
             return None
         row = self._row(newest[0])
-        assert isinstance(row, TermsRow)
-        return Terms(row.owner, row.overdraft_limit_minor, AccountStatus(row.status), row.sequence)
+        assert isinstance(row, SettingsRow)
+        return AccountSettings(
+            row.owner, row.overdraft_limit_minor, AccountStatus(row.status), row.sequence
+        )
 
     def changes(self, account: int, after: int, tip: int, limit: int) -> list[EntryRow] | None:
         """Return the rows that changed what an account has or holds, the oldest first.
@@ -99,11 +101,11 @@ class History:
 
     # --- transfers ---
 
-    def outcome(self, name: Name) -> OutcomeRow | None:
+    def outcome(self, name: IdempotencyKey) -> OutcomeRow | None:
         """Return the outcome of a named transfer."""
         return next(iter(self.outcomes([name])), None)
 
-    def outcomes(self, names: Sequence[Name]) -> list[OutcomeRow]:
+    def outcomes(self, names: Sequence[IdempotencyKey]) -> list[OutcomeRow]:
         """Return the outcomes of those named transfers that have one, in the order of the names."""
         found = self._named(names)
         return [self._outcome(found[name]) for name in names if name in found]
@@ -115,7 +117,7 @@ class History:
             rows.append(self._step(rows[-1].previous_step))
         return rows[::-1]
 
-    def credit_steps(self, name: Name) -> list[StepRow]:
+    def credit_steps(self, name: IdempotencyKey) -> list[StepRow]:
         """Return the payee's steps of a named transfer, oldest first."""
         found = self._named([credit_name(*name, step) for step in CREDIT_STEPS])
         return [self._step(sequence) for sequence in sorted(found.values())]
@@ -145,7 +147,7 @@ class History:
     # --- inside ---
 
     def _parts(self) -> Iterator[_Part]:
-        yield from self._unstored.parts
+        yield from self._memtable.parts
         yield from reversed(self._files.segments)
 
     def _sequences(self, key: int, before: int, count: int, after: int = 0) -> list[int]:
@@ -170,13 +172,13 @@ class History:
 
     def _row(self, sequence: int) -> AnyRow:
         """Return the newest row up to a sequence."""
-        for part in self._unstored.parts:
+        for part in self._memtable.parts:
             if (row := part.until(sequence)) is not None:
                 return row
         for segment in reversed(self._files.segments):
             if (stored := segment.until(sequence)) is not None:
                 return row_of(stored)
-        raise Damaged(f"no row up to sequence {sequence} is known")
+        raise CorruptFileError(f"no row up to sequence {sequence} is known")
 
     def _entry(self, sequence: int) -> EntryRow:
         row = self._row(sequence)
@@ -193,24 +195,24 @@ class History:
         assert isinstance(row, TransferRow | StepRow | RejectionRow)
         return row
 
-    def _named(self, names: Sequence[Name]) -> dict[Name, int]:
+    def _named(self, names: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of those names that were used."""
         wanted = self._by_fingerprint(names)
-        found: dict[Name, int] = {}
-        for part in self._unstored.parts:
+        found: dict[IdempotencyKey, int] = {}
+        for part in self._memtable.parts:
             found |= part.named(wanted)
         others = [fingerprint for fingerprint, name in wanted.items() if name not in found]
         for fingerprint, record in self._files.find(others).items():
-            found[wanted[fingerprint]] = int.from_bytes(record[NAME_BYTES:], "big")
+            found[wanted[fingerprint]] = int.from_bytes(record[KEY_BYTES:], "big")
         return found
 
-    def _by_fingerprint(self, names: Sequence[Name]) -> dict[bytes, Name]:
-        sums = self._unstored.fingerprints.names(names)
+    def _by_fingerprint(self, names: Sequence[IdempotencyKey]) -> dict[bytes, IdempotencyKey]:
+        sums = self._memtable.fingerprints.names(names)
         return dict(zip(fingerprints_of(sums), names, strict=True))
 
 
-def store(files: PartyHistory, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
-    """Store rows from memory, and a snapshot after them. Raise as `PartyHistory.store`."""
+def store(files: PartitionStore, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
+    """Store rows from memory, and a snapshot after them. Raise as `PartitionStore.store`."""
     rows = [group for part in parts for group in part.row_groups()]
     index = np.concatenate([NO_KEYS, *(part.index() for part in parts)], axis=1)
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])

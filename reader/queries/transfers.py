@@ -6,47 +6,47 @@ that is quicker than a thread.
 
 from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Step
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
-    Answer,
-    CreditStepsAnswer,
     CreditStepsQuery,
+    CreditStepsResponse,
     Missing,
     NotFound,
     OutcomesQuery,
     Rank,
+    Response,
     StepRecord,
-    TransferAnswer,
     TransferQuery,
-    TransfersAnswer,
+    TransferResponse,
     TransfersQuery,
-    UnfinishedAnswer,
+    TransfersResponse,
     UnfinishedQuery,
+    UnfinishedResponse,
     UnfinishedTransfer,
 )
 from contracts.rejections import Rejection
 from reader.core.projection import Projection
 from reader.core.rows import OutcomeRow, RejectionRow, StepRow, TransferRow
 from reader.queries.history import History
-from reader.queries.look_ups import LookUps
+from reader.queries.lookups import Lookups
 
 
-class TransferAnswers:
+class TransferQueryHandler:
     """Answers about the transfers of one partition."""
 
     def __init__(
-        self, partition: int, projection: Projection, past: History, look_ups: LookUps
+        self, partition: int, projection: Projection, past: History, lookups: Lookups
     ) -> None:
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
         self._past = past
-        self._look_ups = look_ups
+        self._lookups = lookups
 
     # --- one transfer ---
 
-    def transfer(self, query: TransferQuery) -> Answer:
+    def transfer(self, query: TransferQuery) -> Response:
         """Return a transfer by its name, to the payer's owner now or when it was made.
 
         All others get the same response, whether or not the account and the transfer exist.
@@ -57,34 +57,36 @@ class TransferAnswers:
         payer = self._accounts.numbers.get(query.account_id)
         if payer is not None and payer in self._accounts.changed and (found := self._find(name)):
             start = found.steps[0].sequence if found.steps else found.sequence
-            terms = self._past.terms_at(payer, start) or self._accounts.opening_terms(payer)
-            if terms.owner == query.owner:
+            settings = self._past.settings_at(payer, start) or self._accounts.opening_settings(
+                payer
+            )
+            if settings.owner == query.owner:
                 return found
         return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
 
-    def _find(self, name: Name) -> TransferAnswer | None:
+    def _find(self, name: IdempotencyKey) -> TransferResponse | None:
         transfer = self._projection.coordinated.unfinished(name)
         if transfer is not None:
             steps = transfer.start, transfer.newest
-            return _step_answer(*steps, self._partition, self._accounts, self._past)
+            return _step_response(*steps, self._partition, self._accounts, self._past)
         row = self._past.outcome(name)
         if row is None:
             return None
-        return _outcome_answer(row, self._partition, self._accounts, self._past)
+        return _outcome_response(row, self._partition, self._accounts, self._past)
 
     def _no_transfer(self, query: TransferQuery, missing: Missing) -> NotFound:
         is_early = query.at_ms is not None and query.at_ms >= self._projection.at_ms
         missing = Missing.LATER_EVENT if is_early else missing
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
 
-    def outcomes(self, query: OutcomesQuery) -> TransfersAnswer:
+    def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
         """Return the transfers with these names that have an outcome."""
         rows = self._past.outcomes(query.names)
-        return TransfersAnswer(
-            [_outcome_answer(row, self._partition, self._accounts) for row in rows]
+        return TransfersResponse(
+            [_outcome_response(row, self._partition, self._accounts) for row in rows]
         )
 
-    def credit_steps(self, query: CreditStepsQuery) -> CreditStepsAnswer:
+    def credit_steps(self, query: CreditStepsQuery) -> CreditStepsResponse:
         """Return the steps that this partition took for a payee."""
         number = self._accounts.numbers.get(query.account_id)
         rows = self._past.credit_steps((query.from_account_id, query.transaction_id))
@@ -93,23 +95,23 @@ class TransferAnswers:
             for row in rows
             if row.account == number or row.unopened_id == query.account_id
         ]
-        return CreditStepsAnswer(self._partition, self._projection.cursor.tip.sequence, steps)
+        return CreditStepsResponse(self._partition, self._projection.cursor.tip.sequence, steps)
 
     # --- lists ---
 
-    async def newest(self, query: TransfersQuery) -> Answer:
+    async def newest(self, query: TransfersQuery) -> Response:
         """Return the newest transfers that have an outcome."""
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
 
-        def look() -> Answer:
+        def look() -> Response:
             before = tip + 1 if query.before is None else self._until(query.before, tip, at_ms)
             rows = self._past.outcomes_before(before, limit)
-            return TransfersAnswer(
-                [_outcome_answer(row, self._partition, self._accounts) for row in rows]
+            return TransfersResponse(
+                [_outcome_response(row, self._partition, self._accounts) for row in rows]
             )
 
-        return await self._look_ups.in_past(look)
+        return await self._lookups.in_past(look)
 
     def _until(self, rank: Rank, tip: int, tip_ms: int) -> int:
         """Return the first sequence of this partition that does not come before a rank."""
@@ -119,11 +121,11 @@ class TransferAnswers:
         last_ms = rank.at_ms - (self._partition > rank.partition)
         return min(self._past.sequence_at(min(max(last_ms, 0), tip_ms), tip), tip) + 1
 
-    def unfinished(self, query: UnfinishedQuery) -> UnfinishedAnswer:
+    def unfinished(self, query: UnfinishedQuery) -> UnfinishedResponse:
         """Return the oldest transfers that were started here and have no outcome."""
         limit = min(max(query.limit, 0), PAGE_ENTRIES_MAX)
         tip, coordinated = self._projection.cursor.tip, self._projection.coordinated
-        return UnfinishedAnswer(
+        return UnfinishedResponse(
             partition=self._partition,
             sequence=tip.sequence,
             at_ms=tip.at_ms,
@@ -138,9 +140,9 @@ class TransferAnswers:
 # --- rows to answers ---
 
 
-def _outcome_answer(
+def _outcome_response(
     row: OutcomeRow, partition: int, accounts: Accounts, history: History | None = None
-) -> TransferAnswer:
+) -> TransferResponse:
     """Return the answer for a transfer that has its outcome. Without a history it has no steps."""
     match row:
         case TransferRow():
@@ -148,18 +150,18 @@ def _outcome_answer(
         case RejectionRow():
             return _rejected(row, partition)
         case StepRow():
-            return _step_answer(row, row, partition, accounts, history)
+            return _step_response(row, row, partition, accounts, history)
 
 
-def _step_answer(
+def _step_response(
     row: StepRow, newest: StepRow, partition: int, accounts: Accounts, history: History | None
-) -> TransferAnswer:
+) -> TransferResponse:
     """Return the answer for a transfer between partitions.
 
     `row` is its outcome, or its start while there is no outcome. `newest` is its newest step.
     """
     steps = [] if history is None else history.steps_until(newest)
-    return TransferAnswer(
+    return TransferResponse(
         partition=partition,
         sequence=row.sequence,
         at_ms=row.at_ms,
@@ -202,8 +204,8 @@ def _unfinished_transfer(start: StepRow, newest: StepRow, accounts: Accounts) ->
     )
 
 
-def _completed(row: TransferRow, partition: int, accounts: Accounts) -> TransferAnswer:
-    return TransferAnswer(
+def _completed(row: TransferRow, partition: int, accounts: Accounts) -> TransferResponse:
+    return TransferResponse(
         partition=partition,
         sequence=row.sequence,
         at_ms=row.at_ms,
@@ -221,8 +223,8 @@ def _completed(row: TransferRow, partition: int, accounts: Accounts) -> Transfer
     )
 
 
-def _rejected(row: RejectionRow, partition: int) -> TransferAnswer:
-    return TransferAnswer(
+def _rejected(row: RejectionRow, partition: int) -> TransferResponse:
+    return TransferResponse(
         partition=partition,
         sequence=row.sequence,
         at_ms=row.at_ms,

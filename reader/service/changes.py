@@ -3,13 +3,13 @@
 import asyncio
 import logging
 
-from broker.port import Broker, Disconnected, SubjectSubscription
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, LISTENS_UNTIL_MS
 from contracts.messages.changes import Change, ChangeFrame
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.subjects import change_subject, listen_subject
+from infra.broker.port import Broker, DisconnectedError, SubjectSubscription
+from infra.runtime.outbox import Outbox
 from reader.core.projection import Projection
-from runtime.outbox import Outbox
 
 _log = logging.getLogger(__name__)
 
@@ -19,7 +19,7 @@ async def send_changes(broker: Broker, partition: int, frames: list[ChangeFrame]
     for frame in frames:
         try:
             await broker.publish(change_subject(partition), CHANGE_FRAME.encode(frame))
-        except Disconnected:
+        except DisconnectedError:
             _log.warning(
                 "partition %s: %s changes not sent: no connection. Proxies ask for them",
                 partition,

@@ -8,27 +8,27 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from broker.port import Broker, Following, StoredMessage, SubjectSubscription
-from broker.verifier import ChainVerifier, Link
-from broker.witness import Witness, Witnessed
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import ChangeFrame
-from contracts.messages.frames import DecidedList
+from contracts.messages.frames import DecidedBatch
 from contracts.messages.status import ReaderPartition
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
+from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
+from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
+from infra.broker.verifier import ChainVerifier, Link
+from infra.runtime.journal_check import check_journal, journal_end
+from infra.runtime.outbox import Outbox
+from infra.runtime.process import retry_until_success
+from infra.runtime.waiting import PROGRESS_S, Progress, first_of, progress_bar
+from reader.core.memtable import Memtable
 from reader.core.projection import Projection
 from reader.core.rows import Cursor
-from reader.core.unstored import Unstored
-from reader.queries.answering import Answering
+from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.history import History
-from reader.queries.look_ups import LookUps
+from reader.queries.lookups import Lookups
 from reader.service.changes import Changes
 from reader.service.results import ResultSender
 from reader.service.storing import Storing, opened
-from runtime.journal_check import check_journal, journal_end
-from runtime.outbox import Outbox
-from runtime.process import until_answered
-from runtime.waiting import PROGRESS_S, Progress, first_of, progress_bar
 
 _log = logging.getLogger(__name__)
 
@@ -39,10 +39,10 @@ class Shared(Struct, frozen=True):
     broker: Broker
     results: ResultSender
     changes: Outbox[int, ChangeFrame]
-    payments: dict[Name, int]
+    payments: dict[IdempotencyKey, int]
     merging: asyncio.Lock
     """Held by the partition that merges files, because that keeps a disk busy."""
-    look_ups: LookUps
+    lookups: Lookups
     due_events: int
     """New events after which a partition writes files."""
 
@@ -50,15 +50,17 @@ class Shared(Struct, frozen=True):
 class Partition:
     """One partition of a reader, which continues from its last snapshot."""
 
-    def __init__(self, number: int, folder: Path, shared: Shared, witness: Witness) -> None:
+    def __init__(
+        self, number: int, folder: Path, shared: Shared, high_water_mark: HighWaterMarkFile
+    ) -> None:
         """Use the files in a folder. This may take seconds."""
         self.number = number
         self._shared = shared
-        self._witness = witness
+        self._high_water_mark = high_water_mark
         self._folder = folder
-        unstored, (files, state) = Unstored(), opened(folder, number)
-        self._past = History(unstored, files)
-        self._projection = Projection(state, unstored, shared.payments)
+        memtable, (files, state) = Memtable(), opened(folder, number)
+        self._past = History(memtable, files)
+        self._projection = Projection(state, memtable, shared.payments)
         self.storing = Storing(
             number, self._projection, files, shared.merging, due_events=shared.due_events
         )
@@ -69,16 +71,16 @@ class Partition:
         """The stream sequence of the last frame read, whether it counted or not."""
         self._unchained = 0
         """Number of frames that were dropped because they do not continue the chain."""
-        self._following: Following | None = None
+        self._consumer: Consumer | None = None
         self._served: list[SubjectSubscription] = []
         """Subscriptions to the proxies' queries, and to their requests for live changes."""
 
     async def run(self, ready: Callable[[], None]) -> None:
         """Follow the journal until cancelled. At its end, begin to answer queries and call `ready`.
 
-        Raise JournalInDoubt or BrokerUnfit if the journal can't be trusted.
+        Raise JournalMismatchError or FatalBrokerError if the journal can't be trusted.
         """
-        mark = self._witness.newest
+        mark = self._high_water_mark.newest
         end = await self._end_now(mark)
         after = await self._check(mark)
         tip = self._projection.cursor.tip
@@ -104,24 +106,24 @@ class Partition:
             partition=self.number,
             sequence=tip.sequence,
             stored_sequence=self.storing.stored_sequence,
-            lag_frames=0 if self._following is None else self._following.backlog,
+            lag_frames=0 if self._consumer is None else self._consumer.backlog,
             accounts=len(self._projection.accounts),
             tip_hash=tip.hash.hex(),
             unchained_frames=self._unchained,
         )
 
-    async def _end_now(self, mark: Witnessed | None) -> int:
+    async def _end_now(self, mark: HighWaterMark | None) -> int:
         """Return the journal's last stream sequence. Wait until the journal exists."""
         broker, stream = self._shared.broker, journal_stream(self.number)
         end = partial(journal_end, broker, self.number, mark)
-        return await until_answered(broker, end, f"the journal {stream}")
+        return await retry_until_success(broker, end, f"the journal {stream}")
 
-    async def _check(self, mark: Witnessed | None) -> StoredMessage | None:
-        """Return the journal's message at the cursor. Raise JournalInDoubt if it has changed."""
+    async def _check(self, mark: HighWaterMark | None) -> StoredMessage | None:
+        """Return the journal's message at the cursor. Raise JournalMismatchError if it has changed."""
         broker, number = self._shared.broker, self.number
         await check_journal(broker, number, mark, "this reader's witness file")
         tip, stream_sequence = self._projection.cursor
-        stored = Witnessed(tip.sequence, tip.hash, stream_sequence)
+        stored = HighWaterMark(tip.sequence, tip.hash, stream_sequence)
         return await check_journal(broker, number, stored, f"its history in {self._folder}")
 
     async def _reach(self, end: int) -> None:
@@ -139,21 +141,21 @@ class Partition:
         """Follow the journal after the message at the cursor, until the broker is closed.
 
         Push the results of frames after the stream sequence quiet_until, if they were not read
-        before. Raise BrokerUnfit if the journal is damaged.
+        before. Raise FatalBrokerError if the journal is damaged.
         """
         broker, stream = self._shared.broker, journal_stream(self.number)
         follow_journal = partial(broker.follow, stream, after=after)
         # Only writers can make the consumer, and none may run yet.
         what = f"a writer that lets this reader follow {stream}"
-        self._following = await until_answered(broker, follow_journal, what)
+        self._consumer = await retry_until_success(broker, follow_journal, what)
         try:
-            async for messages in self._following:
+            async for messages in self._consumer:
                 for message in messages:
                     for link in chain.verify(message):
                         await self._project(link, is_quiet=link.message.sequence <= quiet_until)
                     self._position.advance(message.sequence)
         finally:
-            await self._following.close()
+            await self._consumer.close()
 
     def _skip(self, message: StoredMessage, why: str) -> None:
         self._unchained += 1
@@ -168,12 +170,12 @@ class Partition:
         tip, frame, message = link
         changes = self._changes.wanted()
         results = self._projection.apply(frame, Cursor(tip, message.sequence), changes)
-        newest = self._witness.newest
+        newest = self._high_water_mark.newest
         was_read = newest is not None and message.sequence <= newest.stream_sequence
-        self._witness.record(tip.sequence, tip.hash, message.sequence)
+        self._high_water_mark.record(tip.sequence, tip.hash, message.sequence)
         if not (is_quiet or was_read):
-            if isinstance(frame, DecidedList):
-                self._shared.results.push_list(frame, message.at_ns // 1_000)
+            if isinstance(frame, DecidedBatch):
+                self._shared.results.push_batch(frame, message.at_ns // 1_000)
             else:
                 self._shared.results.push(results, message.at_ns // 1_000)
         if changes:
@@ -186,19 +188,19 @@ class Partition:
     async def _serve_queries(self) -> None:
         """Answer queries, and push changes. Before the journal's end answers would be outdated."""
         broker = self._shared.broker
-        answering = Answering(
+        dispatcher = QueryDispatcher(
             self.number,
             self._projection,
             self._projected,
             self._position,
             lambda: broker.last_sequence(journal_stream(self.number)),
             past=self._past,
-            look_ups=self._shared.look_ups,
+            lookups=self._shared.lookups,
             on_damage=self.storing.give_up,
         )
-        answer = answering.answer_bytes
+        response = dispatcher.response_bytes
         self._served += [
-            await broker.serve(query_subject(self.number), answer, queue=READER_QUEUE),
-            await broker.serve(query_all_subject(self.number), answer),
+            await broker.serve(query_subject(self.number), response, queue=READER_QUEUE),
+            await broker.serve(query_all_subject(self.number), response),
             await self._changes.serve(broker),
         ]

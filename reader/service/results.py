@@ -8,12 +8,12 @@ import logging
 from collections.abc import Callable, Mapping
 from itertools import islice
 
-from broker.port import Broker, Disconnected
 from contracts.limits import EVENT_FRAME_EVENTS_MAX
-from contracts.messages.frames import RESULT_FRAME, DecidedList, ResultFrame
-from contracts.messages.results import ListResult, Result
+from contracts.messages.frames import RESULT_FRAME, DecidedBatch, ResultFrame
+from contracts.messages.results import BatchResult, Result
 from contracts.subjects import result_subject
-from runtime.outbox import Outbox
+from infra.broker.port import Broker, DisconnectedError
+from infra.runtime.outbox import Outbox
 
 _log = logging.getLogger(__name__)
 
@@ -27,29 +27,29 @@ class ResultSender:
         self._journaled_us: dict[str, int] = {}
         """Proxy → when the newest journal frame with unsent results was stored, Unix µs."""
         self._outbox: Outbox[str, Result] = Outbox()
-        self._lists: Outbox[str, ResultFrame] = Outbox()
+        self._batches: Outbox[str, ResultFrame] = Outbox()
 
     def push(self, results: Mapping[str, list[Result]], journaled_us: int) -> None:
         """Send the results of one journal frame at the end of this turn.
 
         journaled_us is the time at which that frame was stored.
         """
-        for proxy_id, answers in results.items():
-            self._outbox.add(proxy_id, answers)
+        for proxy_id, responses in results.items():
+            self._outbox.add(proxy_id, responses)
             self._journaled_us[proxy_id] = max(journaled_us, self._journaled_us.get(proxy_id, 0))
 
-    def push_list(self, decided: DecidedList, journaled_us: int) -> None:
+    def push_batch(self, decided: DecidedBatch, journaled_us: int) -> None:
         """Send the outcomes of a list at the end of this turn, in a frame of their own."""
         asked, outcomes = decided.transfers, decided.outcomes
-        result = ListResult(asked.first_number, outcomes.final_codes, outcomes.replayed)
+        result = BatchResult(asked.first_number, outcomes.final_codes, outcomes.replayed)
         frame = ResultFrame([], journaled_us, self._now_us(), [result])
-        self._lists.add(asked.sender_id, [frame])
+        self._batches.add(asked.sender_id, [frame])
 
     async def run(self) -> None:
         """Send until cancelled."""
         async with asyncio.TaskGroup() as sending:
             sending.create_task(self._outbox.run(self._send))
-            sending.create_task(self._lists.run(self._publish))
+            sending.create_task(self._batches.run(self._publish))
 
     async def _send(self, proxy_id: str, results: list[Result]) -> None:
         """Send results in frames of limited size: one outcome may answer many requests."""
@@ -61,9 +61,9 @@ class ResultSender:
         for frame in frames:
             try:
                 await self._broker.publish(result_subject(proxy_id), RESULT_FRAME.encode(frame))
-            except Disconnected:
+            except DisconnectedError:
                 _log.warning(
                     "%s results not sent to %s: no connection to NATS. That proxy asks again",
-                    len(frame.results or frame.lists),
+                    len(frame.results or frame.batches),
                     proxy_id,
                 )

@@ -1,4 +1,4 @@
-"""Writes what was projected to files, about 100,000 events at a time (`history.snapshotter`).
+"""Writes what was projected to files, about 100,000 events at a time (`infra.storage.snapshotter`).
 
 Until then it is in memory, and after a restart it is read from the journal again. So no result and
 no present balance waits for a disk.
@@ -14,15 +14,15 @@ from pathlib import Path
 from typing import Final
 
 from contracts.chain import genesis
-from contracts.parties import party_title
-from history.checked_file import Damaged
-from history.party import PartyHistory
-from history.snapshotter import Snapshotter, restored
+from contracts.partitions import partition_title
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import CorruptFileError
+from infra.storage.partition_store import PartitionStore
+from infra.storage.snapshotter import Snapshotter, restored
 from reader.core.projection import Projection
 from reader.core.rows import Cursor, State
-from reader.core.snapshot import freeze, state_in
+from reader.core.snapshot import dump_state, state_in
 from reader.queries.history import store
-from runtime.process import Unfit
 
 _log = logging.getLogger(__name__)
 
@@ -31,16 +31,16 @@ _SLIM_OF_EVENT: Final = 4
 gathered for longer, so that their files are merged less often."""
 
 
-def opened(folder: Path, partition: int) -> tuple[PartyHistory, State]:
+def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
     """Return the files of a partition and the state in them. Raise Unfit if there can be none.
 
     Damaged files are deleted. Everything can be read from the journal again.
     """
-    files = PartyHistory(folder)
+    files = PartitionStore(folder)
     try:
-        state = restored(party_title(partition), files, state_in)
+        state = restored(partition_title(partition), files, state_in)
     except OSError as fault:
-        raise Unfit(f"{folder} can't be used: {fault}") from fault
+        raise FatalError(f"{folder} can't be used: {fault}") from fault
     return files, state or State(Cursor(genesis(partition), 0))
 
 
@@ -51,7 +51,7 @@ class Storing:
         self,
         partition: int,
         projection: Projection,
-        files: PartyHistory,
+        files: PartitionStore,
         merging: asyncio.Lock,
         *,
         due_events: int,
@@ -64,12 +64,12 @@ class Storing:
         """Set once a file was found damaged and no thread writes to the folder any more."""
         self._partition = partition
         self._projection = projection
-        self._unstored = projection.unstored
+        self._memtable = projection.memtable
         self._files = files
         self._restored_sequence = self._taken_sequence = projection.cursor.tip.sequence
         self._tasks = asyncio.TaskGroup()
         self._snapshotter = Snapshotter(
-            party_title(partition),
+            partition_title(partition),
             files,
             due_events=due_events,
             compaction=merging,
@@ -95,21 +95,21 @@ class Storing:
 
     async def added(self) -> None:
         """Let the new rows be written if there are many. Wait until those before are written."""
-        sequence, slim = self._projection.cursor.tip.sequence, self._unstored.slim_count
+        sequence, slim = self._projection.cursor.tip.sequence, self._memtable.slim_count
         new_events = sequence - self._taken_sequence - slim + slim // _SLIM_OF_EVENT
         if not self._snapshotter.is_due(new_events, len(self._projection.accounts)):
             return
         await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
         self._taken_sequence = sequence
-        parts = self._unstored.begin_writing()
+        parts = self._memtable.begin_writing()
         if self._is_damaged.is_set():
             await self.is_lost.wait()  # before that, look-ups would miss the dropped rows
-            self._unstored.end_writing()
+            self._memtable.end_writing()
             return
-        work = partial(store, self._files, parts, freeze(self._projection))
-        self._snapshotter.write(sequence, self._unstored, work)
+        work = partial(store, self._files, parts, dump_state(self._projection))
+        self._snapshotter.write(sequence, self._memtable, work)
 
-    def give_up(self, why: Damaged) -> None:
+    def give_up(self, why: CorruptFileError) -> None:
         """Stop using the files, because one is damaged."""
         if self._is_damaged.is_set():
             return

@@ -10,11 +10,12 @@ from collections.abc import Callable
 from typing import Any
 
 from contracts.coordination import Coordination
+from contracts.messages.batches import TransferBatch, transfers_of
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
     ClientCommand,
-    ClosePast,
+    CloseTimestamp,
     Command,
     OpenAccount,
 )
@@ -22,53 +23,52 @@ from contracts.messages.commands import Transfer as TransferCommand
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     CoordinationBegun,
     CoordinationTimedOut,
     EpochOpened,
     Event,
-    PastClosed,
-    StepAnswerRecorded,
-    StepRefused,
+    StepRejected,
+    StepResponseRecorded,
     StepTaken,
+    TimestampClosed,
     TransferAwaited,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferForbidden,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
 from contracts.messages.frames import STEP_FRAME, decode_commands, decode_event_frame
-from contracts.messages.lists import TransferList, transfers_of
-from contracts.messages.steps import StepAnswered, TakeStep
-from contracts.parties import parties
-from contracts.partitioning import SlotMap
+from contracts.messages.steps import StepResponse, TakeStep
+from contracts.partitions import all_partitions
 from contracts.rejections import NOT_REMEMBERED, Rejection
+from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream, queue_stream, step_subject
 from simulation.audit.books import (
     Account,
+    AccountSettings,
     Books,
     Content,
-    Terms,
-    Violated,
+    InvariantError,
     check,
 )
-from simulation.audit.coordinating import Coordinations
+from simulation.audit.coordinator import Coordinations
 from simulation.audit.journals import Journal, Where
+from simulation.audit.legs import Legs, content_of
 from simulation.audit.lifecycles import (
     CONFIRMS,
 )
-from simulation.audit.sides import Sides, content_of
 from simulation.cases import (
     DUPLICATE_CONFIRM,
     FORBIDDEN,
     FORMER_OWNER,
+    SETTINGS_CHANGED,
     STALE_FRAME,
     SUSPENDED_TRY,
-    TERMS_CHANGED,
 )
 from simulation.world import Appended
 
@@ -79,38 +79,40 @@ class Auditor:
     def __init__(self, slots: SlotMap, cases: Counter[str]) -> None:
         self.books = Books()
         self.cases = cases
-        self.journals = {party: Journal(party) for party in parties(slots.partition_count)}
+        self.journals = {
+            partition: Journal(partition) for partition in all_partitions(slots.partition_count)
+        }
         self.events: dict[tuple[str, int], list[tuple[Where, Event]]] = {}
         """Proxy id and request number to the events that the request caused."""
         self.stored_at_s: dict[tuple[int, int], float] = {}
-        """Party and sequence to the time at which the event was durable."""
+        """Partition and sequence to the time at which the event was durable."""
         self.effective: set[Command] = set()
         """The commands that have started a transfer, moved money or changed an account."""
         self._slots = slots
         coordinations = Coordinations(self.books, cases)
-        self._sides = Sides(self.books, coordinations, slots, cases)
+        self._legs = Legs(self.books, coordinations, slots, cases)
         self._commands: dict[tuple[str, int], Command] = {}
-        self._by_stream = {journal_stream(party): party for party in self.journals}
-        self._by_queue = {queue_stream(party): party for party in self.journals}
+        self._by_stream = {journal_stream(partition): partition for partition in self.journals}
+        self._by_queue = {queue_stream(partition): partition for partition in self.journals}
         self._appliers: dict[type, Callable[[Any, Where], None]] = {
             EpochOpened: self._epoch_opened,
             AccountOpened: self._opening,
-            AccountOpenRepeated: self._opening,
+            AccountOpenDeduplicated: self._opening,
             AccountOpenRejected: self._opening,
             AccountChanged: self._change,
             AccountChangeRejected: self._change,
             TransferCompleted: self._transfer,
             TransferRejected: self._transfer,
             TransferForbidden: self._transfer,
-            TransferRepeated: self._transfer,
+            TransferDeduplicated: self._transfer,
             TransferStarted: self._transfer,
             TransferAwaited: self._transfer,
-            PastClosed: self._past_closed,
-            TransferFinished: self._sides.finished,
-            StepTaken: self._sides.taken,
-            StepRefused: self._sides.refused,
+            TimestampClosed: self._timestamp_closed,
+            TransferFinished: self._legs.finished,
+            StepTaken: self._legs.taken,
+            StepRejected: self._legs.rejected,
             CoordinationBegun: coordinations.begun,
-            StepAnswerRecorded: coordinations.answered,
+            StepResponseRecorded: coordinations.answered,
             CoordinationTimedOut: coordinations.timed_out,
         }
 
@@ -118,23 +120,23 @@ class Auditor:
 
     def take(self, appended: Appended) -> None:
         """Check a message that a stream has stored."""
-        party = self._by_stream.get(appended.stream)
-        if party is not None:
-            self._take_frame(self.journals[party], appended)
+        partition = self._by_stream.get(appended.stream)
+        if partition is not None:
+            self._take_frame(self.journals[partition], appended)
             return
-        party = self._by_queue[appended.stream]
-        if appended.message.subject == step_subject(party):
+        partition = self._by_queue[appended.stream]
+        if appended.message.subject == step_subject(partition):
             for step in STEP_FRAME.decode(appended.message.data).steps:
                 self._note_step(step)
-        elif appended.message.subject == command_subject(party):
+        elif appended.message.subject == command_subject(partition):
             frame = decode_commands(appended.message.data)
-            commands = transfers_of(frame) if isinstance(frame, TransferList) else frame.commands
+            commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
 
     def _note_step(self, step: object) -> None:
         """Count steps that come late or again as hard cases."""
-        if isinstance(step, StepAnswered):
+        if isinstance(step, StepResponse):
             self.cases[SUSPENDED_TRY] += step.reason is Rejection.CANCELLED
         elif isinstance(step, TakeStep) and step.step in CONFIRMS:
             transfer = self.books.transfers.get((step.from_account_id, step.transaction_id))
@@ -152,9 +154,9 @@ class Auditor:
         for source in frame.sources:
             for number in range(source.first_number, source.first_number + source.count):
                 sequence += 1
-                where = Where(journal.party, sequence, source.at_ms, source.sender_id, number)
+                where = Where(journal.partition, sequence, source.at_ms, source.sender_id, number)
                 self._take_event(*next(events), where)
-                self.stored_at_s[journal.party, sequence] = appended.at_s
+                self.stored_at_s[journal.partition, sequence] = appended.at_s
         journal.advance(frame, data)
 
     def _take_event(self, event: Event, caller: Caller | None, where: Where) -> None:
@@ -162,9 +164,9 @@ class Auditor:
             self._check_caller(caller, where)
             self._appliers[type(event)](event, where)
             self.books.check_conservation()
-        except Violated as violation:
-            place = f"party {where.party}, sequence {where.sequence}, {event}"
-            raise Violated(f"{violation} ({place})") from None
+        except InvariantError as violation:
+            place = f"partition {where.partition}, sequence {where.sequence}, {event}"
+            raise InvariantError(f"{violation} ({place})") from None
         if (where.sender_id, where.number) in self._commands:
             self.events.setdefault((where.sender_id, where.number), []).append((where, event))
             if isinstance(event, TransferCompleted | TransferStarted | AccountChanged):
@@ -181,21 +183,21 @@ class Auditor:
     def _command(self, where: Where) -> Command:
         command = self._commands.get((where.sender_id, where.number))
         if command is None:
-            raise Violated("no command asked for it")
+            raise InvariantError("no command asked for it")
         owner = self._slots.partition_of(command.routing_account_id)
-        check(owner == where.party, "the command was decided by another partition")
+        check(owner == where.partition, "the command was decided by another partition")
         return command
 
     def _epoch_opened(self, event: EpochOpened, where: Where) -> None:
-        journal = self.journals[where.party]
+        journal = self.journals[where.partition]
         check(not where.sender_id, "an epoch has no sender")
         known = journal.fingerprint_key
         check(known in (None, event.fingerprint_key), "the fingerprint key changed")
         journal.fingerprint_key = event.fingerprint_key
 
-    def _past_closed(self, _event: Event, where: Where) -> None:
+    def _timestamp_closed(self, _event: Event, where: Where) -> None:
         command = self._command(where)
-        check(isinstance(command, ClosePast), "a client did not ask for a past balance")
+        check(isinstance(command, CloseTimestamp), "a client did not ask for a past balance")
 
     def _opening(self, event: Event, where: Where) -> None:
         command = self._command(where)
@@ -206,10 +208,10 @@ class Auditor:
         expected: Event
         if known is None:
             expected = opened
-            terms = Terms(where.sequence, owner, limit_minor)
-            self.books.accounts[command.account_id] = Account(opened, where.at_ms, [terms])
+            settings = AccountSettings(where.sequence, owner, limit_minor)
+            self.books.accounts[command.account_id] = Account(opened, where.at_ms, [settings])
         elif known.opened == opened:
-            expected = AccountOpenRepeated(command.account_id, known.history[0].sequence)
+            expected = AccountOpenDeduplicated(command.account_id, known.history[0].sequence)
         else:
             expected = AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
         _compare(event, expected)
@@ -217,20 +219,20 @@ class Auditor:
     def _change(self, event: Event, where: Where) -> None:
         command = self._command(where)
         assert isinstance(command, ChangeAccount)
-        reason = self.books.refusal_to_change(command)
+        reason = self.books.rejection_to_change(command)
         if reason is not Rejection.NOT_YOUR_ACCOUNT:  # strangers need not wait for the lock
             self._check_unlocked(command.account_id)
         if reason is not None:
             _compare(event, AccountChangeRejected(command.account_id, reason))
             return
         account = self.books.accounts[command.account_id]
-        known = account.terms
+        known = account.settings
         owner, limit_minor, status = command.applied_to(
             known.owner, known.limit_minor, known.status
         )
         _compare(event, AccountChanged(command.account_id, owner, limit_minor, status))
-        account.history.append(Terms(where.sequence, owner, limit_minor, status))
-        self.cases[TERMS_CHANGED] += 1
+        account.history.append(AccountSettings(where.sequence, owner, limit_minor, status))
+        self.cases[SETTINGS_CHANGED] += 1
 
     def _transfer(self, event: Event, where: Where) -> None:
         command = self._command(where)
@@ -239,11 +241,11 @@ class Auditor:
         _compare(event, expected)
         content = content_of(command)
         if isinstance(expected, TransferCompleted):
-            self._sides.complete(content, where)
+            self._legs.complete(content, where)
         elif isinstance(expected, TransferStarted):
-            self._sides.start(content, command.coordination, where)
+            self._legs.start(content, command.coordination, where)
         elif isinstance(expected, TransferRejected) and expected.reason not in NOT_REMEMBERED:
-            self._sides.reject(content, expected.reason, where)
+            self._legs.reject(content, expected.reason, where)
 
     def _expected(self, command: TransferCommand) -> Event:
         """Return the event that a transfer must cause, by the books."""
@@ -258,22 +260,22 @@ class Auditor:
         if transfer is not None and transfer.content != content:
             return _rejected(content, Rejection.IDEMPOTENCY_CONFLICT)
         if transfer is not None and transfer.ending is not None:
-            return TransferRepeated(content[0], content[4], transfer.ending.sequence)
+            return TransferDeduplicated(content[0], content[4], transfer.ending.sequence)
         if transfer is not None:
             return TransferAwaited(content[0], content[4])
         if self._is_here(content):
             self._check_unlocked(content[0], content[1])
-            reason = self.books.refusal(content, payer=True, payee=True)
+            reason = self.books.rejection(content, payer=True, payee=True)
             return _rejected(content, reason) if reason else TransferCompleted(*content)
         return self._expected_start(content, command.coordination)
 
-    def _expected_start(self, content: Content, way: Coordination) -> Event:
-        reason = self.books.refusal(content, payer=True, payee=False)
-        if way is Coordination.CHOREOGRAPHY:
+    def _expected_start(self, content: Content, protocol: Coordination) -> Event:
+        reason = self.books.rejection(content, payer=True, payee=False)
+        if protocol is Coordination.CHOREOGRAPHY:
             self._check_unlocked(content[0])
         if reason is not None:
             return _rejected(content, reason)
-        return TransferStarted(*content[:5], way, content[5])
+        return TransferStarted(*content[:5], protocol, content[5])
 
     def _check_unlocked(self, *account_ids: str) -> None:
         for account_id in account_ids:

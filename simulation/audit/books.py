@@ -1,6 +1,6 @@
 """The naive books: all accounts and transfers, added up from the events of all journals.
 
-They take one event at a time, in the order in which the events became durable, and refuse events
+They take one event at a time, in the order in which the events became durable, and reject events
 that must not happen. Nothing here is taken from the writer.
 """
 
@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
 from contracts.coordination import Coordination, Step
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
 from contracts.messages.events import AccountOpened
@@ -19,14 +19,14 @@ Content = tuple[str, str, int, str, str, str]
 """Payer, payee, amount in minor units, currency, transaction id, reference."""
 
 
-class Violated(Exception):
+class InvariantError(Exception):
     """A promise of the wallet does not hold."""
 
 
 def check(holds: object, what: str) -> None:
     """Raise Violated with a sentence unless the condition holds."""
     if not holds:
-        raise Violated(what)
+        raise InvariantError(what)
 
 
 @dataclass
@@ -43,7 +43,7 @@ class Line:
 
 
 @dataclass(frozen=True)
-class Terms:
+class AccountSettings:
     """The terms of an account from a sequence on."""
 
     sequence: int
@@ -58,12 +58,12 @@ class Account:
 
     opened: AccountOpened
     opened_at_ms: int
-    history: list[Terms]
+    history: list[AccountSettings]
     """All terms that the account has had, the first ones from its opening."""
     posted_minor: int = 0
     held_minor: int = 0
     incoming_minor: int = 0
-    locked_by: Name | None = None
+    locked_by: IdempotencyKey | None = None
     lines: list[Line] = field(default_factory=list)
     holdings: list[tuple[int, int]] = field(default_factory=list)
     """Pairs of a sequence and the held amount from there on."""
@@ -74,13 +74,15 @@ class Account:
         return self.opened.account_id
 
     @property
-    def terms(self) -> Terms:
+    def settings(self) -> AccountSettings:
         """Return the present terms."""
         return self.history[-1]
 
-    def terms_at(self, sequence: int) -> Terms:
+    def settings_at(self, sequence: int) -> AccountSettings:
         """Return the terms after a sequence of its partition."""
-        return next(terms for terms in reversed(self.history) if terms.sequence <= sequence)
+        return next(
+            settings for settings in reversed(self.history) if settings.sequence <= sequence
+        )
 
     def posted_at(self, sequence: int) -> int:
         """Return the posted balance after a sequence of its partition."""
@@ -93,10 +95,10 @@ class Account:
     @property
     def available_minor(self) -> int:
         """Return the largest amount that the account can pay."""
-        return self.posted_minor - self.held_minor + self.terms.limit_minor
+        return self.posted_minor - self.held_minor + self.settings.limit_minor
 
     @property
-    def room_minor(self) -> int:
+    def headroom_minor(self) -> int:
         """Return the largest amount that the account can receive."""
         return AMOUNT_MINOR_MAX - self.posted_minor - self.incoming_minor
 
@@ -114,7 +116,7 @@ class Ending:
 
 @dataclass
 class Taken:
-    """A step that one side took or refused."""
+    """A step that one side took or rejected."""
 
     step: Step | None
     partition: int
@@ -135,18 +137,18 @@ class Transfer:
     started_at_ms: int = 0
     held_at_ms: int = 0
     payee_reason: Rejection | None = None
-    """The reason for which the payee's side refused its first step."""
+    """The reason for which the payee's side rejected its first step."""
     ending: Ending | None = None
     payer_steps: list[Taken] = field(default_factory=list)
     payee_steps: list[Taken] = field(default_factory=list)
-    answers: dict[Step, Rejection | None] = field(default_factory=dict)
+    responses: dict[Step, Rejection | None] = field(default_factory=dict)
     """Answers that the coordinator has recorded."""
     begun_at_ms: int | None = None
     """The time at which the coordinator began."""
     is_timed_out: bool = False
 
     @property
-    def name(self) -> Name:
+    def name(self) -> IdempotencyKey:
         """Return the transfer's lasting name: payer and transaction id."""
         return self.content[0], self.content[4]
 
@@ -173,7 +175,7 @@ class Books:
 
     def __init__(self) -> None:
         self.accounts: dict[str, Account] = {}
-        self.transfers: dict[Name, Transfer] = {}
+        self.transfers: dict[IdempotencyKey, Transfer] = {}
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_flight_minor: defaultdict[str, int] = defaultdict(int)
         self.outcomes = Counter[str]()
@@ -214,13 +216,13 @@ class Books:
             account.available_minor >= 0,
             f"{account.account_id} is {-account.available_minor} beyond its limit",
         )
-        check(account.room_minor >= 0, f"{account.account_id} exceeds the largest balance")
+        check(account.headroom_minor >= 0, f"{account.account_id} exceeds the largest balance")
 
     def check_unlocked(self, account_id: str, what: str) -> None:
         """Check that no other transfer reads or changes a locked account."""
         account = self.accounts.get(account_id)
         if account is not None and account.locked_by is not None:
-            raise Violated(f"{what} while {account_id} is locked by {account.locked_by}")
+            raise InvariantError(f"{what} while {account_id} is locked by {account.locked_by}")
 
     def check_conservation(self) -> None:
         """Check that posted amounts and money in flight sum to 0 for each currency."""
@@ -233,7 +235,7 @@ class Books:
         if caller is None or caller.may_debit_any:
             return True
         account = self.accounts.get(account_id)
-        return account is not None and account.terms.owner == caller.name
+        return account is not None and account.settings.owner == caller.name
 
     def owner_at_start(self, transfer: Transfer) -> str | None:
         """Return who owned the payer's account when a transfer was made, or else opened it."""
@@ -241,19 +243,19 @@ class Books:
         if account is None:
             return None
         sequence = transfer.started_sequence or (transfer.ending.sequence if transfer.ending else 0)
-        return account.terms_at(max(sequence, account.history[0].sequence)).owner
+        return account.settings_at(max(sequence, account.history[0].sequence)).owner
 
-    def refusal_to_change(self, command: ChangeAccount) -> Rejection | None:
-        """Return the reason to refuse new terms, None if the account can have them."""
+    def rejection_to_change(self, command: ChangeAccount) -> Rejection | None:
+        """Return the reason to reject new terms, None if the account can have them."""
         if not self.may_debit(command.caller, command.account_id):
             return Rejection.NOT_YOUR_ACCOUNT
         account = self.accounts.get(command.account_id)
         if account is None:
             return Rejection.ACCOUNT_CHANGED
-        terms = account.terms
-        present = (terms.owner, terms.limit_minor, terms.status)
+        settings = account.settings
+        present = (settings.owner, settings.limit_minor, settings.status)
         _, limit_minor, status = wanted = command.applied_to(*present)
-        if terms.sequence != command.known_sequence and wanted != present:
+        if settings.sequence != command.known_sequence and wanted != present:
             return Rejection.ACCOUNT_CHANGED
         amounts = (account.posted_minor, account.held_minor, account.incoming_minor)
         used_minor = account.held_minor - account.posted_minor
@@ -262,8 +264,8 @@ class Books:
             return Rejection.ACCOUNT_IN_USE
         return None
 
-    def refusal(self, content: Content, *, payer: bool, payee: bool) -> Rejection | None:
-        """Return the reason to refuse a transfer, as far as the given sides tell, or None."""
+    def rejection(self, content: Content, *, payer: bool, payee: bool) -> Rejection | None:
+        """Return the reason to reject a transfer, as far as the given sides tell, or None."""
         from_id, to_id, amount, currency, *_ = content
         reasons = {
             Rejection.SAME_ACCOUNT: payer and payee and from_id == to_id,
@@ -271,14 +273,14 @@ class Books:
             Rejection.TO_ACCOUNT_NOT_FOUND: payee and to_id not in self.accounts,
         }
         if payer and (account := self.accounts.get(from_id)) is not None:
-            reasons[Rejection.FROM_ACCOUNT_NOT_OPEN] = account.terms.status != AccountStatus.OPEN
+            reasons[Rejection.FROM_ACCOUNT_NOT_OPEN] = account.settings.status != AccountStatus.OPEN
             reasons[Rejection.CURRENCY_MISMATCH] = account.opened.currency != currency
             reasons[Rejection.INSUFFICIENT_FUNDS] = amount > account.available_minor
         if payee and (account := self.accounts.get(to_id)) is not None:
-            reasons[Rejection.TO_ACCOUNT_CLOSED] = account.terms.status == AccountStatus.CLOSED
+            reasons[Rejection.TO_ACCOUNT_CLOSED] = account.settings.status == AccountStatus.CLOSED
             mismatch = reasons.get(Rejection.CURRENCY_MISMATCH, False)
             reasons[Rejection.CURRENCY_MISMATCH] = mismatch or account.opened.currency != currency
-            reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > account.room_minor
+            reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > account.headroom_minor
         return min((reason for reason, holds in reasons.items() if holds), default=None)
 
     def balance_minor(self, account_id: str) -> int:

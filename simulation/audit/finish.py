@@ -4,15 +4,15 @@ import asyncio
 from random import Random
 from typing import Any, Final
 
-from broker.witness import read_witness, witness_path
 from contracts.messages.queries import AccountQuery
 from contracts.subjects import journal_stream
-from history.party import history_folder
+from infra.broker.high_water_mark import high_water_mark_path, read_high_water_mark
+from infra.storage.partition_store import history_folder
 from proxy.gateway.gateway import Gateway
 from simulation.audit.auditor import Auditor
-from simulation.audit.books import Terms, Violated, check
+from simulation.audit.books import AccountSettings, InvariantError, check
 from simulation.audit.history import check_history
-from simulation.audit.questions import Questions
+from simulation.audit.queries import Queries
 from simulation.audit.states import state_of
 from simulation.processes import SLOTS
 from simulation.world import World
@@ -29,28 +29,26 @@ _SAMPLE: Final = 12
 class Finish:
     """Waits until nothing is under way, and compares the state of every process with the books."""
 
-    def __init__(
-        self, world: World, auditor: Auditor, questions: Questions, chance: Random
-    ) -> None:
+    def __init__(self, world: World, auditor: Auditor, queries: Queries, rng: Random) -> None:
         self._world = world
         self._auditor = auditor
         self._books = auditor.books
-        self._chance = chance
-        self._questions = questions
+        self._rng = rng
+        self._queries = queries
 
     async def check(self) -> None:
         """Raise Violated with the first thing that does not hold."""
-        await self._until(self._under_way, _UNFINISHED_S_MAX)
+        await self._until(self._in_progress, _UNFINISHED_S_MAX)
         for transfer in self._books.transfers.values():
             check(not transfer.is_split_brained, f"{transfer.name}: the sides disagree")
         await self._until(self._not_ready, _READY_S_MAX)
         self._check_replay()
         for writer in self._world.writers:
-            for party in sorted(writer.parties):
-                folder = history_folder(writer.settings.data_dir, party, "writer")
-                journal = self._world.server.streams[journal_stream(party)]
-                check_history(folder, journal, party, SLOTS)
-        self._check_witnesses()
+            for partition in sorted(writer.all_partitions):
+                folder = history_folder(writer.settings.data_dir, partition, "writer")
+                journal = self._world.server.streams[journal_stream(partition)]
+                check_history(folder, journal, partition, SLOTS)
+        self._check_high_water_marks()
         await self._check_readers(self._gateway())
         for reader in self._world.readers:
             self._world.crash(reader)
@@ -61,10 +59,10 @@ class Finish:
         deadline_s = self._world.now_s() + for_s
         while (found := problem()) is not None:
             if self._world.now_s() > deadline_s:
-                raise Violated(f"{found} {for_s} s after the last answer")
+                raise InvariantError(f"{found} {for_s} s after the last answer")
             await asyncio.sleep(_POLL_S)
 
-    def _under_way(self) -> str | None:
+    def _in_progress(self) -> str | None:
         """Name a transfer, a hold or a lock that has not ended. They must end by themselves."""
         for transfer in self._books.transfers.values():
             if transfer.is_open or transfer.ending is None:
@@ -77,14 +75,14 @@ class Finish:
     def _not_ready(self) -> str | None:
         """Say why the wallet is not ready for the last checks."""
         leaders = self._leaders()
-        if sorted(leader.party for leader in leaders) != sorted(self._auditor.journals):
+        if sorted(leader.partition for leader in leaders) != sorted(self._auditor.journals):
             return "a writer is missing"
         for leader in leaders:
             if leader.in_flight or leader.machine.rules.unfinished_count:
-                return f"party {leader.party} is not at rest"
-            if leader.machine.tip.sequence != self._auditor.journals[leader.party].sequence:
+                return f"partition {leader.partition} is not at rest"
+            if leader.machine.tip.sequence != self._auditor.journals[leader.partition].sequence:
                 self._replace(leader)
-                return f"party {leader.party} has another tip than its journal"
+                return f"partition {leader.partition} has another tip than its journal"
         return self._missing()
 
     def _replace(self, deposed: Leader) -> None:
@@ -102,81 +100,84 @@ class Finish:
         return None
 
     def _gateway(self) -> Gateway:
-        gateway = self._chance.choice(self._world.proxies).gateway
+        gateway = self._rng.choice(self._world.proxies).gateway
         assert gateway is not None
         return gateway
 
     # --- writers ---
 
     def _leaders(self) -> list[Leader]:
-        """Return the newest leader of each party."""
+        """Return the newest leader of each partition."""
         newest: dict[int, Leader] = {}
         for process in self._world.writers:
             for leader in process.leaders if process.is_alive else ():
-                known = newest.get(leader.party)
+                known = newest.get(leader.partition)
                 if known is None or known.epoch < leader.epoch:
-                    newest[leader.party] = leader
+                    newest[leader.partition] = leader
         return list(newest.values())
 
     def _check_replay(self) -> None:
         """Check that a replay of the whole journal gives the live machine's state."""
         for leader in self._leaders():
-            party, machine = leader.party, leader.machine
-            replayed = Machine(party, SLOTS)
-            for message in self._world.server.streams[journal_stream(party)].messages:
+            partition, machine = leader.partition, leader.machine
+            replayed = Machine(partition, SLOTS)
+            for message in self._world.server.streams[journal_stream(partition)].messages:
                 replayed.replay(message.data)
-            check(replayed.tip == machine.tip, f"party {party}: the tips differ")
+            check(replayed.tip == machine.tip, f"partition {partition}: the tips differ")
             check(
                 state_of(replayed.rules) == state_of(machine.rules),
-                f"party {party}: the replayed state is not the live one",
+                f"partition {partition}: the replayed state is not the live one",
             )
             if isinstance(machine.rules, Partition):
-                self._check_accounts(party, machine.rules)
+                self._check_accounts(partition, machine.rules)
 
-    def _check_accounts(self, party: int, rules: Partition) -> None:
+    def _check_accounts(self, partition: int, rules: Partition) -> None:
         """Check that the writer's amounts are those of the books, and that no amount is held."""
         accounts = rules.accounts
         of = self._auditor.partition_of
-        known = {account_id for account_id in self._books.accounts if of(account_id) == party}
-        check(known == set(accounts.numbers), f"party {party} has other accounts")
+        known = {account_id for account_id in self._books.accounts if of(account_id) == partition}
+        check(known == set(accounts.numbers), f"partition {partition} has other accounts")
         for account_id, number in accounts.numbers.items():
             posted = self._books.accounts[account_id].posted_minor
             has = (accounts.posted_minor[number], accounts.held_minor[number])
             check(has == (posted, 0), f"{account_id}: the writer has {has}, the books {posted}")
             check(accounts.incoming_minor[number] == 0, f"{account_id}: room is still set aside")
-            terms = accounts.terms(number)
-            known_terms = self._books.accounts[account_id].terms
-            has_terms = Terms(
-                terms.sequence, terms.owner, terms.overdraft_limit_minor, terms.status
+            settings = accounts.settings(number)
+            known_settings = self._books.accounts[account_id].settings
+            has_settings = AccountSettings(
+                settings.sequence, settings.owner, settings.overdraft_limit_minor, settings.status
             )
-            check(has_terms == known_terms, f"{account_id}: {has_terms}, not {known_terms}")
-        check(not rules.sides.locked, f"party {party}: an account is still locked")
+            check(
+                has_settings == known_settings,
+                f"{account_id}: {has_settings}, not {known_settings}",
+            )
+        check(not rules.legs.locked, f"partition {partition}: an account is still locked")
 
-    def _check_witnesses(self) -> None:
+    def _check_high_water_marks(self) -> None:
         """Check that the journal holds every frame that a witness names."""
-        for party, journal in self._auditor.journals.items():
+        for partition, journal in self._auditor.journals.items():
             for process in [*self._world.writers, *self._world.readers]:
-                path = witness_path(process.settings.data_dir, party, process.role)
-                witness = read_witness(path)
-                if witness is not None:
-                    known = journal.hash_at.get(witness.sequence)
-                    check(known == witness.hash, f"{path.name} contradicts the journal")
+                path = high_water_mark_path(process.settings.data_dir, partition, process.role)
+                high_water_mark = read_high_water_mark(path)
+                if high_water_mark is not None:
+                    known = journal.hash_at.get(high_water_mark.sequence)
+                    check(known == high_water_mark.hash, f"{path.name} contradicts the journal")
 
     # --- readers ---
 
     async def _check_readers(self, gateway: Gateway) -> None:
         """Check that readers answer what the books say, once they have read everything."""
-        chance, books = self._chance, self._books
+        rng, books = self._rng, self._books
         for account_id in books.accounts:
             tip = self._auditor.journals[self._auditor.partition_of(account_id)].sequence
             now = AccountQuery(account_id, min_sequence=tip)
-            await self._questions.account(gateway, now)
-            then = AccountQuery(account_id, at_sequence=chance.randint(1, tip))
-            await self._questions.account(gateway, then)
+            await self._queries.account(gateway, now)
+            then = AccountQuery(account_id, at_sequence=rng.randint(1, tip))
+            await self._queries.account(gateway, then)
         accounts, transfers = list(books.accounts.values()), list(books.transfers.values())
-        for account in chance.sample(accounts, min(_SAMPLE, len(accounts))):
-            await self._questions.statement(gateway, account)
-        for transfer in chance.sample(transfers, min(_SAMPLE, len(transfers))):
-            await self._questions.transfer(gateway, transfer)
-        await self._questions.nothing_unfinished(gateway)
-        await self._questions.past(gateway)
+        for account in rng.sample(accounts, min(_SAMPLE, len(accounts))):
+            await self._queries.statement(gateway, account)
+        for transfer in rng.sample(transfers, min(_SAMPLE, len(transfers))):
+            await self._queries.transfer(gateway, transfer)
+        await self._queries.nothing_unfinished(gateway)
+        await self._queries.past(gateway)

@@ -8,10 +8,12 @@ from contracts.messages.frames import EventFrame, frame_hash
 class Where:
     """The place of one event."""
 
-    __slots__ = ("at_ms", "number", "party", "sender_id", "sequence")
+    __slots__ = ("at_ms", "number", "partition", "sender_id", "sequence")
 
-    def __init__(self, party: int, sequence: int, at_ms: int, sender_id: str, number: int) -> None:
-        self.party = party
+    def __init__(
+        self, partition: int, sequence: int, at_ms: int, sender_id: str, number: int
+    ) -> None:
+        self.partition = partition
         self.sequence = sequence
         self.at_ms = at_ms
         self.sender_id = sender_id
@@ -21,9 +23,9 @@ class Where:
 class Journal:
     """The audited part of one journal."""
 
-    def __init__(self, party: int) -> None:
-        self.party = party
-        self.hash = genesis(party).hash
+    def __init__(self, partition: int) -> None:
+        self.partition = partition
+        self.hash = genesis(partition).hash
         self.sequence = 0
         self.epoch = 0
         self.at_ms = 0

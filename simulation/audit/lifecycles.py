@@ -59,12 +59,12 @@ PAYEE: Final[dict[tuple[str, Step], Effect]] = {
     ("absent", Step.CREDIT): Effect("credited", posted=1),
     ("absent", Step.TRY_CREDIT): Effect("reserved", incoming=1),
     ("reserved", Step.CONFIRM_CREDIT): Effect("credited", posted=1, incoming=-1),
-    ("reserved", Step.CANCEL_CREDIT): Effect("refused", incoming=-1),
-    ("absent", Step.CANCEL_CREDIT): Effect("refused"),
+    ("reserved", Step.CANCEL_CREDIT): Effect("rejected", incoming=-1),
+    ("absent", Step.CANCEL_CREDIT): Effect("rejected"),
     ("absent", Step.PREPARE_CREDIT): Effect("locked"),
     ("locked", Step.COMMIT_CREDIT): Effect("credited", posted=1),
-    ("locked", Step.ABORT_CREDIT): Effect("refused"),
-    ("absent", Step.ABORT_CREDIT): Effect("refused"),
+    ("locked", Step.ABORT_CREDIT): Effect("rejected"),
+    ("absent", Step.ABORT_CREDIT): Effect("rejected"),
 }
 
 CANCELS: Final = frozenset(
@@ -77,11 +77,11 @@ CONFIRMS: Final = frozenset(
 MONEY_HAS_LEFT: Final = frozenset({"debited", "captured", "paid"})
 """States of the payer's side in which the amount is not on its account."""
 
-ENDED: Final = frozenset({"paid", "kept", "credited", "refused"})
+ENDED: Final = frozenset({"paid", "kept", "credited", "rejected"})
 """States that a side never leaves."""
 
 _SAGAS: Final = frozenset({_C.CHOREOGRAPHY, _C.ORCHESTRATION})
-_STEPS_OF_ONE_WAY: Final = {
+_STEPS_OF_ONE_PROTOCOL: Final = {
     _C.ORCHESTRATION: (Step.DEBIT,),
     _C.TCC: (
         Step.TRY_DEBIT,
@@ -102,9 +102,13 @@ _STEPS_OF_ONE_WAY: Final = {
     ),
 }
 
-WAYS_OF_STEP: Final[dict[Step, frozenset[Coordination]]] = {
+PROTOCOLS_OF_STEP: Final[dict[Step, frozenset[Coordination]]] = {
     Step.CREDIT: _SAGAS,
     Step.COMPLETE: _SAGAS | {_C.TCC},
     Step.REFUND: _SAGAS,
-    **{step: frozenset({way}) for way, steps in _STEPS_OF_ONE_WAY.items() for step in steps},
+    **{
+        step: frozenset({protocol})
+        for protocol, steps in _STEPS_OF_ONE_PROTOCOL.items()
+        for step in steps
+    },
 }

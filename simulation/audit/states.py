@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 
 _NOT_MADE_BY_EVENTS: Final = frozenset(
     {

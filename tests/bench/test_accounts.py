@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from bench.loads.accounts import account_ids, by_partition, write_accounts
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 
 
 @pytest.mark.parametrize("partitions", [1, 4, 7])

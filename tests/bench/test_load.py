@@ -19,7 +19,7 @@ def test_the_result_line_gives_speed_and_latencies() -> None:
     assert result.requests == 11_002
     assert result.per_second == 5_501
     assert (result.p50_us, result.p99_us) == (5_100, 9_300)
-    assert (result.faults, result.first_refusal) == (0, "")
+    assert (result.faults, result.first_rejection) == (0, "")
     assert result.wrk_cpu_us == 44_008
 
 
@@ -29,8 +29,8 @@ def test_every_kind_of_failure_counts(counts: tuple[int, int, int]) -> None:
 
 
 def test_the_first_refusal_is_kept() -> None:
-    output = OUTPUT.format(1, 0, 0) + 'REFUSAL 422 {"code":"insufficient_funds"}\n'
-    assert parse_wrk(output, 0).first_refusal == '422 {"code":"insufficient_funds"}'
+    output = OUTPUT.format(1, 0, 0) + 'REJECTION 422 {"code":"insufficient_funds"}\n'
+    assert parse_wrk(output, 0).first_rejection == '422 {"code":"insufficient_funds"}'
 
 
 def test_output_without_a_result_is_an_error_that_shows_it() -> None:

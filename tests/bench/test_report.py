@@ -13,7 +13,7 @@ from bench.reports.transfers import (
     summarise,
     table,
 )
-from bench.rig.measurement import ARROW_ITEMS, BULK_ITEMS, Measurement
+from bench.rig.measurement import ARROW_ITEMS, BATCH_ITEMS, Measurement
 from bench.settings import BenchError
 
 
@@ -95,8 +95,8 @@ def test_single_requests_beside_lists_name_the_speed_of_the_lists_and_their_wors
 
 def test_the_picture_compares_each_load_with_the_peers_load_of_that_kind() -> None:
     wallet = [measured("wallet", 1, 9_000)]
-    wallet += [measured("wallet", 1, 40_000, BULK_ITEMS), measured("wallet", 1, 1e6, ARROW_ITEMS)]
-    peer = [measured(PEER, 1, 6_000), measured(PEER, 1, 20_000, BULK_ITEMS)]
+    wallet += [measured("wallet", 1, 40_000, BATCH_ITEMS), measured("wallet", 1, 1e6, ARROW_ITEMS)]
+    peer = [measured(PEER, 1, 6_000), measured(PEER, 1, 20_000, BATCH_ITEMS)]
     drawn = speed_plot(summarise([*wallet, *peer], PEER))
     for told in ("6,000", "9,000 a second, 1.5 times", "40,000 a second, 2 times", ", 50 times"):
         assert told in drawn

@@ -6,18 +6,18 @@ Run it as python -m tests.browser.idle_coordinator, with the address of the wall
 import asyncio
 import sys
 
-from contracts.parties import COORDINATOR
+from contracts.partitions import COORDINATOR
 from tests.connecting import connected
-from writer.leadership.leading import Leading
+from writer.leadership.election import Election
 
 
 async def lead(url: str) -> None:
     async with connected(url) as broker:
-        leading = Leading(broker, "idle", [COORDINATOR])
-        mandate = leading.mandates[COORDINATOR]
-        mandate.note(is_ready=True, is_new=False)
+        leading = Election(broker, "idle", [COORDINATOR])
+        leadership = leading.leaderships[COORDINATOR]
+        leadership.note(is_ready=True, is_new=False)
         running = asyncio.create_task(leading.run())
-        await mandate.granted.wait()
+        await leadership.granted.wait()
         sys.stdout.write("leads\n")
         sys.stdout.flush()
         await asyncio.to_thread(sys.stdin.read)

@@ -34,7 +34,7 @@ REFERENCES: Final = ("Lunch", "Rent", "Tickets", "Coffee", "Order 4711", "")
 
 @contextmanager
 def load(wallet: BrowsedWallet) -> Iterator[None]:
-    """Make transfers between people. Some are refused for insufficient funds."""
+    """Make transfers between people. Some are rejected for insufficient funds."""
     is_over = threading.Event()
     drawn = random.Random(42)  # amounts in a picture
 
@@ -48,8 +48,8 @@ def load(wallet: BrowsedWallet) -> Iterator[None]:
                 wallet.pay(
                     payer, payee, f"{amount:.2f}", f"order-{number}", drawn.choice(REFERENCES)
                 )
-            except HTTPError as refusal:
-                refusal.close()
+            except HTTPError as rejection:
+                rejection.close()
 
     paying = threading.Thread(target=pay)
     paying.start()

@@ -119,13 +119,13 @@ def test_a_refund_after_a_refused_credit_says_why(visit: Visit, wallet: BrowsedW
     payer = wallet.open(wallet.id_in(0, "refund-payer"), "1000")
     payee = wallet.open(wallet.id_in(1, "refund-payee"))
     wallet.change(payee, status="closed")
-    wallet.refuse(payer, payee, "1.00", "refund-1")
+    wallet.reject(payer, payee, "1.00", "refund-1")
     page = visit.go(f"accounts/{payer}")
     expect(statement(page).nth(0)).to_contain_text("Returned: Payee closed")
-    expect(statement(page).nth(1)).to_contain_text("Refused, see its return")
+    expect(statement(page).nth(1)).to_contain_text("Rejected, see its return")
     statement(page).nth(0).click()
     expect(page.get_by_role("region", name="Receipt")).to_contain_text("takes no money")
-    expect(page.locator(".bars")).to_contain_text("Refused: payee closed")
+    expect(page.locator(".bars")).to_contain_text("Rejected: payee closed")
 
 
 def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedWallet) -> None:

@@ -26,7 +26,7 @@ def names(wallet: BrowsedWallet) -> tuple[str, str]:
     payer = wallet.open(wallet.id_in(0, "long-payer" + "x" * 48), "1000")
     payee = wallet.open(wallet.id_in(1, "long-payee" + "x" * 48))
     wallet.pay(payer, payee, "1.00", "long-transaction-" + "x" * 47)
-    wallet.refuse(payer, payee, "123456789.00", "refused")
+    wallet.reject(payer, payee, "123456789.00", "rejected")
     return payer, payee
 
 
@@ -48,7 +48,7 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
         f"accounts/{payer}": "\N{MINUS SIGN}1.00",
         "transfers": "Not enough money",
         f"transfers/{payer}/long-transaction-{'x' * 47}": "Given to payee",
-        f"transfers/{payer}/refused": "No money moved",
+        f"transfers/{payer}/rejected": "No money moved",
         f"new/{payer}": "available",
         "system": "whole, at",
     }.items():

@@ -68,7 +68,7 @@ def test_health_is_told_in_words_and_since_when_it_is_bad(
 
 
 def test_the_pace_is_shown_and_outlives_a_reload(visit: Visit, wallet: BrowsedWallet) -> None:
-    payer, payee = wallet.open("pace-payer", "1000000"), wallet.open("pace-payee")
+    payer, payee = wallet.open("metrics-payer", "1000000"), wallet.open("metrics-payee")
     page = visit.go()
     with load(wallet, payer, payee):
         expect(figure(page, "Transfers a second")).to_have_text(re.compile("^[1-9]"))
@@ -82,7 +82,7 @@ def test_the_pace_is_shown_and_outlives_a_reload(visit: Visit, wallet: BrowsedWa
     for _ in range(int(slider.get_attribute("max") or "0")):
         page.keyboard.press("ArrowRight")
         readouts.append(page.locator(".readout").first.inner_text())
-    assert any(re.search(r"· [1-9]\S* done, 0 refused", each) for each in readouts)
+    assert any(re.search(r"· [1-9]\S* done, 0 rejected", each) for each in readouts)
 
 
 def module(name: str) -> str:

@@ -47,7 +47,7 @@ def test_a_person_signs_in_makes_the_first_transfer_and_signs_out(
     scopes = ("read", "monitor", "operate", "issue", "open", "transfer", "every-account")
     key = make_key(guarded, "maria", *scopes)
     visit = Visit(browser, guarded.url, viewport=NARROW)
-    visit.expected = "status of 4"  # the browser notes each refusal
+    visit.expected = "status of 4"  # the browser notes each rejection
     page = visit.page
     page.goto("/console")
     dialog = page.get_by_role("dialog", name="Sign in")
@@ -69,8 +69,8 @@ def test_a_person_signs_in_makes_the_first_transfer_and_signs_out(
 
     def ask(method: str, path: str, **fields: str) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {key}"}
-        answer = page.request.fetch(path, method=method, data=fields or None, headers=headers)
-        found: dict[str, Any] = answer.json()
+        response = page.request.fetch(path, method=method, data=fields or None, headers=headers)
+        found: dict[str, Any] = response.json()
         return found
 
     ask("PUT", "/wallet/accounts/bank", currency="USD", overdraft_limit="1000")
@@ -108,8 +108,8 @@ def test_a_session_that_ends_while_money_is_sent_does_not_pay_twice(
     expect(page.get_by_role("button", name="Sign out eve")).to_be_visible()
     headers = {"Authorization": f"Bearer {key}"}
     for account_id in ("eve-payer", "eve-payee"):
-        terms = {"currency": "USD", "overdraft_limit": "100"}
-        page.request.put(f"/wallet/accounts/{account_id}", data=terms, headers=headers)
+        settings = {"currency": "USD", "overdraft_limit": "100"}
+        page.request.put(f"/wallet/accounts/{account_id}", data=settings, headers=headers)
 
     def lose(route: Route) -> None:
         route.fetch()

@@ -26,12 +26,12 @@ def fill(page: Page, payer: str, payee: str, amount: str) -> None:
     form(page).get_by_label("Amount").fill(amount)
 
 
-def send(page: Page, payer: str, payee: str, amount: str, way: str = "") -> None:
+def send(page: Page, payer: str, payee: str, amount: str, protocol: str = "") -> None:
     """Fill in the form and send it."""
     fill(page, payer, payee, amount)
-    if way:
+    if protocol:
         form(page).get_by_text("More choices").click()
-        form(page).get_by_label("keep them in step").select_option(way)
+        form(page).get_by_label("keep them in step").select_option(protocol)
     form(page).get_by_role("button", name="Send").click()
 
 
@@ -107,7 +107,7 @@ def test_a_refusal_says_what_to_do_and_a_second_try_can_work(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("poor-payer"), wallet.open("poor-payee")
-    visit.expected = "status of 4"  # the browser notes each refusal
+    visit.expected = "status of 4"  # the browser notes each rejection
     page = visit.go()
     send(page, payer, payee, "1.00")
     says = form(page).get_by_role("status")
@@ -125,7 +125,7 @@ def test_a_refusal_says_what_to_do_and_a_second_try_can_work(
 def test_the_list_tells_outcomes_and_leads_to_receipts(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("list-payer", "10"), wallet.open("list-payee")
     wallet.pay(payer, payee, "1.00", "list-1")
-    wallet.refuse(payer, payee, "1234.00", "list-2")
+    wallet.reject(payer, payee, "1234.00", "list-2")
     visit.expected = "status of 404"
     page = visit.go("transfers")
     rows = page.get_by_role("table", name="All transfers").locator("tbody tr")
@@ -168,19 +168,19 @@ def test_new_transfers_appear_and_stand_still_under_the_pointer(
 
 
 @pytest.mark.parametrize(
-    ("way", "steps"),
+    ("protocol", "steps"),
     [
         ("choreography", ["Taken from payer", "Given to payee", "Completed"]),
         ("tcc", ["Started", "Held for payee", "Payee can take it", "Taken from payer"]),
     ],
 )
 def test_the_journey_shows_the_steps_of_both_sides(
-    visit: Visit, wallet: BrowsedWallet, way: str, steps: list[str]
+    visit: Visit, wallet: BrowsedWallet, protocol: str, steps: list[str]
 ) -> None:
-    payer = wallet.open(wallet.id_in(0, f"steps-payer-{way}"), "1000")
-    payee = wallet.open(wallet.id_in(1, f"steps-payee-{way}"))
+    payer = wallet.open(wallet.id_in(0, f"steps-payer-{protocol}"), "1000")
+    payee = wallet.open(wallet.id_in(1, f"steps-payee-{protocol}"))
     page = visit.go()
-    send(page, payer, payee, "1.00", way)
+    send(page, payer, payee, "1.00", protocol)
     rows = page.locator(".bars").last.get_by_role("listitem")
     for step in steps:
         expect(rows.filter(has_text=step).first).to_be_visible()
@@ -210,9 +210,9 @@ def test_any_transfer_in_the_list_shows_both_sides_and_how_long_each_step_took(
         wallet.pay(payer, payee, "1.00", f"any-{width}-{place}")
         page = visit.go("transfers")
         page.get_by_role("link", name=f"Receipt of any-{width}-{place}").click()
-        way = page.get_by_role("region", name="Its way")
-        expect(way).to_contain_text(f"Payer {payer}, partition 0\N{MINUS SIGN}1.00 USD")
-        expect(way).to_contain_text(f"Payee {payee}, partition {place}+1.00 USD")
+        protocol = page.get_by_role("region", name="Its way")
+        expect(protocol).to_contain_text(f"Payer {payer}, partition 0\N{MINUS SIGN}1.00 USD")
+        expect(protocol).to_contain_text(f"Payee {payee}, partition {place}+1.00 USD")
     expect(page.locator(".bars li")).to_contain_text(["start", "ms", "ms"])
     ends = """bars => bars.map(each => {
         const [bar, track] = [each, each.parentNode].map(node => node.getBoundingClientRect());
@@ -229,7 +229,7 @@ def test_a_transfer_that_got_no_answer_is_sent_again_with_its_id(
     page = visit.go()
     lost: list[str] = []
 
-    def lose_the_first_answers(route: Route) -> None:
+    def lose_the_first_responses(route: Route) -> None:
         if len(lost) < 2:
             route.fetch()  # the wallet does it, and the page never hears
             body = route.request.post_data_json
@@ -239,7 +239,7 @@ def test_a_transfer_that_got_no_answer_is_sent_again_with_its_id(
         else:
             route.continue_()
 
-    page.route("**/wallet/transfer", lose_the_first_answers)
+    page.route("**/wallet/transfer", lose_the_first_responses)
     send(page, payer, payee, "4.00")
     expect_paid(page, "4.00 USD")
     assert balance(wallet, payee) == "4.00"
@@ -324,7 +324,7 @@ def test_a_refusal_without_a_record_is_shown_to_a_person_who_has_left_the_form(
 ) -> None:
     payer, payee = wallet.open("left-payer", "1000"), wallet.open("left-payee")
     page = visit.go()
-    visit.expected = "Failed to load"  # without a line, and then for the refusal
+    visit.expected = "Failed to load"  # without a line, and then for the rejection
     visit.context.set_offline(offline=True)
     send(page, payer, payee, "1.001")
     expect(form(page).get_by_role("status")).to_contain_text(UNKNOWN)
@@ -343,14 +343,14 @@ def test_the_page_shows_why_the_wallet_has_no_room(visit: Visit, wallet: Browsed
     page = visit.go()
     is_full = True
 
-    def refuse(route: Route) -> None:
+    def reject(route: Route) -> None:
         if is_full:
             problem = {"code": "overloaded", "title": "Overloaded", "detail": "Too many wait."}
             route.fulfill(status=503, json=problem)
         else:
             route.continue_()
 
-    page.route("**/wallet/transfer", refuse)
+    page.route("**/wallet/transfer", reject)
     send(page, payer, payee, "1.00")
     expect(form(page).get_by_role("status")).to_contain_text("Too many wait. (overloaded)")
     is_full = False

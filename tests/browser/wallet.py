@@ -14,7 +14,7 @@ from urllib.error import HTTPError
 
 import pytest
 
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from ewallet.nats.permissions import Role
 from tests.browser import idle_coordinator
 from tests.system.embedded_stack import Stack
@@ -60,7 +60,7 @@ class BrowsedWallet:
         }
         return self._send("POST", "/wallet/transfer", form, headers)
 
-    def refuse(self, payer: str, payee: str, amount: str, transaction_id: str) -> None:
+    def reject(self, payer: str, payee: str, amount: str, transaction_id: str) -> None:
         with pytest.raises(HTTPError):
             self.pay(payer, payee, amount, transaction_id)
 
@@ -68,8 +68,8 @@ class BrowsedWallet:
         """Return the present state of an account."""
         return self._send("GET", f"/wallet/accounts/{account_id}")
 
-    def change(self, account_id: str, **terms: str) -> None:
-        self._send("PATCH", f"/wallet/accounts/{account_id}", terms)
+    def change(self, account_id: str, **settings: str) -> None:
+        self._send("PATCH", f"/wallet/accounts/{account_id}", settings)
 
     @contextmanager
     def no_writer(self) -> Iterator[None]:
@@ -120,8 +120,8 @@ class BrowsedWallet:
             headers={"Content-Type": "application/json"} | (headers or {}),
         )
         directly = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with directly.open(request, timeout=20) as answer:
-            found: dict[str, Any] = json.load(answer)
+        with directly.open(request, timeout=20) as response:
+            found: dict[str, Any] = json.load(response)
             return found
 
 

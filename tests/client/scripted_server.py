@@ -37,7 +37,7 @@ class Socket:
         fields = {"type": "change", "transaction_id": f"t{sequence}", "direction": "credit"}
         await self.say(**{**account(sequence, balance), **fields, "amount": "1.00", **more})
 
-    async def refuse(self, code: str) -> None:
+    async def reject(self, code: str) -> None:
         await self.say(type="error", code=code, title="", detail="Because.", account_id="ann")
 
     async def stay(self) -> None:
@@ -54,7 +54,7 @@ class Server:
         self.connections = 0
         self.losses: list[str] = []
 
-    async def answer(self, request: web.Request) -> web.StreamResponse:
+    async def respond(self, request: web.Request) -> web.StreamResponse:
         self.connections += 1
         talk = self.script.pop(0) if len(self.script) > 1 else self.script[0]
         if isinstance(talk, int):
@@ -70,7 +70,7 @@ class Server:
 async def run_scripted_server() -> AsyncIterator[Server]:
     server = Server()
     application = web.Application()
-    application.router.add_get("/wallet/subscribe", server.answer)
+    application.router.add_get("/wallet/subscribe", server.respond)
     async with TestServer(application, host="127.0.0.1") as running:
         server.url = str(running.make_url(""))
         yield server

@@ -53,7 +53,7 @@ class Wallet:
     url: str = ""
     rate_limit_s: int = 0
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def respond(self, request: web.Request) -> web.Response:
         body = await request.json() if request.can_read_body else None
         self.requests.append((request.method, request.path_qs, body))
         self.choices.append(request.headers.get("Wallet-Coordination"))
@@ -71,7 +71,7 @@ class Wallet:
 async def wallet() -> AsyncIterator[Wallet]:
     wallet = Wallet()
     application = web.Application()
-    application.router.add_route("*", "/{path:.*}", wallet.answer)
+    application.router.add_route("*", "/{path:.*}", wallet.respond)
     async with TestServer(application, host="127.0.0.1") as server:
         wallet.url = str(server.make_url(""))
         yield wallet
@@ -87,8 +87,8 @@ async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
     wallet: Wallet, first: int
 ) -> None:
     wallet.script = [(first, {}), (first, {}), (201, DONE)]
-    answer = await transfer(wallet)
-    assert answer == DONE
+    response = await transfer(wallet)
+    assert response == DONE
     assert len(wallet.requests) == 3
     assert all(request == wallet.requests[0] for request in wallet.requests)
     assert wallet.requests[0][2]["transaction_id"] == "t1"
@@ -117,9 +117,9 @@ async def test_change_says_only_what_was_given(wallet: Wallet) -> None:
 
 async def test_refusal_is_final_and_told_in_one_sentence(wallet: Wallet) -> None:
     wallet.script = [(422, POOR)]
-    with pytest.raises(RejectedError) as refused:
+    with pytest.raises(RejectedError) as rejected:
         await transfer(wallet)
-    assert str(refused.value) == "amount is more than 9.00 (insufficient_funds)"
+    assert str(rejected.value) == "amount is more than 9.00 (insufficient_funds)"
     assert len(wallet.requests) == 1
 
 
@@ -152,7 +152,7 @@ async def test_a_strange_answer_does_not_complete_a_transfer(wallet: Wallet) -> 
 async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
     is_read = asyncio.Event()
 
-    async def answer(request: web.Request) -> web.Response:
+    async def respond(request: web.Request) -> web.Response:
         if request.method == "GET":
             is_read.set()
             return web.json_response({"account_id": "a"})
@@ -160,7 +160,7 @@ async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
         return web.json_response(DONE, status=201)
 
     application = web.Application()
-    application.router.add_route("*", "/{path:.*}", answer)
+    application.router.add_route("*", "/{path:.*}", respond)
     async with TestServer(application, host="127.0.0.1") as server:
         url = str(server.make_url(""))
         async with AsyncWalletClient(url, timeout_s=5) as client, asyncio.TaskGroup() as held:
@@ -249,7 +249,7 @@ async def test_a_batch_waits_for_the_rate_limit_beyond_its_timeout(wallet: Walle
     wallet.rate_limit_s = 2
     rows: Any = [{"transaction_id": "t1", "from_account_id": "a", "to_account_id": "b"}]
     async with AsyncWalletClient(wallet.url, timeout_s=2) as client:
-        assert [each async for each in client.transfer_many(rows)] == [outcome]
+        assert [each async for each in client.transfer_batch(rows)] == [outcome]
 
 
 async def test_a_rate_limit_that_never_ends_postpones_the_deadline_only_a_few_times() -> None:
@@ -262,7 +262,7 @@ async def test_a_rate_limit_that_never_ends_postpones_the_deadline_only_a_few_ti
 async def send_batch(wallet: Wallet, timeout_s: float = 10.0) -> list[str]:
     async with AsyncWalletClient(wallet.url, timeout_s=timeout_s) as client:
         batch = [{"transaction_id": "t1"}, {"transaction_id": "t2"}]
-        return [outcome["status"] async for outcome in client.transfer_many(batch)]
+        return [outcome["status"] async for outcome in client.transfer_batch(batch)]
 
 
 HALF_DONE = (200, [{"status": "completed"}, {"status": "pending"}])
@@ -287,7 +287,9 @@ async def test_a_response_with_too_few_outcomes_settles_nothing(wallet: Wallet) 
         await send_batch(wallet, timeout_s=0.2)
 
 
-@pytest.mark.parametrize("denial", [(403, {"code": "not_allowed"}), (404, "from a load balancer")])
+@pytest.mark.parametrize(
+    "denial", [(403, {"code": "insufficient_scope"}), (404, "from a load balancer")]
+)
 async def test_a_denial_is_a_rejection_only_if_no_earlier_attempt_can_have_paid(
     wallet: Wallet, denial: tuple[int, Any]
 ) -> None:

@@ -22,8 +22,8 @@ from ewallet_client import (
     _watched_accounts,
     types,
 )
-from proxy.answers import outcomes, overview, recorded, representations
 from proxy.live import messages
+from proxy.responses import outcomes, overview, recorded, representations
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "clients" / "python"

@@ -122,14 +122,14 @@ async def test_cuts_at_any_byte_lose_and_double_nothing(
 ) -> None:
     """The cuts are also inside handshakes, messages and replays."""
     monkeypatch.setattr(_retries, "BACKOFF_S_FIRST", 0.01)
-    chance, rounds, losses = random.Random(seed), 20, Losses()
+    rng, rounds, losses = random.Random(seed), 20, Losses()
     paid: list[int] = []
     async with watching(relay.url, "ann", "issuer", losses=losses) as live:
         told = await take(live, 2)
         for number in range(rounds):
-            relay.cut_after = chance.randrange(4_000)
+            relay.cut_after = rng.randrange(4_000)
             paying = asyncio.create_task(pay_often(wallet, 10, f"r{number}"))
-            if chance.random() < 0.5:
+            if rng.random() < 0.5:
                 await paying
             relay.cut()
             while len(sequences(told)) < 2 * 10 * (number + 1):
@@ -201,10 +201,10 @@ async def test_a_silent_connection_is_replaced(
 
 async def test_an_unknown_account_is_refused_and_the_others_go_on(wallet: LiveWallet) -> None:
     async with watching(wallet.url, "ann", "nobody") as live:
-        with pytest.raises(RejectedError) as refused:
+        with pytest.raises(RejectedError) as rejected:
             await take(live, 2)
-        assert str(refused.value).startswith("nobody can't be watched: No account")
-        assert refused.value.code == "account_not_found"
+        assert str(rejected.value).startswith("nobody can't be watched: No account")
+        assert rejected.value.code == "account_not_found"
         sequence = await wallet.pay("ann", "t1")
         while (await anext(live))["sequence"] < sequence:
             pass
@@ -249,7 +249,7 @@ async def test_a_full_proxy_is_asked_again(
             waiting = asyncio.create_task(anext(live))
             await losses.some.wait()
         assert (await waiting)["account_id"] == "bob"
-    assert "(no_room_to_watch)" in losses.reasons[0]
+    assert "(too_many_subscriptions)" in losses.reasons[0]
 
 
 async def test_more_accounts_than_a_message_may_name_are_watched(wallet: LiveWallet) -> None:

@@ -87,7 +87,7 @@ async def test_a_pong_is_no_news(server: Server, client: AsyncWalletClient) -> N
 async def test_a_lagging_reader_is_asked_again(server: Server, client: AsyncWalletClient) -> None:
     async def lag(socket: Socket) -> None:
         await socket.asked()
-        await socket.refuse("sequence_not_reached")
+        await socket.reject("sequence_not_reached")
         await socket.stay()
 
     async def leave(socket: Socket) -> None:

@@ -19,7 +19,7 @@ async def test_a_wallet_that_lost_its_newest_changes_is_given_up_in_the_end(serv
 
     async def back(socket: Socket) -> None:
         await socket.asked()
-        await socket.refuse("sequence_not_reached")
+        await socket.reject("sequence_not_reached")
         await socket.stay()
 
     async def leave(socket: Socket) -> None:

@@ -111,7 +111,7 @@ async def test_transfers_are_read_on_the_callers_thread(url: str) -> None:
                 yield reused
 
         with WalletClient(url) as wallet:
-            assert list(wallet.transfer_many(transfers())) == [
+            assert list(wallet.transfer_batch(transfers())) == [
                 {"transaction_id": f"t{number}", "status": "completed"} for number in range(3)
             ]
 
@@ -120,7 +120,7 @@ async def test_transfers_are_read_on_the_callers_thread(url: str) -> None:
 
 def test_a_batch_that_is_never_iterated_over_warns_that_nothing_was_sent() -> None:
     with WalletClient("http://127.0.0.1:9") as wallet, pytest.warns(RuntimeWarning, match="never"):
-        wallet.transfer_many([payment("t1")])
+        wallet.transfer_batch([payment("t1")])
 
 
 async def test_a_subscription_loses_no_update_to_a_timeout(url: str) -> None:

@@ -40,7 +40,7 @@ def categorical(values: list[str], kind: Any = None) -> Any:
 
 
 async def send(wallet: AsyncWalletClient, transfers: Any) -> list[Any]:
-    return [outcome async for outcome in wallet.transfer_many(transfers)]
+    return [outcome async for outcome in wallet.transfer_batch(transfers)]
 
 
 ORDINARY = {
@@ -146,5 +146,5 @@ async def test_invalid_rows_name_their_wrong_fields_and_are_not_paid(
 
 async def test_a_batch_that_the_wallet_rejects_as_a_whole_raises(wallet: AsyncWalletClient) -> None:
     with pytest.raises(RejectedError) as rejected:
-        await anext(wallet.transfer_many(table(), coordination="unheard-of"))
+        await anext(wallet.transfer_batch(table(), coordination="unheard-of"))
     assert (rejected.value.status, rejected.value.code) == (400, "invalid_request")

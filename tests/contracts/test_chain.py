@@ -8,14 +8,17 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from contracts.chain import Chained, MadeByAnotherVersion, Tip, Unchained, follow, genesis
+from contracts.chain import Chained, Tip, Unchained, UnsupportedFormatError, follow, genesis
 from contracts.messages.commands import Caller
-from contracts.messages.events import EpochOpened, Event, TransferRepeated
+from contracts.messages.events import EpochOpened, Event, TransferDeduplicated
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source, frame_hash
 
 ANN, BEN = Caller("ann", may_debit_any=False), Caller("ben", may_debit_any=True)
 TIP = Tip(sequence=7, hash=b"h" * 32, epoch=3, at_ms=1_000)
-EVENTS: list[Event] = [TransferRepeated("payer", "t1", 1), TransferRepeated("payer", "t2", 2)]
+EVENTS: list[Event] = [
+    TransferDeduplicated("payer", "t1", 1),
+    TransferDeduplicated("payer", "t2", 2),
+]
 FRAME = EventFrame(
     epoch=3,
     first_sequence=8,
@@ -97,7 +100,7 @@ def test_a_frame_that_follows_but_holds_unknown_things_is_never_dropped(
     body = msgspec.msgpack.decode(EVENT_FRAME.encode(FRAME)[1:])
     change(body)
     data = b"\x01" + msgspec.msgpack.encode(body)
-    with pytest.raises(MadeByAnotherVersion, match="after sequence 7"):
+    with pytest.raises(UnsupportedFormatError, match="after sequence 7"):
         follow(TIP, data)
     body[2] = b"x" * 32
     assert isinstance(follow(TIP, b"\x01" + msgspec.msgpack.encode(body)), Unchained)

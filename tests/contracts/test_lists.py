@@ -9,23 +9,23 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.chain import Chained, Tip, follow
-from contracts.messages.commands import Caller, Transfer
-from contracts.messages.events import TransferCompleted, TransferRejected, TransferRepeated
-from contracts.messages.frames import (
-    DECIDED_LIST,
-    TRANSFER_LIST,
-    DecidedList,
-    Source,
-    decode_event_frame,
-)
-from contracts.messages.lists import (
+from contracts.messages.batches import (
     COMPLETED,
-    REPEATED,
-    NotAList,
+    DUPLICATE,
+    InvalidBatchError,
     Outcomes,
-    TransferList,
+    TransferBatch,
     columns_of,
     transfers_of,
+)
+from contracts.messages.commands import Caller, Transfer
+from contracts.messages.events import TransferCompleted, TransferDeduplicated, TransferRejected
+from contracts.messages.frames import (
+    DECIDED_BATCH,
+    TRANSFER_BATCH,
+    DecidedBatch,
+    Source,
+    decode_event_frame,
 )
 from contracts.rejections import Rejection
 
@@ -36,7 +36,7 @@ def numbers(kind: str, *values: int) -> bytes:
     return np.array(values, kind).tobytes()
 
 
-LIST = TransferList(
+LIST = TransferBatch(
     sender_id="proxy",
     first_number=7,
     caller=ANN,
@@ -51,7 +51,7 @@ LIST = TransferList(
 
 
 def test_a_list_stands_for_its_transfers() -> None:
-    transfers = transfers_of(TRANSFER_LIST.decode(TRANSFER_LIST.encode(LIST)))
+    transfers = transfers_of(TRANSFER_BATCH.decode(TRANSFER_BATCH.encode(LIST)))
     assert transfers == [
         Transfer("ann", "ben", 10, "USD", "t1", caller=ANN),
         Transfer("ann", "cat", 2**63 - 1, "USD", "long-id", caller=ANN),
@@ -62,12 +62,12 @@ def test_a_list_stands_for_its_transfers() -> None:
 def test_a_decided_list_stands_for_a_frame_with_an_event_for_each_transfer() -> None:
     tip = Tip(sequence=4, hash=b"h" * 32, epoch=2, at_ms=1_000)
     outcomes = Outcomes(
-        bytes((COMPLETED, Rejection.INSUFFICIENT_FUNDS, REPEATED)), numbers("<i8", 3)
+        bytes((COMPLETED, Rejection.INSUFFICIENT_FUNDS, DUPLICATE)), numbers("<i8", 3)
     )
-    decided = DecidedList(
+    decided = DecidedBatch(
         2, 5, tip.hash, 9, 1_001, replace(LIST, references=("x", "", "")), outcomes
     )
-    data = DECIDED_LIST.encode(decided)
+    data = DECIDED_BATCH.encode(decided)
     link = follow(tip, data)
     assert isinstance(link, Chained)
     assert (link.tip.sequence, link.tip.at_ms) == (7, 1_001)
@@ -77,7 +77,7 @@ def test_a_decided_list_stands_for_a_frame_with_an_event_for_each_transfer() -> 
     assert link.frame.events == [
         TransferCompleted("ann", "ben", 10, "USD", "t1", "x"),
         TransferRejected("ann", "cat", 2**63 - 1, "USD", "long-id", Rejection.INSUFFICIENT_FUNDS),
-        TransferRepeated("ben", "3", 3),
+        TransferDeduplicated("ben", "3", 3),
     ]
 
 
@@ -105,7 +105,7 @@ def test_a_decided_list_stands_for_a_frame_with_an_event_for_each_transfer() -> 
     ],
 )
 def test_columns_that_contradict_each_other_are_refused(changes: dict[str, Any]) -> None:
-    with pytest.raises(NotAList):
+    with pytest.raises(InvalidBatchError):
         columns_of(replace(LIST, **changes))
 
 
@@ -126,7 +126,7 @@ def test_no_bytes_in_the_columns_raise_anything_else(data: st.DataObject) -> Non
     )
     try:
         found = transfers_of(replace(LIST, **columns))
-    except NotAList:
+    except InvalidBatchError:
         return
     ids = "".join(each.transaction_id for each in found)
     assert ids == columns.get("transaction_ids", LIST.transaction_ids)

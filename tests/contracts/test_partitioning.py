@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from contracts.limits import PARTITION_COUNT_MAX, SLOT_COUNT
-from contracts.partitioning import NotASlotMap, SlotMap, slot_of
+from contracts.slot_map import InvalidSlotMapError, SlotMap, slot_of
 
 COUNTS = [1, 2, 3, 7, PARTITION_COUNT_MAX]
 
@@ -64,5 +64,5 @@ def test_a_map_is_read_back_as_it_was_written(partition_count: int) -> None:
     "data", [b"", b"[]", b'{"partition_count": 0}', b'{"partition_count":1025}']
 )
 def test_a_map_that_no_wallet_writes_is_refused(data: bytes) -> None:
-    with pytest.raises(NotASlotMap):
+    with pytest.raises(InvalidSlotMapError):
         SlotMap.decode(data)

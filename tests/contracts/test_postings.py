@@ -14,7 +14,7 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.events import (
     AccountOpened,
     Event,
-    StepRefused,
+    StepRejected,
     StepTaken,
     TransferCompleted,
     TransferFinished,
@@ -81,14 +81,14 @@ PAYER_LEGS: Final[list[Steps]] = [
 ]
 PAYEE_LEGS: Final[list[Steps]] = [
     [(taken(Step.CREDIT), (7, 0, 0))],
-    [(StepRefused(Step.CREDIT, *CONTENT, WHY), NOTHING)],
+    [(StepRejected(Step.CREDIT, *CONTENT, WHY), NOTHING)],
     [RESERVE, (taken(Step.CONFIRM_CREDIT), (7, 0, -7))],
     [RESERVE, (taken(Step.CANCEL_CREDIT), (0, 0, -7))],
-    [(StepRefused(Step.TRY_CREDIT, *CONTENT, WHY), NOTHING)],
+    [(StepRejected(Step.TRY_CREDIT, *CONTENT, WHY), NOTHING)],
     [(taken(Step.CANCEL_CREDIT), NOTHING)],
     [PAYEE_VOTES, (taken(Step.COMMIT_CREDIT), (7, 0, 0))],
     [PAYEE_VOTES, (taken(Step.ABORT_CREDIT), NOTHING)],
-    [(StepRefused(Step.PREPARE_CREDIT, *CONTENT, WHY), NOTHING)],
+    [(StepRejected(Step.PREPARE_CREDIT, *CONTENT, WHY), NOTHING)],
     [(taken(Step.ABORT_CREDIT), NOTHING)],
 ]
 LEGS: Final = [*(("ann", each) for each in PAYER_LEGS), *(("ben", each) for each in PAYEE_LEGS)]

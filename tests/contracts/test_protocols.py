@@ -2,41 +2,43 @@
 
 from contracts import coordination
 from contracts.coordination import Step
-from contracts.protocols import GIVING_UP, MOVES, WAYS
-from contracts.protocols.lifecycle import FINAL, FINISHED, SideState
+from contracts.protocols import GIVING_UP, MOVES, PROTOCOLS
+from contracts.protocols.lifecycle import FINAL, FINISHED, LegState
 
 HOLD_ENDED = (Step.CONFIRM_DEBIT,)
-"""The step that is refused if the payer's hold has expired."""
+"""The step that is rejected if the payer's hold has expired."""
 
 
 def test_every_stage_leads_to_the_end_and_says_what_follows_a_refusal() -> None:
-    refusable = {step for (_, step), move in MOVES.items() if move.may_be_refused}
-    for way in coordination.COORDINATED:
-        stages, ends = WAYS[way].stages, {FINISHED}
+    rejectable = {step for (_, step), move in MOVES.items() if move.may_be_rejected}
+    for protocol in coordination.COORDINATED:
+        stages, ends = PROTOCOLS[protocol].stages, {FINISHED}
         for _ in stages:
             ends |= {name for name, stage in stages.items() if stage.then in ends}
         assert {*stages, FINISHED} == ends
-        assert set(WAYS[way].first) <= set(stages)
+        assert set(PROTOCOLS[protocol].first) <= set(stages)
         for stage in stages.values():
-            may_be_refused = not refusable.isdisjoint(stage.steps) or stage.steps == HOLD_ENDED
-            assert (stage.otherwise in ends) == may_be_refused
+            may_be_rejected = not rejectable.isdisjoint(stage.steps) or stage.steps == HOLD_ENDED
+            assert (stage.otherwise in ends) == may_be_rejected
             assert stage.otherwise or not stage.times_out
 
 
 def test_a_step_from_the_same_state_does_the_same_in_all_ways() -> None:
-    for way in WAYS.values():
-        assert way.moves.items() <= MOVES.items()
+    for protocol in PROTOCOLS.values():
+        assert protocol.moves.items() <= MOVES.items()
 
 
 def test_every_side_that_is_begun_can_end_both_ways() -> None:
     for move in MOVES.values():
         if move.to not in FINAL:
             ends = {after.to for (state, _), after in MOVES.items() if state is move.to}
-            no_return = move.to is SideState.CAPTURED
-            assert ends & FINAL == ({SideState.DONE} if no_return else set(FINAL) & ends)
-            assert SideState.UNDONE in ends or no_return
+            no_return = move.to is LegState.CAPTURED
+            assert ends & FINAL == ({LegState.DONE} if no_return else set(FINAL) & ends)
+            assert LegState.UNDONE in ends or no_return
     assert Step.REFUND in GIVING_UP
 
 
 def test_the_ways_that_need_the_coordinator_are_those_that_it_drives() -> None:
-    assert {way for way, table in WAYS.items() if table.stages} == coordination.COORDINATED
+    assert {
+        protocol for protocol, table in PROTOCOLS.items() if table.stages
+    } == coordination.COORDINATED

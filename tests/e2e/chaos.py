@@ -29,7 +29,7 @@ from tests.e2e.cluster import ROLLING_RESTART, SERVICES, SMALL_DISK, Cluster, mi
 from tests.e2e.faults import (
     KINDS,
     LEADING,
-    Fault,
+    TransientError,
     cost_of,
     cost_of_full_disk,
     cost_of_replacing,
@@ -47,15 +47,15 @@ PAUSE_S = 0.15
 HEALED_S_USUAL = 90.0
 """Fault and recovery usually take less. The logs of a longer one are kept."""
 
-Planned = tuple[Fault, ...]
+Planned = tuple[TransientError, ...]
 
 
-def plan(chance: Random) -> list[Planned]:
+def plan(rng: Random) -> list[Planned]:
     """Return every fault of every service in random order, with random pairs between them."""
-    leading = [(Fault(kind, LEADER),) for kind in KINDS]
-    alone = [(Fault(kind, service),) for kind in KINDS for service in SERVICES]
-    chance.shuffle(alone)
-    pairs = [random_pair(chance) for _ in alone[::3]]
+    leading = [(TransientError(kind, LEADER),) for kind in KINDS]
+    alone = [(TransientError(kind, service),) for kind in KINDS for service in SERVICES]
+    rng.shuffle(alone)
+    pairs = [random_pair(rng) for _ in alone[::3]]
     # One pair after every three: a run that is cut short has had some of both.
     mixed = zip_longest(alone[0::3], alone[1::3], alone[2::3], pairs)
     return [*leading, *(each for each in chain.from_iterable(mixed) if each is not None)]
@@ -69,7 +69,7 @@ class Run:
     ) -> None:
         self._cluster = cluster
         self._session = session
-        self._chance = Random(arguments.seed)
+        self._rng = Random(arguments.seed)
         self._ends_s = time.monotonic() + 60 * arguments.minutes
         self._report: Path = arguments.report
         self.books = PacedBank(cluster.url, pause_s=PAUSE_S)
@@ -81,19 +81,19 @@ class Run:
             replace = partial(cost_of_replacing, services, *start)
             await self._look_at(f"{', '.join(services)} replaced", replace)
         await self._look_at(f"full disk under {SMALL_DISK}", partial(cost_of_full_disk, *start))
-        planned = plan(self._chance)
+        planned = plan(self._rng)
         for done, faults in enumerate(planned):
             if time.monotonic() > self._ends_s:
                 print(f"The time is over: {len(planned) - done} of {len(planned)} were left out.")
                 break
             named = self._named(faults)
-            happen = partial(cost_of, named, *start, self._chance)
+            happen = partial(cost_of, named, *start, self._rng)
             await self._look_at(together(named), happen)
         await self._check_all()
 
     def _named(self, faults: Planned) -> Planned:
         return tuple(
-            Fault(fault.kind + LEADING, self._cluster.nats_leader())
+            TransientError(fault.kind + LEADING, self._cluster.nats_leader())
             if fault.service == LEADER
             else fault
             for fault in faults

@@ -194,8 +194,8 @@ class Cluster:
         while True:
             try:
                 self._docker("pause", self._name(service))
-            except AssertionError as refusal:
-                if "unable to freeze" not in str(refusal) or time.monotonic() > deadline_s:
+            except AssertionError as rejection:
+                if "unable to freeze" not in str(rejection) or time.monotonic() > deadline_s:
                     raise
                 time.sleep(0.1)
             else:

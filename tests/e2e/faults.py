@@ -61,7 +61,7 @@ KINDS: Final[dict[str, Callable[[Cluster, str, float], None]]] = {
 
 
 @dataclass(frozen=True)
-class Fault:
+class TransientError:
     """A fault of a service. KINDS has all kinds."""
 
     kind: str
@@ -71,21 +71,21 @@ class Fault:
         return f"{self.kind} {self.service}"
 
 
-def random_pair(chance: Random) -> tuple[Fault, ...]:
+def random_pair(rng: Random) -> tuple[TransientError, ...]:
     """Return two random faults of different services."""
-    services, kinds = chance.sample(SERVICES, 2), list(KINDS)
-    return tuple(Fault(chance.choice(kinds), service) for service in services)
+    services, kinds = rng.sample(SERVICES, 2), list(KINDS)
+    return tuple(TransientError(rng.choice(kinds), service) for service in services)
 
 
-def together(faults: Sequence[Fault]) -> str:
+def together(faults: Sequence[TransientError]) -> str:
     """Return the title of faults that happen at the same time."""
     return " + ".join(map(str, faults))
 
 
-async def inflict(faults: Sequence[Fault], cluster: Cluster, chance: Random) -> None:
+async def inflict(faults: Sequence[TransientError], cluster: Cluster, rng: Random) -> None:
     """Cause some faults at the same time."""
     works = [
-        (KINDS[fault.kind.removesuffix(LEADING)], fault.service, chance.uniform(*LASTING_S))
+        (KINDS[fault.kind.removesuffix(LEADING)], fault.service, rng.uniform(*LASTING_S))
         for fault in faults
     ]
     await asyncio.gather(
@@ -94,15 +94,15 @@ async def inflict(faults: Sequence[Fault], cluster: Cluster, chance: Random) -> 
 
 
 async def cost_of(
-    faults: Sequence[Fault],
+    faults: Sequence[TransientError],
     cluster: Cluster,
     session: aiohttp.ClientSession,
     books: PacedBank,
-    chance: Random,
+    rng: Random,
 ) -> Cost:
     """Cause some faults under load, wait until the cluster is healthy, and audit it."""
     async with asyncio.timeout(RUN_S_MAX), loaded(books, session, together(faults)) as load:
-        await inflict(faults, cluster, chance)
+        await inflict(faults, cluster, rng)
         await load.settle()
         await asyncio.to_thread(cluster.await_ready)
         await load.settle()
@@ -184,9 +184,9 @@ async def leaders(cluster: Cluster, session: aiohttp.ClientSession) -> list[str 
 async def until(ask: Callable[[], Awaitable[T]]) -> T:
     """Ask until the answer is true, and return it. Faults show in the status after some seconds."""
     async with asyncio.timeout(RUN_S_MAX):
-        while not (answer := await ask()):  # noqa: ASYNC110  # nothing tells it
+        while not (response := await ask()):  # noqa: ASYNC110  # nothing tells it
             await asyncio.sleep(0.2)
-    return answer
+    return response
 
 
 async def named(cluster: Cluster, session: aiohttp.ClientSession, *servers: str) -> None:

@@ -15,12 +15,12 @@ _READ: Final = (
 import json
 import sys
 from contracts.chain import Chained, follow, genesis
-from contracts.parties import COORDINATOR
+from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream
 
-def read(store, party):
-    tip, reached, lost, unchained = genesis(party), 0, 0, 0
-    for folder in stream_folders(store, journal_stream(party)):
+def read(store, partition):
+    tip, reached, lost, unchained = genesis(partition), 0, 0, 0
+    for folder in stream_folders(store, journal_stream(partition)):
         for path in block_paths(folder):
             for record in records_of(path.read_bytes()):
                 lost += record.stream_sequence - reached - 1
@@ -33,7 +33,7 @@ def read(store, party):
     return {"sequence": tip.sequence, "hash": tip.hash.hex(), "lost": lost, "unchained": unchained}
 
 print(json.dumps({
-    store.name: {journal_stream(party): read(store, party) for party in [*range(4), COORDINATOR]}
+    store.name: {journal_stream(partition): read(store, partition) for partition in [*range(4), COORDINATOR]}
     for store in map(Path, sys.argv[1:])
 }))
 """

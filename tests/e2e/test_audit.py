@@ -20,25 +20,25 @@ class LittleWallet:
 
     def __init__(self, forgotten: Collection[str] = ()) -> None:
         self._forgotten = forgotten
-        self._answers: dict[str, dict[str, Any]] = {}
+        self._responses: dict[str, dict[str, Any]] = {}
 
     async def transfer(self, request: web.Request) -> web.Response:
         name = (await request.json())["transaction_id"]
-        sequence = len(self._answers) + 1
-        answer = {
+        sequence = len(self._responses) + 1
+        response = {
             "status": "completed",
             "balance": "1.00",
             "sequence": sequence,
             "partition": 0,
             "completed_at": sequence,
         }
-        return web.json_response(self._answers.setdefault(name, answer), status=201)
+        return web.json_response(self._responses.setdefault(name, response), status=201)
 
     async def record(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
-        if name in self._forgotten or name not in self._answers:
+        if name in self._forgotten or name not in self._responses:
             return web.json_response({}, status=404)
-        return web.json_response(self._answers[name])
+        return web.json_response(self._responses[name])
 
     async def start(self) -> tuple[web.AppRunner, str]:
         """Return the runner to clean up, and the address."""
@@ -119,8 +119,8 @@ async def test_a_repeat_may_only_lack_what_a_late_reader_had_to_tell(
     runner, url = await LittleWallet().start()
     bank = bank_at(url)
     sent(bank, "t")
-    body, way = bank.sent["ann", "t"]
-    bank.told["ann", "t"] = await bank.repeat(session, body, way) | {changed: 7}
+    body, protocol = bank.sent["ann", "t"]
+    bank.told["ann", "t"] = await bank.repeat(session, body, protocol) | {changed: 7}
     with nullcontext() if is_same else pytest.raises(AssertionError):
         await check_repeat(session, bank, ("ann", "t"))
     await runner.cleanup()

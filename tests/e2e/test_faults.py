@@ -84,8 +84,8 @@ async def test_without_a_majority_writes_are_refused_and_reads_go_on(
     fault = "without two NATS servers"
     async with asyncio.timeout(HANG_S), loaded(books, session, fault) as load:
         async with away(cluster, *NATS[:2]):
-            refused = await asyncio.gather(
-                *(until_refused(session, cluster.url, number) for number in range(len(ACCOUNTS)))
+            rejected = await asyncio.gather(
+                *(until_rejected(session, cluster.url, number) for number in range(len(ACCOUNTS)))
             )
             await named(cluster, session, *NATS[:2])
             await closed(cluster, session)
@@ -96,14 +96,14 @@ async def test_without_a_majority_writes_are_refused_and_reads_go_on(
     assert set(books.errors) <= {"202", "503", "GET 409", *UNDONE}
     cluster.await_ready()
     await check(session, books)
-    for payer, transaction_id in zip(ACCOUNTS, refused, strict=True):
+    for payer, transaction_id in zip(ACCOUNTS, rejected, strict=True):
         path = f"/wallet/accounts/{payer}/transfers/{transaction_id}"
         async with session.get(f"{cluster.url}{path}") as response:
             assert response.status == 404, "a 503 says that nothing was sent"
 
 
-async def until_refused(session: aiohttp.ClientSession, url: str, number: int) -> str:
-    """Try transfers of a payer until one is refused because no writer takes it. Return its id.
+async def until_rejected(session: aiohttp.ClientSession, url: str, number: int) -> str:
+    """Try transfers of a payer until one is rejected because no writer takes it. Return its id.
 
     Before that, outcomes may stay unknown, until NATS notices that it has no majority.
     The amount is larger than any balance, so no money moves.
@@ -114,14 +114,14 @@ async def until_refused(session: aiohttp.ClientSession, url: str, number: int) -
             "to_account_id": ACCOUNTS[number - 1],
             "amount": "1000000.00",
             "currency": "USD",
-            "transaction_id": f"refused-{number}-{attempt}",
+            "transaction_id": f"rejected-{number}-{attempt}",
         }
         async with session.post(f"{url}/wallet/transfer", json=body, headers=SOON) as response:
-            answer: dict[str, Any] = await response.json(content_type=None)
+            reply: dict[str, Any] = await response.json(content_type=None)
             if response.status == 202:
                 continue
-            assert response.status == 503, answer
+            assert response.status == 503, reply
             assert response.headers["Retry-After"] == "1"
-            assert answer["code"] == "unavailable"
+            assert reply["code"] == "unavailable"
             return str(body["transaction_id"])
     raise AssertionError("there is always another attempt")

@@ -78,19 +78,19 @@ class Wallet:
 
 def history_of(seed: int, count: int = 60) -> History:
     """Return a random history that fits an order. Answers come some time after their events."""
-    chance, wallet = Random(seed), Wallet()
+    rng, wallet = Random(seed), Wallet()
     for moment in range(1, count):
-        early, late = (chance.choice([0.2, 0.4, 3.0, 9.0]) for _ in "ab")
+        early, late = (rng.choice([0.2, 0.4, 3.0, 9.0]) for _ in "ab")
         at = Interval(moment - early, moment + late)
-        if chance.random() < 0.3:
-            is_demanding = chance.random() < 0.5
-            behind = 0 if is_demanding else chance.randint(0, 3)
-            account = chance.choice(list(PARTITIONS))
+        if rng.random() < 0.3:
+            is_demanding = rng.random() < 0.5
+            behind = 0 if is_demanding else rng.randint(0, 3)
+            account = rng.choice(list(PARTITIONS))
             wallet.read(account, at, behind=behind, is_demanding=is_demanding)
         else:
-            payer, payee = chance.sample(list(PARTITIONS), 2)
-            is_told = chance.random() < 0.9
-            wallet.transfer(payer, payee, chance.randint(1, 900), at, is_told=is_told)
+            payer, payee = rng.sample(list(PARTITIONS), 2)
+            is_told = rng.random() < 0.9
+            wallet.transfer(payer, payee, rng.randint(1, 900), at, is_told=is_told)
     return wallet.history
 
 
@@ -137,7 +137,7 @@ def paid_twice(history: History) -> None:
     lines.append(replace(lines[-1], sequence=9, balance_minor=lines[-1].balance_minor - 50))
 
 
-def refused_with_money(history: History) -> None:
+def rejected_with_money(history: History) -> None:
     statements = history.statements
     statements["dan"] = replace(statements["dan"], overdraft_minor=1_001)
 
@@ -159,7 +159,7 @@ CASES: dict[str, tuple[Damage, str]] = {
         lambda h: retold(h, 3, is_accepted=True, balance_minor=0),
         "moved [] and []",
     ),
-    "a refusal that moved something": (lambda h: retold(h, 0, is_accepted=False), "but moved"),
+    "a rejection that moved something": (lambda h: retold(h, 0, is_accepted=False), "but moved"),
     "a debit twice": (paid_twice, "moved as [-50, -50]"),
     "a credit that is not there": (
         lambda h: h.statements["cat"].lines.clear(),
@@ -185,8 +185,8 @@ CASES: dict[str, tuple[Damage, str]] = {
         lambda h: reread(h, 0, at=Interval(0.1, 0.5)),
         "had not been asked for",
     ),
-    "a refusal with money there": (
-        refused_with_money,
+    "a rejection with money there": (
+        rejected_with_money,
         "where 1001 was there",
     ),
 }
@@ -213,7 +213,7 @@ def test_a_plain_read_may_be_old() -> None:
 
 
 def test_no_client_can_demand_the_sequence_of_a_refusal() -> None:
-    """The answer to a refused transfer names no sequence."""
+    """The answer to a rejected transfer names no sequence."""
     wallet = quiet()
     wallet.transfer("ben", "ann", 5_000, Interval(11.0, 12.0))
     read = wallet.read("ann", Interval(13.0, 14.0), is_demanding=True)
@@ -247,9 +247,9 @@ def test_money_that_is_refunded_moved_nothing() -> None:
 def test_what_another_transfer_may_hold_is_not_there() -> None:
     wallet = Wallet()
     wallet.transfer("ann", "cat", 600, Interval(1.0, 9.0))
-    refused = wallet.transfer("ann", "ben", 500, Interval(2.0, 3.0))
-    assert refused.told is not None
-    refused.told = replace(refused.told, sequence=0)
+    rejected = wallet.transfer("ann", "ben", 500, Interval(2.0, 3.0))
+    assert rejected.told is not None
+    rejected.told = replace(rejected.told, sequence=0)
     assert violations(wallet.history) == []
     moved_to(wallet.history, 0, Interval(4.0, 9.0))
     assert any("where 1000 was there" in text for text in violations(wallet.history))

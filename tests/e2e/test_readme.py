@@ -24,8 +24,8 @@ def run(cluster: Cluster, command: str) -> dict[str, Any]:
         ["sh", "-c", there], capture_output=True, text=True, timeout=30, check=False
     )
     assert done.returncode == 0, f"{there}:\n{done.stderr}"
-    answer: dict[str, Any] = json.loads(done.stdout)
-    return answer
+    response: dict[str, Any] = json.loads(done.stdout)
+    return response
 
 
 def test_the_first_transfer_is_answered_as_the_readme_shows_also_when_it_is_repeated(
@@ -36,5 +36,5 @@ def test_the_first_transfer_is_answered_as_the_readme_shows_also_when_it_is_repe
     assert len(calls) == 4
     for command, shown in [*calls, *calls]:
         members = json.loads(shown.replace(",…}", "}") or "{}")
-        answer = run(cluster, command)
-        assert answer | members == answer
+        response = run(cluster, command)
+        assert response | members == response

@@ -12,7 +12,7 @@ from tests.e2e.clients.audit import check
 from tests.e2e.clients.load import PacedBank, loaded
 from tests.e2e.cluster import SMALL_DISK, Cluster
 from tests.e2e.faults import (
-    Fault,
+    TransientError,
     deposed,
     fill_disk,
     inflict,
@@ -30,8 +30,12 @@ HANG_S: Final = 300.0
 SEED: Final = 7
 """Decides how long pauses and splits last."""
 TOGETHER: Final = (
-    (Fault("pause", "NATS server"), Fault("split", "writer")),
-    (Fault("split", "NATS server"), Fault("pause", "reader"), Fault("split", "proxy")),
+    (TransientError("pause", "NATS server"), TransientError("split", "writer")),
+    (
+        TransientError("split", "NATS server"),
+        TransientError("pause", "reader"),
+        TransientError("split", "proxy"),
+    ),
 )
 """Faults that happen at the same time, each to the service of its kind that leads."""
 
@@ -39,14 +43,15 @@ TOGETHER: Final = (
 async def test_several_faults_at_a_time_lose_nothing(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
-    chance = Random(SEED)
+    rng = Random(SEED)
     async with asyncio.timeout(HANG_S), loaded(books, session) as load:
         for each in TOGETHER:
             faults = [
-                Fault(fault.kind, await leading(fault.service, cluster, session)) for fault in each
+                TransientError(fault.kind, await leading(fault.service, cluster, session))
+                for fault in each
             ]
             books.count(together(faults))
-            await inflict(faults, cluster, chance)
+            await inflict(faults, cluster, rng)
             await load.settle()
             await asyncio.to_thread(cluster.await_ready)
     await check(session, books)

@@ -12,7 +12,7 @@ from tests.system.bank import RETRY_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.server]
 
-WAYS = ("choreography", "orchestration", "tcc", "2pc")
+PROTOCOLS = ("choreography", "orchestration", "tcc", "2pc")
 PAYEES = [f"round-{number}" for number in range(8)]
 """Accounts in four partitions, some of them with the issuer."""
 ENTRY_S_MAX = 60.0
@@ -36,7 +36,7 @@ async def test_money_goes_round_within_and_across_partitions(
     crossed = set()
     for number, payee in enumerate(PAYEES):
         opened = await put(session, f"{wallet}/accounts/{payee}", {"currency": "USD"})
-        way = WAYS[number % len(WAYS)]
+        protocol = PROTOCOLS[number % len(PROTOCOLS)]
         body = {
             "from_account_id": "issuer",
             "to_account_id": payee,
@@ -44,21 +44,21 @@ async def test_money_goes_round_within_and_across_partitions(
             "currency": "USD",
             "transaction_id": f"round-{number}",
         }
-        headers = {"Wallet-Coordination": way}
+        headers = {"Wallet-Coordination": protocol}
         async with session.post(f"{wallet}/transfer", json=body, headers=headers) as response:
             assert response.status == 201
-            answer = await response.json()
-            assert answer["status"] == "completed"
+            reply = await response.json()
+            assert reply["status"] == "completed"
             used = response.headers["Wallet-Coordination"]
         is_across = opened["partition"] != bank["partition"]
-        assert used == (way if is_across else "none")
+        assert used == (protocol if is_across else "none")
         crossed.add(is_across)
         line = await first_entry(session, cluster.url, payee, opened["sequence"])
         assert (line["amount"], line["counterparty_id"]) == ("10.50", "issuer")
         seen = f"{wallet}/accounts/{payee}?min_sequence={line['sequence']}"
         assert (await get(session, seen))["balance"] == "10.50"
     assert crossed == {True, False}
-    paid = answer["sequence"]
+    paid = reply["sequence"]
     shown = await get(session, f"{wallet}/accounts/issuer?min_sequence={paid}")
     assert shown["balance"] == f"-{10.50 * len(PAYEES):.2f}"
 

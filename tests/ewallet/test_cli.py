@@ -1,4 +1,4 @@
-"""The command line refuses wrong usage, and reports a missing wallet."""
+"""The command line rejects wrong usage, and reports a missing wallet."""
 
 import re
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from ewallet.cli.main import COMMANDS, main
-from ewallet.cli.operator.connecting import environment_of
+from ewallet.cli.operator.connection import environment_of
 from ewallet.nats.permissions import Role
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
@@ -76,8 +76,8 @@ def test_wrong_coordination_in_the_variable_is_said_with_its_name(line: str) -> 
     assert "'none' is not one of 'choreography', 'orchestration', 'tcc', '2pc'" in result.output
 
 
-class _Refusing(BaseHTTPRequestHandler):
-    """Records the coordination header of each transfer, and refuses the transfer."""
+class _Rejecting(BaseHTTPRequestHandler):
+    """Records the coordination header of each transfer, and rejects the transfer."""
 
     choices: ClassVar[list[str | None]] = []
 
@@ -93,7 +93,7 @@ class _Refusing(BaseHTTPRequestHandler):
 
 
 def test_transfer_takes_its_coordination_from_the_option_then_the_variable() -> None:
-    with HTTPServer(("127.0.0.1", 0), _Refusing) as server:
+    with HTTPServer(("127.0.0.1", 0), _Rejecting) as server:
         thread = Thread(target=server.serve_forever)
         thread.start()
         try:
@@ -111,7 +111,7 @@ def test_transfer_takes_its_coordination_from_the_option_then_the_variable() -> 
         finally:
             server.shutdown()
             thread.join()
-    assert _Refusing.choices == [None, "tcc", "2pc", "orchestration"]
+    assert _Rejecting.choices == [None, "tcc", "2pc", "orchestration"]
 
 
 def test_a_question_without_a_wallet_exits_with_code_1(unused_tcp_port: int) -> None:

@@ -13,7 +13,7 @@ from ewallet.embedded.data_folder import (
     rotate_log,
     write_private,
 )
-from runtime.process import Unfit
+from infra.runtime.process import FatalError
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ async def test_second_wallet_on_a_folder_is_refused_until_the_first_is_gone(
 ) -> None:
     monkeypatch.setattr("ewallet.embedded.data_folder.PREDECESSOR_GRACE_S", 0.01)
     first = await lock_folder(folder)
-    with pytest.raises(Unfit, match=rf"process {os.getpid()}\) or its nats-server runs on"):
+    with pytest.raises(FatalError, match=rf"process {os.getpid()}\) or its nats-server runs on"):
         await lock_folder(folder)
     os.close(first)
     os.close(await lock_folder(folder))
@@ -40,7 +40,7 @@ async def test_only_chosen_children_inherit_the_lock(folder: DataFolder) -> None
 
 def test_data_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(Unfit, match="cannot be made"):
+    with pytest.raises(FatalError, match="cannot be made"):
         open_data_folder(tmp_path / "file" / "data")
 
 

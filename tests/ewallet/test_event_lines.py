@@ -10,23 +10,23 @@ from contracts.messages.commands import AccountStatus, Caller
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     CoordinationBegun,
     CoordinationTimedOut,
     EpochOpened,
     Event,
-    PastClosed,
-    StepAnswerRecorded,
-    StepRefused,
+    StepRejected,
+    StepResponseRecorded,
     StepTaken,
+    TimestampClosed,
     TransferAwaited,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferForbidden,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
 from contracts.messages.frames import EventFrame, Source
@@ -34,7 +34,7 @@ from contracts.rejections import Rejection
 from ewallet.feed.lines import lines_of
 
 FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
-TERMS: Final = ("ann", "ben", 1050, "USD", "t1")
+SETTINGS: Final = ("ann", "ben", 1050, "USD", "t1")
 SHOWN: Final = {
     "transaction_id": "t1",
     "from_account_id": "ann",
@@ -77,14 +77,14 @@ TABLE: Final[list[tuple[Event, dict[str, Any] | None]]] = [
             "status": "frozen",
         },
     ),
-    (TransferCompleted(*TERMS, "Tea"), {"type": "transfer_completed", **SHOWN}),
+    (TransferCompleted(*SETTINGS, "Tea"), {"type": "transfer_completed", **SHOWN}),
     (
-        TransferRejected(*TERMS, FUNDS, "Tea"),
+        TransferRejected(*SETTINGS, FUNDS, "Tea"),
         {"type": "transfer_rejected", **SHOWN, "code": "insufficient_funds"},
     ),
-    (TransferRejected(*TERMS, Rejection.IDEMPOTENCY_CONFLICT, "Tea"), None),
+    (TransferRejected(*SETTINGS, Rejection.IDEMPOTENCY_CONFLICT, "Tea"), None),
     (
-        TransferStarted(*TERMS, Coordination.TWO_PHASE_COMMIT, "Tea"),
+        TransferStarted(*SETTINGS, Coordination.TWO_PHASE_COMMIT, "Tea"),
         {"type": "transfer_started", **SHOWN, "coordination": "2pc"},
     ),
     (
@@ -97,7 +97,7 @@ TABLE: Final[list[tuple[Event, dict[str, Any] | None]]] = [
     ),
     *(
         (
-            StepTaken(step, *TERMS, "Tea"),
+            StepTaken(step, *SETTINGS, "Tea"),
             {"type": POSTING[step], **SHOWN, "step": step.name.lower()}
             if step in POSTING
             else None,
@@ -106,16 +106,16 @@ TABLE: Final[list[tuple[Event, dict[str, Any] | None]]] = [
         if step not in {Step.REFUND, Step.COMMIT_DEBIT}  # only `TransferFinished` records these
     ),
     (EpochOpened("writer", b"key"), None),
-    (PastClosed(), None),
-    (AccountOpenRepeated("ann", 1), None),
+    (TimestampClosed(), None),
+    (AccountOpenDeduplicated("ann", 1), None),
     (AccountOpenRejected("ann", Rejection.ACCOUNT_EXISTS), None),
     (AccountChangeRejected("ann", Rejection.ACCOUNT_CHANGED), None),
-    (TransferRepeated("ann", "t1", 1), None),
+    (TransferDeduplicated("ann", "t1", 1), None),
     (TransferForbidden(), None),
     (TransferAwaited("ann", "t1"), None),
-    (StepRefused(Step.CREDIT, *TERMS, Rejection.TO_ACCOUNT_CLOSED), None),
-    (CoordinationBegun(*TERMS, Coordination.TCC), None),
-    (StepAnswerRecorded("ann", "t1", Step.CREDIT, None), None),
+    (StepRejected(Step.CREDIT, *SETTINGS, Rejection.TO_ACCOUNT_CLOSED), None),
+    (CoordinationBegun(*SETTINGS, Coordination.TCC), None),
+    (StepResponseRecorded("ann", "t1", Step.CREDIT, None), None),
     (CoordinationTimedOut("ann", "t1"), None),
 ]
 
@@ -138,7 +138,11 @@ def test_the_table_has_every_type_of_event() -> None:
 
 
 def test_each_line_has_the_sequence_the_time_and_the_caller_of_its_event() -> None:
-    events: list[Event] = [TransferCompleted(*TERMS), PastClosed(), TransferCompleted(*TERMS)]
+    events: list[Event] = [
+        TransferCompleted(*SETTINGS),
+        TimestampClosed(),
+        TransferCompleted(*SETTINGS),
+    ]
     sources = [Source("p", 1, 1_000, 2), Source("q", 1, 2_000, 0), Source("q", 1, 3_000, 1)]
     callers = (Caller("shop-app", may_debit_any=False),)
     frame = EventFrame(1, 7, b"", 0, sources, events, callers, (0, 0, 1))

@@ -12,16 +12,16 @@ from typing import Final
 import msgspec
 import pytest
 
-from broker.memory.broker import MemoryBroker, MemoryServer
-from broker.port import JournalShortened, NoResponse
-from broker.witness import Witness, witness_path
 from contracts.chain import Chained, Tip, advanced, follow, genesis
 from contracts.messages.events import AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
-from ewallet.feed.reading import Cursor, HistoryReplacedError, write_lines
+from ewallet.feed.consumer import Cursor, HistoryReplacedError, write_lines
 from ewallet.feed.start import WINDOW, find_start
-from runtime.process import Unfit
+from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
+from infra.broker.memory.broker import MemoryBroker, MemoryServer
+from infra.broker.port import JournalTruncatedError, NoResponseError
+from infra.runtime.process import FatalError
 
 FRAMES: Final = 300
 FRAMES_OF_EPOCH: Final = 20
@@ -37,11 +37,11 @@ def next_frame(tip: Tip, *events: Event) -> tuple[Tip, bytes]:
 
 async def journal(broker: MemoryBroker) -> list[int]:
     """Write a journal with late frames and garbage. Return the sequences of opened accounts."""
-    chance, tip, opened = Random(7), genesis(0), []
+    rng, tip, opened = Random(7), genesis(0), []
     late: list[bytes] = []
     for number in range(FRAMES):
         events: list[Event] = [
-            AccountOpened(f"a-{number}-{each}", "USD", 0) for each in range(chance.randint(1, 3))
+            AccountOpened(f"a-{number}-{each}", "USD", 0) for each in range(rng.randint(1, 3))
         ]
         if number % FRAMES_OF_EPOCH == 0:
             fork, first = next_frame(tip, AccountOpened("late", "USD", 0))
@@ -54,7 +54,7 @@ async def journal(broker: MemoryBroker) -> list[int]:
         ]
         tip, data = next_frame(tip, *events)
         await broker.publish(journal_subject(0), data)
-        if late and chance.random() < 0.2:
+        if late and rng.random() < 0.2:
             await broker.publish(journal_subject(0), late.pop(0))
     return opened
 
@@ -73,10 +73,10 @@ async def tip_of(broker: MemoryBroker) -> Tip:
 async def test_new_events_can_be_read_without_the_archive(broker: MemoryBroker) -> None:
     await journal(broker)
     end = await broker.last_sequence(journal_stream(0))
-    await broker.shorten(journal_stream(0), end - 2 * WINDOW)
+    await broker.truncate(journal_stream(0), end - 2 * WINDOW)
     start = await find_start(broker, 0, inf, end)
     assert start.message is not None
-    with pytest.raises(JournalShortened):
+    with pytest.raises(JournalTruncatedError):
         await broker.follow(journal_stream(0), after=(await find_start(broker, 0, 5, end)).message)
 
 
@@ -117,10 +117,10 @@ async def test_only_the_newest_messages_are_read_again(broker: MemoryBroker) -> 
 
 async def test_a_journal_that_ends_before_the_known_place_is_refused(broker: MemoryBroker) -> None:
     """It would otherwise seem that nothing happens."""
-    with pytest.raises(Unfit, match="up to sequence 1, but its journal ends at 0"):
+    with pytest.raises(FatalError, match="up to sequence 1, but its journal ends at 0"):
         await read(broker, 1)
     opened = await journal(broker)
-    with pytest.raises(Unfit, match="another wallet"):
+    with pytest.raises(FatalError, match="another wallet"):
         await read(broker, opened[-1] + 1)
 
 
@@ -171,9 +171,9 @@ async def test_a_journal_that_misses_the_high_water_mark_is_refused(
     journal: str, tmp_path: Path
 ) -> None:
     tip, output = await tip_of(wallet_with("abc")), Output()
-    with closing(Witness(witness_path(tmp_path, 0, "reader"))) as witness:
-        witness.record(tip.sequence, tip.hash, 3)
-    with pytest.raises(Unfit, match=r"Partition 0: .* held events up to sequence 3"):
+    with closing(HighWaterMarkFile(high_water_mark_path(tmp_path, 0, "reader"))) as high_water_mark:
+        high_water_mark.record(tip.sequence, tip.hash, 3)
+    with pytest.raises(FatalError, match=r"Partition 0: .* held events up to sequence 3"):
         await write_lines(
             wallet_with(journal), 1, [], output.write, until_now=True, data_dir=tmp_path
         )
@@ -208,13 +208,13 @@ async def test_nothing_is_told_before_all_partitions_are_followed(
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.2):
                     await told.wait()
-            raise NoResponse(stream)
+            raise NoResponseError(stream)
         return await last_sequence(stream)
 
     async def write(_: bytes) -> None:
         told.set()
 
     monkeypatch.setattr(broker, "last_sequence", slowly)
-    with pytest.raises(NoResponse):
+    with pytest.raises(NoResponseError):
         await write_lines(broker, 2, [], write, until_now=False)
     assert not told.is_set()

@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from ewallet.embedded.listening import free_loopback_ports, http_url, reserve_http_port
-from runtime.process import Unfit
+from ewallet.embedded.ports import free_loopback_ports, http_url, reserve_http_port
+from infra.runtime.process import FatalError
 
 
 def test_busy_port_is_refused_even_when_its_owner_would_share_it() -> None:
@@ -15,7 +15,7 @@ def test_busy_port_is_refused_even_when_its_owner_would_share_it() -> None:
         other.bind(("127.0.0.1", 0))
         other.listen(1)
         port = other.getsockname()[1]
-        with pytest.raises(Unfit, match=f"Port {port} .* in use"):
+        with pytest.raises(FatalError, match=f"Port {port} .* in use"):
             reserve_http_port("127.0.0.1", port)
     assert reserve_http_port("127.0.0.1", port) == port
 

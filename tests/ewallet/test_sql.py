@@ -13,15 +13,15 @@ import duckdb
 import pytest
 from click.testing import CliRunner
 
-from broker.memory.broker import MemoryBroker, MemoryServer
 from contracts.chain import genesis
 from contracts.messages.events import AccountOpened
 from contracts.money import DECIMALS
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
-from ewallet.feed.database import MEMORY_MAX, DatabaseFault, answer, catch_up
-from runtime.process import Unfit
+from ewallet.feed.database import MEMORY_MAX, DatabaseError, catch_up, respond
+from infra.broker.memory.broker import MemoryBroker, MemoryServer
+from infra.runtime.process import FatalError
 from tests.ewallet.test_feed import journal, next_frame
 from tests.journals.recorded import FOLDER, read
 
@@ -53,7 +53,7 @@ def until_filled(database: duckdb.DuckDBPyConnection) -> None:
 
 
 def sequences(file: Path) -> list[int]:
-    _, *rows = answer(file, COPIED)
+    _, *rows = respond(file, COPIED)
     return [sequence for (sequence,) in rows]
 
 
@@ -85,7 +85,9 @@ async def test_a_copy_of_another_or_a_later_wallet_is_refused(
 ) -> None:
     file = tmp_path / "copy"
     await catch_up(file, await wallet(1, 1, 1, 1, 1), 1)
-    with pytest.raises(Unfit, match=r"restored from an older backup\. Delete .* to make it again"):
+    with pytest.raises(
+        FatalError, match=r"restored from an older backup\. Delete .* to make it again"
+    ):
         await catch_up(file, await wallet(*frames), 1)
     await catch_up(file, await wallet(1, 1, 1, 1, 1, 2), 1)
     assert sequences(file) == [1, 2, 3, 4, 5, 6, 7]
@@ -99,7 +101,7 @@ async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> No
         for data in recording.journal(partition):
             await broker.publish(journal_subject(partition), data)
     await catch_up(tmp_path / "copy", broker, 2)
-    _, *rows = answer(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
+    _, *rows = respond(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
     shown = {name: balance.scaleb(DECIMALS[currency]) for name, balance, currency in rows}
     assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
 
@@ -108,7 +110,7 @@ async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_refused
     tmp_path: Path,
 ) -> None:
     await catch_up(tmp_path / "copy", await wallet(1, 2, 1), 1)
-    with pytest.raises(Unfit, match="sequence 4, but its journal has another event there"):
+    with pytest.raises(FatalError, match="sequence 4, but its journal has another event there"):
         await catch_up(tmp_path / "copy", await wallet(2, 1, 1), 1)
 
 
@@ -119,8 +121,8 @@ async def test_questions_change_nothing(tmp_path: Path) -> None:
         "DELETE FROM events",
         "INSERT INTO events (type) VALUES ('')",
     ):
-        with pytest.raises(DatabaseFault, match="read-only"):
-            list(answer(tmp_path / "copy", query))
+        with pytest.raises(DatabaseError, match="read-only"):
+            list(respond(tmp_path / "copy", query))
 
 
 def test_a_copy_that_is_in_use_says_so(tmp_path: Path) -> None:

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from ewallet.embedded.child import Child, Program
-from ewallet.embedded.supervisor import Crew, supervise
+from ewallet.embedded.supervisor import ProcessGroup, supervise
 from ewallet.embedded.up import await_ready_line
-from runtime.process import Unfit
+from infra.runtime.process import FatalError
 
 pytestmark = pytest.mark.server
 
@@ -37,7 +37,7 @@ starts = open(trace).read().splitlines().count(f"started {name}") if os.path.exi
 behaviour = behaviours[min(starts, len(behaviours) - 1)]
 signal.signal(signal.SIGTERM, signal.SIG_IGN if behaviour == "stubborn" else stop)
 note("started")
-if behaviour == "refuse":
+if behaviour == "reject":
     print("some log line\\nThe broker is not fit: repair it.", file=sys.stderr)
     sys.exit(78)
 if behaviour == "die":
@@ -89,8 +89,8 @@ class Stage:
     def supervise(self, *children: Child) -> asyncio.Task[bool]:
         """Start children in order, and stop them in the reverse order."""
         stages: Sequence[Sequence[Child]] = [[child] for child in children]
-        crew = Crew(start_order=stages, stop_order=stages[::-1])
-        return asyncio.create_task(supervise(crew, self.stop, self.note_ready))
+        group = ProcessGroup(start_order=stages, stop_order=stages[::-1])
+        return asyncio.create_task(supervise(group, self.stop, self.note_ready))
 
     def note_ready(self) -> None:
         self.was_ready = True
@@ -151,8 +151,8 @@ async def test_a_child_that_keeps_dying_is_restarted_until_it_lives(stage: Stage
 async def test_a_refusal_at_the_start_stops_the_others_and_is_quoted(
     stage: Stage,
 ) -> None:
-    running = stage.supervise(stage.child("a"), stage.child("b", "refuse"), stage.child("c"))
-    with pytest.raises(Unfit, match=r"^b refuses to run: The broker is not fit: repair it\.$"):
+    running = stage.supervise(stage.child("a"), stage.child("b", "reject"), stage.child("c"))
+    with pytest.raises(FatalError, match=r"^b refuses to run: The broker is not fit: repair it\.$"):
         await running
     assert not stage.was_ready
     assert stage.trace() == ["started a", "started b", "stopped a"]
@@ -163,28 +163,28 @@ async def test_of_two_refusals_at_once_only_the_first_is_told(
 ) -> None:
     sound = stage.child("a").program
     children = [Child(replace(sound, name=name, arguments=["/gone"])) for name in ("a", "b")]
-    crew = Crew(start_order=[children], stop_order=[children])
-    with pytest.raises(Unfit, match="a cannot be started: /gone"):
-        await supervise(crew, stage.stop, stage.note_ready)
-    crew.tasks.clear()
+    group = ProcessGroup(start_order=[children], stop_order=[children])
+    with pytest.raises(FatalError, match="a cannot be started: /gone"):
+        await supervise(group, stage.stop, stage.note_ready)
+    group.tasks.clear()
     gc.collect()  # asyncio then logs exceptions that were never retrieved
     assert "Traceback" not in caplog.text
 
 
 async def test_refusal_after_a_restart_stops_everything(stage: Stage) -> None:
-    child = stage.child("b", "run", "refuse")
+    child = stage.child("b", "run", "reject")
     running = stage.supervise(stage.child("a"), child, stage.child("c"))
     await until(lambda: stage.was_ready)
     assert child.process_id is not None
     os.kill(child.process_id, signal.SIGKILL)
-    with pytest.raises(Unfit, match="b refuses to run"):
+    with pytest.raises(FatalError, match="b refuses to run"):
         await running
     assert stage.trace()[3:] == ["started b", "stopped c", "stopped a"]
 
 
 async def test_essential_child_that_never_gets_ready_ends_the_start(stage: Stage) -> None:
     running = stage.supervise(stage.child("a", "die", essential=True), stage.child("b"))
-    with pytest.raises(Unfit, match="a exited with code 3 before it was ready: out of luck"):
+    with pytest.raises(FatalError, match="a exited with code 3 before it was ready: out of luck"):
         await running
     assert stage.trace() == ["started a"]
 

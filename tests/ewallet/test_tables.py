@@ -12,14 +12,14 @@ from ewallet.cli.status import (
 )
 from ewallet.cli.tables import page_text, render_table
 from ewallet.cli.transfers import transfer_text, unfinished_text
-from proxy.answers.overview import (
-    CoordinatorOverview,
-    FollowingReader,
-    LeadingWriter,
-    PartitionOverview,
-)
-from proxy.answers.recorded import TransferStep, Unfinished
 from proxy.live.messages import ChangeMessage
+from proxy.responses.overview import (
+    CoordinatorOverview,
+    PartitionOverview,
+    ReaderOverview,
+    WriterOverview,
+)
+from proxy.responses.recorded import TransferStep, Unfinished
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 
@@ -48,7 +48,7 @@ def partition(
     number: int, sequence: int | None = None, readers: tuple[str, ...] = ()
 ) -> PartitionOverview:
     """A partition. Without a sequence it has no leader."""
-    leader: LeadingWriter | None = None
+    leader: WriterOverview | None = None
     if sequence is not None:
         leader = {
             "id": "w1",
@@ -67,7 +67,7 @@ def partition(
     }
 
 
-def reader(name: str) -> FollowingReader:
+def reader(name: str) -> ReaderOverview:
     return {
         "id": name,
         "sequence": 17,
@@ -135,9 +135,9 @@ def recorded(status: str, steps: list[TransferStep], **other: str) -> dict[str, 
 
 
 def test_transfer_is_shown_with_its_steps() -> None:
-    refused = step("credit", 1, 70, "T2")
-    refused["code"] = "to_account_not_found"
-    steps = [step("start", 0, 8, "T1"), refused]
+    rejected = step("credit", 1, 70, "T2")
+    rejected["code"] = "to_account_not_found"
+    steps = [step("start", 0, 8, "T1"), rejected]
     found = recorded("rejected", steps, code="to_account_not_found", rejected_at="T3")
     assert transfer_text(found).splitlines() == [
         (

@@ -55,7 +55,7 @@ async def test_a_file_is_paid_once_however_often_the_command_runs(
     for counts in ("4,500 completed", "4,500 completed (4,500 replayed)"):
         result = await pay(wallet, tmp_path / "may.csv", "\ufeff" + HEAD + "".join(rows))
         assert result.exit_code == 0
-        assert result.stdout.splitlines()[-1] == f"{counts}, 0 refused, 0 pending"
+        assert result.stdout.splitlines()[-1] == f"{counts}, 0 rejected, 0 pending"
     account = await wallet.get("/wallet/accounts/ann")
     assert account["body"]["balance"] == "45.00"
     newest = await wallet.get("/wallet/accounts/ann/entries?limit=1")
@@ -84,10 +84,10 @@ async def test_refused_transfers_are_named_by_their_lines(wallet: Wallet, tmp_pa
     lines = result.stdout.splitlines()
     assert lines[0].startswith("line 4: t2: The payee had no account")
     assert lines[0].endswith("(to_account_not_found)")
-    assert lines[1:] == ["1 completed, 1 refused, 0 pending"]
+    assert lines[1:] == ["1 completed, 1 rejected, 0 pending"]
     again = await pay(wallet, tmp_path / "may.csv", text + "t3,firm,ann,1,USD,\n")
     assert "already decided 2 transfers" in again.stdout
-    assert again.stdout.endswith("2 completed (1 replayed), 1 refused (1 replayed), 0 pending\n")
+    assert again.stdout.endswith("2 completed (1 replayed), 1 rejected (1 replayed), 0 pending\n")
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ async def test_a_file_that_the_wallet_rejects_as_a_whole_is_not_pending(
     text = HEAD + "t1,firm,ann,1,USD,\nt2,firm,ann,1,USD,\n"
     result = await pay(wallet, tmp_path / "may.csv", text, "--coordination", "2pc")
     assert result.exit_code == 1
-    assert result.stdout == "0 completed, 0 refused, 0 pending, 2 unprocessed\n"
+    assert result.stdout == "0 completed, 0 rejected, 0 pending, 2 unprocessed\n"
 
 
 async def test_a_setting_for_single_transfers_holds_for_files_too(
@@ -135,9 +135,9 @@ async def test_a_setting_for_single_transfers_holds_for_files_too(
     monkeypatch.setenv("EWALLET_COORDINATION", "tcc")
     assert (await pay(wallet, tmp_path / "may.csv", HEAD + "t1,firm,ann,1,USD,\n")).exit_code == 0
     monkeypatch.setenv("EWALLET_COORDINATION", "2pc")  # clients may not choose it
-    refused = await pay(wallet, tmp_path / "may.csv", HEAD + "t2,firm,ann,1,USD,\n")
-    assert refused.exit_code == 1
-    assert "Wallet-Coordination must be one of" in refused.output
+    rejected = await pay(wallet, tmp_path / "may.csv", HEAD + "t2,firm,ann,1,USD,\n")
+    assert rejected.exit_code == 1
+    assert "Wallet-Coordination must be one of" in rejected.output
 
 
 async def test_unknown_outcomes_have_an_exit_code_of_their_own(
@@ -148,7 +148,7 @@ async def test_unknown_outcomes_have_an_exit_code_of_their_own(
     result = await pay(wallet, tmp_path / "may.csv", text, "--timeout", "2")
     assert (result.exit_code, result.stdout.splitlines()[-1]) == (
         75,
-        "0 completed, 0 refused, 1 pending",
+        "0 completed, 0 rejected, 1 pending",
     )
     wallet.world.proxy_connection.mend()
     assert (await pay(wallet, tmp_path / "may.csv", text)).exit_code == 0
@@ -160,7 +160,7 @@ async def test_what_a_stopped_command_has_not_reported_is_pending(
     text = HEAD + "t1,firm,ann,1,USD,\nt2,firm,ann,1,USD,\n"
     nowhere = ["--url", "http://127.0.0.1:9", "--timeout", "0.1"]
     result = await pay(wallet, tmp_path / "may.csv", text, *nowhere)
-    assert (result.exit_code, result.stdout) == (75, "0 completed, 0 refused, 2 pending\n")
+    assert (result.exit_code, result.stdout) == (75, "0 completed, 0 rejected, 2 pending\n")
 
 
 async def test_the_client_takes_any_iterable_and_answers_in_its_order(wallet: Wallet) -> None:
@@ -168,10 +168,10 @@ async def test_the_client_takes_any_iterable_and_answers_in_its_order(wallet: Wa
         payment(f"t{number}", "ann" if number % 100 else "nobody") for number in range(1_500)
     )
     async with AsyncWalletClient(wallet.url, timeout_s=20) as client:
-        outcomes = [outcome async for outcome in client.transfer_many(transfers)]
+        outcomes = [outcome async for outcome in client.transfer_batch(transfers)]
     assert [each["transaction_id"] for each in outcomes] == [f"t{n}" for n in range(1_500)]
-    refused = [at for at, each in enumerate(outcomes) if each["status"] == "refused"]
-    assert refused == list(range(0, 1_500, 100))
+    rejected = [at for at, each in enumerate(outcomes) if each["status"] == "rejected"]
+    assert rejected == list(range(0, 1_500, 100))
 
 
 def table(number: int) -> pa.Table:
@@ -191,8 +191,8 @@ def table(number: int) -> pa.Table:
 
 async def test_the_client_takes_tables_too(wallet: Wallet) -> None:
     async with AsyncWalletClient(wallet.url, timeout_s=20) as client:
-        outcomes = [outcome async for outcome in client.transfer_many(table(21_000))]
-        alone = [outcome async for outcome in client.transfer_many([payment("t0", "nobody")])]
+        outcomes = [outcome async for outcome in client.transfer_batch(table(21_000))]
+        alone = [outcome async for outcome in client.transfer_batch([payment("t0", "nobody")])]
     assert alone == [{**outcomes[0], "replayed": True}]
     assert outcomes[1] == {"transaction_id": "t1", "status": "completed"}
     assert len(outcomes) == 21_000
@@ -206,7 +206,7 @@ async def test_a_parquet_file_is_paid_like_any_other(wallet: Wallet, tmp_path: P
     lines = result.stdout.splitlines()
     assert (result.exit_code, len(lines)) == (1, 3)
     assert lines[0].startswith("row 1: t0: The payee had no account")
-    assert lines[2] == "99 completed, 2 refused, 0 pending"
+    assert lines[2] == "99 completed, 2 rejected, 0 pending"
 
 
 async def test_a_file_that_exceeds_the_rate_limit_is_paid_in_one_run(tmp_path: Path) -> None:

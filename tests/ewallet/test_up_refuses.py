@@ -1,4 +1,4 @@
-"""`ewallet up` refuses with one sentence and exit code 78, and starts nothing."""
+"""`ewallet up` rejects with one sentence and exit code 78, and starts nothing."""
 
 import asyncio
 import os
@@ -23,7 +23,7 @@ def data(tmp_path: Path) -> Path:
 
 
 def check(data: Path, sentence: str, **settings: str) -> None:
-    """Run `ewallet up` with some settings, and assert that it refuses and starts nothing."""
+    """Run `ewallet up` with some settings, and assert that it rejects and starts nothing."""
     given = {"EWALLET_DATA_DIR": str(data), "EWALLET_HTTP_PORT": "0"} | settings
     ended = subprocess.run(
         [sys.executable, "-m", "ewallet", "up"],

@@ -17,7 +17,7 @@ from contracts.messages.frames import (
     decode_events,
 )
 from contracts.messages.results import Result
-from contracts.parties import COORDINATOR
+from contracts.partitions import COORDINATOR
 from tests.journals.recorded import FOLDER, Account, Message, in_words
 from tests.journals.story import told
 from tests.reader.desk import Desk
@@ -26,24 +26,24 @@ from tests.writer.world import World
 
 def lines_of(world: World) -> Iterator[Message | Account]:
     """Yield the content of a recording: journals, answers and accounts."""
-    for party, journal in world.journals.items():
+    for number, journal in world.journals.items():
         for data in journal:
-            yield Message(party, data, in_words(decode_events(data)))
-        if party != COORDINATOR:
+            yield Message(number, data, in_words(decode_events(data)))
+        if number != COORDINATOR:
             with TemporaryDirectory() as folder:
-                answers = answered(Desk(Path(folder), party), journal)
-            results = ResultFrame(answers, 1, 2)
-            yield Message(party, RESULT_FRAME.encode(results), in_words(results))
+                responses = answered(Desk(Path(folder), number), journal)
+            results = ResultFrame(responses, 1, 2)
+            yield Message(number, RESULT_FRAME.encode(results), in_words(results))
     for partition in world.partitions():
         for account_id in partition.accounts.numbers:
-            party = world.slots.partition_of(account_id)
-            yield Account(party, account_id, *world.columns(account_id))
+            number = world.slots.partition_of(account_id)
+            yield Account(number, account_id, *world.columns(account_id))
 
 
 def answered(desk: Desk, journal: list[bytes]) -> list[Result]:
     """Let a reader follow a journal, and return its results without repeats."""
     results = [result for data in journal for result in desk.take(data).get("proxy", [])]
-    return [result for result in results if not result.repeated]
+    return [result for result in results if not result.duplicate]
 
 
 if __name__ == "__main__":

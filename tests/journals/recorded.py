@@ -11,17 +11,17 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import DECIDED_LIST, EVENT_FRAME
+from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME
 
 FOLDER: Final = Path(__file__).parent
-CODECS: Final[dict[str, Any]] = {"DecidedList": DECIDED_LIST, "EventFrame": EVENT_FRAME}
+CODECS: Final[dict[str, Any]] = {"DecidedBatch": DECIDED_BATCH, "EventFrame": EVENT_FRAME}
 """The frames that journals store. The bytes of other recorded messages are never decoded."""
 
 
 class Message(Struct, frozen=True, tag=True):
-    """A message to a party, or from it."""
+    """A message to a partition, or from it."""
 
-    party: int
+    partition: int
     data: bytes
     says: dict[str, Any]
     """Its frame as `in_words` gives it."""
@@ -30,7 +30,7 @@ class Message(Struct, frozen=True, tag=True):
 class Account(Struct, frozen=True, tag=True):
     """An account after the last message."""
 
-    party: int
+    partition: int
     account_id: str
     posted_minor: int
     held_minor: int
@@ -48,13 +48,13 @@ class Recording(Struct, frozen=True):
         """The frames of all journals."""
         return self._of(*CODECS)
 
-    def journal(self, party: int) -> list[bytes]:
-        """Return a party's event frames, in order."""
-        return [each.data for each in self.stored if each.party == party]
+    def journal(self, partition: int) -> list[bytes]:
+        """Return a partition's event frames, in order."""
+        return [each.data for each in self.stored if each.partition == partition]
 
-    def answers(self, partition: int) -> list[dict[str, Any]]:
+    def responses(self, partition: int) -> list[dict[str, Any]]:
         """Return in words what a partition's reader answered, in order, without repeats."""
-        frames = [each.says for each in self._of("ResultFrame") if each.party == partition]
+        frames = [each.says for each in self._of("ResultFrame") if each.partition == partition]
         return [result for frame in frames for result in frame["results"]]
 
     def _of(self, *kinds: str) -> list[Message]:

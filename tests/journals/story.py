@@ -1,4 +1,4 @@
-"""The story of a recorded wallet. It has every kind of event, step and refusal."""
+"""The story of a recorded wallet. It has every kind of event, step and rejection."""
 
 from typing import Final
 
@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX, HOLD_MS
-from contracts.messages.commands import AccountStatus, Caller, ClosePast, OpenAccount
+from contracts.messages.commands import AccountStatus, Caller, CloseTimestamp, OpenAccount
 from contracts.messages.events import Event, TransferRejected
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
-from contracts.parties import COORDINATOR
-from contracts.protocols import WAYS
+from contracts.partitions import COORDINATOR
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.writer.world import COORDINATED, World, changed, transfer
 
@@ -26,18 +26,18 @@ def told() -> World:
     ids |= {name: world.account(name, 1) for name in ("bob", "dave", "full", "rich", "euro")}
     _open_accounts(world, ids)
     _pay_within_a_partition(world, ids)
-    for way in WAYS:
-        _pay_another_partition(world, ids, way)
-    for way in COORDINATED:
-        _give_up(world, ids, way)
+    for protocol in PROTOCOLS:
+        _pay_another_partition(world, ids, protocol)
+    for protocol in COORDINATED:
+        _give_up(world, ids, protocol)
     _let_a_hold_expire(world, ids)
     _pay_with_authentication(world, ids)
     _change_accounts(world, ids)
-    _pay_lists(world, ids)
-    world.command(ClosePast(ids["alice"]))
+    _pay_batches(world, ids)
+    world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
-    for party in (0, 1, COORDINATOR):
-        world.restart(party)
+    for partition in (0, 1, COORDINATOR):
+        world.restart(partition)
     world.deliver_all()
     _leave_open(world, ids)
     return world
@@ -65,30 +65,32 @@ def _pay_within_a_partition(world: World, ids: dict[str, str]) -> None:
     world.command(transfer(world.account("nobody", 0), alice, 5, "lost"))
 
 
-def _pay_another_partition(world: World, ids: dict[str, str], way: Coordination) -> None:
-    """Pay once, with a repeat under way, then an account that must refuse, then too much."""
-    paid = transfer(ids["alice"], ids["bob"], 10 + way, f"paid-{way}", way)
+def _pay_another_partition(world: World, ids: dict[str, str], protocol: Coordination) -> None:
+    """Pay once, with a repeat under way, then an account that must reject, then too much."""
+    paid = transfer(ids["alice"], ids["bob"], 10 + protocol, f"paid-{protocol}", protocol)
     world.command(paid, paid)
     world.deliver_all()
     world.command(paid)
-    refusing = {1: "nobody", 2: "euro", 3: "full", 4: "nobody"}[way]
-    payee_id = ids.get(refusing) or world.account(refusing, 1)
-    world.command(transfer(ids["frank"], payee_id, 20 + way, f"refused-{way}", way))
-    world.command(transfer(ids["carol"], ids["bob"], 2_000 + way, f"poor-{way}", way))
+    rejecting = {1: "nobody", 2: "euro", 3: "full", 4: "nobody"}[protocol]
+    payee_id = ids.get(rejecting) or world.account(rejecting, 1)
+    world.command(transfer(ids["frank"], payee_id, 20 + protocol, f"rejected-{protocol}", protocol))
+    world.command(
+        transfer(ids["carol"], ids["bob"], 2_000 + protocol, f"poor-{protocol}", protocol)
+    )
     world.deliver_all()
     world.now_ms += 3
 
 
-def _give_up(world: World, ids: dict[str, str], way: Coordination) -> None:
+def _give_up(world: World, ids: dict[str, str], protocol: Coordination) -> None:
     """Lose all messages until the coordinator gives up; then the first steps arrive late."""
-    world.command(transfer(ids["alice"], ids["dave"], 30 + way, f"late-{way}", way))
+    world.command(transfer(ids["alice"], ids["dave"], 30 + protocol, f"late-{protocol}", protocol))
     world.deliver()
-    late = [each for each in world.bag if each.party != COORDINATOR]
+    late = [each for each in world.bag if each.partition != COORDINATOR]
     world.lose_all()
     world.give_up()
     world.deliver_all()
     for each in late:
-        world.step(each.party, each.message)
+        world.step(each.partition, each.message)
     world.deliver_all()
 
 
@@ -107,14 +109,16 @@ def _pay_with_authentication(world: World, ids: dict[str, str]) -> None:
     world.command(OpenAccount(own, "USD", 500, ANN.name, BANK))
     near = transfer(own, ids["carol"], 50, "near", reference="Miete für Mai")
     world.command(*(replace(near, caller=caller) for caller in (BEN, ANN, BANK)))
-    for way in WAYS:
-        far = transfer(own, ids["bob"], 50 + way, f"far-{way}", way, reference="rent for May")
+    for protocol in PROTOCOLS:
+        far = transfer(
+            own, ids["bob"], 50 + protocol, f"far-{protocol}", protocol, reference="rent for May"
+        )
         world.command(replace(far, caller=ANN))
         world.deliver_all()
 
 
 def _change_accounts(world: World, ids: dict[str, str]) -> None:
-    """Freeze an account, close another, and send transfers that must be refused."""
+    """Freeze an account, close another, and send transfers that must be rejected."""
     cold, gone = world.account("cold", 0), world.account("gone", 0)
     world.command(OpenAccount(cold, "USD", 100), OpenAccount(gone, "USD", 0))
     late = changed(world, cold, AccountStatus.OPEN, 7)
@@ -125,8 +129,8 @@ def _change_accounts(world: World, ids: dict[str, str]) -> None:
     world.command(transfer(cold, ids["carol"], 1, "cold"), transfer(ids["carol"], gone, 1, "gone"))
 
 
-def _pay_lists(world: World, ids: dict[str, str]) -> None:
-    """Send lists with a completed, a refused and a repeated transfer."""
+def _pay_batches(world: World, ids: dict[str, str]) -> None:
+    """Send lists with a completed, a rejected and a repeated transfer."""
     alice, carol = ids["alice"], ids["carol"]
     paid = transfer(alice, carol, 3, "listed", reference="May")
     world.transfer_list(paid, transfer(alice, carol, 90_000, "too-much"), paid)
@@ -135,7 +139,7 @@ def _pay_lists(world: World, ids: dict[str, str]) -> None:
 
 
 def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
-    """Append refusals of a proxy that routed wrongly, and of versions without coordination."""
+    """Append rejections of a proxy that routed wrongly, and of versions without coordination."""
     reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
     events: list[Event] = [
         TransferRejected(ids["alice"], ids["bob"], 9, "USD", "early", reason) for reason in reasons
@@ -151,10 +155,12 @@ def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
 
 def _leave_open(world: World, ids: dict[str, str]) -> None:
     """Stop each way in the middle: in flight twice, held and reserved, locked."""
-    for way, payer, arrive in zip(
-        WAYS, ("alice", "frank", "carol", "alice"), (0, 2, 3, 4), strict=True
+    for protocol, payer, arrive in zip(
+        PROTOCOLS, ("alice", "frank", "carol", "alice"), (0, 2, 3, 4), strict=True
     ):
-        world.command(transfer(ids[payer], ids["dave"], 100 + way, f"open-{way}", way))
+        world.command(
+            transfer(ids[payer], ids["dave"], 100 + protocol, f"open-{protocol}", protocol)
+        )
         for _ in range(arrive):
             world.deliver()
         world.lose_all()

@@ -1,6 +1,6 @@
 """Journals of every format are understood: same events, balances and answers.
 
-A number once stored keeps its meaning. A change that these tests refuse needs an event, a field
+A number once stored keeps its meaning. A change that these tests reject needs an event, a field
 or a number of its own; then `tests/journals/record.py` adds a recording of the new format.
 """
 
@@ -18,13 +18,13 @@ from contracts.messages.commands import Transfer
 from contracts.messages.events import (
     Event,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
-from contracts.messages.frames import DECIDED_LIST, Undecodable
-from contracts.parties import COORDINATOR
+from contracts.messages.frames import DECIDED_BATCH, FrameDecodeError
+from contracts.partitions import COORDINATOR
 from contracts.rejections import NOT_REMEMBERED, Rejection
 from tests.journals.record import answered
 from tests.journals.recorded import CODECS, FOLDER, Recording, in_words, read
@@ -47,7 +47,7 @@ def test_every_frame_still_says_what_it_said(recording: Recording) -> None:
 def test_writers_replay_the_same_balances_and_finish_what_was_open(recording: Recording) -> None:
     world = _replayed(recording)
     for account in recording.accounts:
-        assert world.slots.partition_of(account.account_id) == account.party
+        assert world.slots.partition_of(account.account_id) == account.partition
         columns = (account.posted_minor, account.held_minor, account.incoming_minor)
         assert world.columns(account.account_id) == columns
     world.settle()
@@ -60,11 +60,11 @@ def test_readers_tell_the_same_balances_and_answers(recording: Recording, tmp_pa
         desk = Desk(tmp_path / str(partition), partition)
         results, expected = (
             answered(desk, recording.journal(partition)),
-            recording.answers(partition),
+            recording.responses(partition),
         )
         assert _known_then(in_words(results), expected) == expected
         for recorded in recording.accounts:
-            if recorded.party == partition:
+            if recorded.partition == partition:
                 account = desk.projection.directory.account(recorded.account_id)
                 assert account is not None
                 now = account.posted_minor, account.held_minor
@@ -111,16 +111,16 @@ def test_the_newest_recording_is_of_what_is_stored_now() -> None:
     ids=repr,
 )
 def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None:
-    with pytest.raises(Undecodable):
-        DECIDED_LIST.decode(b"\x02" + msgpack.encode(fields))
+    with pytest.raises(FrameDecodeError):
+        DECIDED_BATCH.decode(b"\x02" + msgpack.encode(fields))
 
 
 def _replayed(recording: Recording) -> World:
     """Let the present writers go on after a recording."""
     world = World(2, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
-    for party in (0, 1, COORDINATOR):
-        world.journals[party] = recording.journal(party)
-        world.restart(party)
+    for partition in (0, 1, COORDINATOR):
+        world.journals[partition] = recording.journal(partition)
+        world.restart(partition)
     return world
 
 
@@ -129,7 +129,7 @@ def _sent_again(world: World, of: TransferStarted | TransferCompleted | Transfer
     payer, payee = of.from_account_id, of.to_account_id
     again = Transfer(payer, payee, of.amount_minor, of.currency, of.transaction_id)
     (event,) = world.command(replace(again, reference=of.reference))
-    assert isinstance(event, TransferRepeated)
+    assert isinstance(event, TransferDeduplicated)
     return event.first_sequence
 
 

@@ -53,8 +53,8 @@ class Wallet:
     async def open(self, account_id: str, currency: str = "USD", overdraft: str = "0") -> None:
         self.time.passed_ms += 1_000
         form = {"currency": currency, "overdraft_limit": overdraft}
-        async with self.client.put(f"/wallet/accounts/{account_id}", json=form) as answer:
-            assert answer.status == 201, await answer.text()
+        async with self.client.put(f"/wallet/accounts/{account_id}", json=form) as response:
+            assert response.status == 201, await response.text()
 
     async def transfer(self, transaction_id: str, amount: str, **other: Any) -> dict[str, Any]:
         """Transfer from issuer to ann unless told otherwise. Return status, body, headers."""
@@ -67,15 +67,15 @@ class Wallet:
             "currency": "USD",
             "transaction_id": transaction_id,
         } | other
-        async with self.client.post("/wallet/transfer", json=form, headers=headers) as answer:
-            body = await answer.json(content_type=None)
-            return {"status": answer.status, "body": body, "headers": answer.headers}
+        async with self.client.post("/wallet/transfer", json=form, headers=headers) as response:
+            body = await response.json(content_type=None)
+            return {"status": response.status, "body": body, "headers": response.headers}
 
     async def get(self, path: str, **options: Any) -> dict[str, Any]:
         """Read a JSON document. Return status, body, headers."""
-        async with self.client.get(path, **options) as answer:
-            body = await answer.json(content_type=None)
-            return {"status": answer.status, "body": body, "headers": answer.headers}
+        async with self.client.get(path, **options) as response:
+            body = await response.json(content_type=None)
+            return {"status": response.status, "body": body, "headers": response.headers}
 
     async def exchange(self, sent: bytes) -> bytes:
         """Send raw bytes on a new connection. Return everything that comes until it is closed."""
@@ -95,7 +95,7 @@ async def run_wallet(
     absent: Collection[int] = (),
     **options: Any,
 ) -> AsyncIterator[Wallet]:
-    """Serve a fresh wallet on a free port, without a writer for the absent parties."""
+    """Serve a fresh wallet on a free port, without a writer for the absent partitions."""
     time = StoppedTime()
     with TemporaryDirectory() as folder:
         world = World(Path(folder), partition_count, passed_ns=time.passed_ns)

@@ -6,13 +6,13 @@ import asyncio
 from typing import Any
 
 from contracts.messages.commands import Command
-from contracts.messages.queries import Answer, Query
+from contracts.messages.queries import Query, Response
 from contracts.messages.results import Result
-from proxy.answers.outcomes import BatchResult
-from proxy.answers.timing import Timing
 from proxy.gateway.gateway import Gateway
-from proxy.problems import NO_ANSWER, Problem
+from proxy.problems import QUERY_TIMEOUT, Problem
 from proxy.requests.columns import Transfers
+from proxy.responses.outcomes import BatchResult
+from proxy.responses.timing import Timing
 
 
 class TappedGateway(Gateway):
@@ -64,10 +64,10 @@ class TappedGateway(Gateway):
             limit.reschedule(0)
         super().stop_waiting()
 
-    async def ask_partition(self, partition: int, query: Query) -> Answer:
+    async def ask_partition(self, partition: int, query: Query) -> Response:
         """Ask a reader, unless it is missing."""
         if self.raises is not None:
             raise self.raises
         if partition in self.missing_readers:
-            raise Problem(NO_ANSWER)
+            raise Problem(QUERY_TIMEOUT)
         return await super().ask_partition(partition, query)

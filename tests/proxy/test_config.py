@@ -2,8 +2,8 @@
 
 import pytest
 
+from infra.runtime.process import FatalError
 from proxy.config import read_proxy_settings
-from runtime.process import Unfit
 
 
 def test_a_proxy_works_without_settings() -> None:
@@ -48,7 +48,9 @@ def test_hosts_are_listed_with_commas(text: str, hosts: tuple[str, ...]) -> None
 )
 def test_what_is_no_name_of_a_host_is_refused(text: str) -> None:
     """It would never match the host in a request. One sentence says what to write."""
-    with pytest.raises(Unfit, match=r"^EWALLET_HTTP_HOSTS must .* such as [^ ]+, .*, not '.*'\.$"):
+    with pytest.raises(
+        FatalError, match=r"^EWALLET_HTTP_HOSTS must .* such as [^ ]+, .*, not '.*'\.$"
+    ):
         read_proxy_settings({"EWALLET_HTTP_HOSTS": text})
 
 
@@ -60,7 +62,7 @@ def test_idle_connections_outlive_those_of_load_balancers_unless_told_otherwise(
 
 @pytest.mark.parametrize("text", ["0", "-1", "1.5", "86401", "long"])
 def test_an_impossible_idle_time_is_refused(text: str) -> None:
-    with pytest.raises(Unfit, match="EWALLET_HTTP_IDLE_S"):
+    with pytest.raises(FatalError, match="EWALLET_HTTP_IDLE_S"):
         read_proxy_settings({"EWALLET_HTTP_IDLE_S": text})
 
 
@@ -87,17 +89,17 @@ TOKENS = {
 def test_unsafe_or_incomplete_settings_of_tokens_are_refused(
     changed: dict[str, str], named: str
 ) -> None:
-    with pytest.raises(Unfit, match=named):
+    with pytest.raises(FatalError, match=named):
         read_proxy_settings(TOKENS | changed)
 
 
 def test_other_machines_reach_only_a_wallet_with_authentication() -> None:
     reachable = {"EWALLET_HTTP_HOST": "0.0.0.0"}  # noqa: S104 - nothing listens
-    with pytest.raises(Unfit, match="EWALLET_AUTH=1"):
+    with pytest.raises(FatalError, match="EWALLET_AUTH=1"):
         read_proxy_settings(reachable)
     assert read_proxy_settings(reachable | {"EWALLET_AUTH": "1"}).has_authentication
     assert read_proxy_settings(reachable | {"EWALLET_INSECURE": "1"}).is_insecure
     for host in ("127.8.9.10", "localhost", "::1"):
         assert read_proxy_settings({"EWALLET_HTTP_HOST": host}).host == host
-    with pytest.raises(Unfit, match="not known"):
+    with pytest.raises(FatalError, match="not known"):
         read_proxy_settings({"EWALLET_HTTP_HOST": "no such host"})

@@ -6,18 +6,18 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from itertools import count
 from pathlib import Path
 
-from broker.memory.broker import MemoryServer
 from contracts.messages.commands import Command, OpenAccount, Transfer
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.messages.results import Result
-from contracts.parties import parties
-from contracts.partitioning import SlotMap
+from contracts.partitions import all_partitions
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     queue_stream,
 )
+from infra.broker.memory.broker import MemoryServer
+from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
-from runtime.settings import JournalSettings
 from writer.bootstrap import make_writers, serve_status
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
@@ -65,7 +65,7 @@ class World:
 
     @asynccontextmanager
     async def writer(self, *absent: int) -> AsyncIterator[None]:
-        """Run a writer of all parties except for the absent ones."""
+        """Run a writer of all partitions except for the absent ones."""
         async with AsyncExitStack() as works:
             connection = self.server.connect()
             writers = make_writers(
@@ -74,15 +74,15 @@ class World:
                 self.slots,
                 "w",
                 works.enter_context(ExitStack()),
-                led=set(parties(self.slots.partition_count)) - set(absent),
+                led=set(all_partitions(self.slots.partition_count)) - set(absent),
                 fresh_key=lambda: b"k" * FINGERPRINT_KEY_BYTES,
                 clock=Clock(self._passed_ns, self._wall_ns),
             )
             await serve_status(connection, writers)
             for work in writers.works():
                 await works.enter_async_context(running(work))
-            for mandate in writers.leading.mandates.values():
-                await mandate.settled.wait()
+            for leadership in writers.leading.leaderships.values():
+                await leadership.settled.wait()
             yield
 
     @asynccontextmanager

@@ -15,37 +15,37 @@ from contracts.messages.commands import AccountStatus
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     Event,
-    StepRefused,
+    StepRejected,
     StepTaken,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
 from contracts.messages.queries import (
-    AccountAnswer,
-    AccountsAnswer,
+    AccountResponse,
     AccountsQuery,
-    Answer,
-    CreditStepsAnswer,
-    EntriesAnswer,
+    AccountsResponse,
+    CreditStepsResponse,
+    EntriesResponse,
     Entry,
     Missing,
     NotFound,
     OutcomesQuery,
+    Response,
     StepRecord,
-    TransferAnswer,
-    TransfersAnswer,
+    TransferResponse,
     TransfersQuery,
-    UnfinishedAnswer,
+    TransfersResponse,
+    UnfinishedResponse,
     UnfinishedTransfer,
 )
-from contracts.messages.results import Result, repeated_transfer
+from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import NOT_REMEMBERED
 
 START_MS: Final = 1_700_000_000_000
@@ -57,7 +57,7 @@ _ABOUT_TRANSFERS: Final = (
     TransferStarted,
     TransferFinished,
     StepTaken,
-    StepRefused,
+    StepRejected,
 )
 
 
@@ -70,7 +70,7 @@ class Fact:
     event: Event
 
 
-class Terms(NamedTuple):
+class AccountSettings(NamedTuple):
     """The attributes of an account that can be changed, and since which sequence they hold."""
 
     sequence: int
@@ -100,7 +100,7 @@ class Books:
         self.facts = facts
         self._read = 0
         self._openings: dict[str, Fact] = {}
-        self._terms: dict[str, list[Terms]] = {}
+        self._settings: dict[str, list[AccountSettings]] = {}
         self._named: dict[tuple[str, str], list[Fact]] = {}
         self._changes: list[Change] = []
         self._changes_of: dict[str, list[Change]] = {}
@@ -114,8 +114,8 @@ class Books:
             if isinstance(event, AccountOpened):
                 self._openings.setdefault(event.account_id, fact)
             if isinstance(event, AccountOpened | AccountChanged):
-                self._terms.setdefault(event.account_id, []).append(
-                    Terms(
+                self._settings.setdefault(event.account_id, []).append(
+                    AccountSettings(
                         fact.sequence,
                         event.owner,
                         event.overdraft_limit_minor,
@@ -150,16 +150,16 @@ class Books:
         fact = self.opening(account_id)
         return fact.event if fact and isinstance(fact.event, AccountOpened) else None
 
-    def terms(self, account_id: str, sequence: int) -> Terms:
+    def settings(self, account_id: str, sequence: int) -> AccountSettings:
         """Return an open account's terms after a sequence."""
         self._read_on()
-        return [each for each in self._terms[account_id] if each.sequence <= sequence][-1]
+        return [each for each in self._settings[account_id] if each.sequence <= sequence][-1]
 
     def shows(self, account_id: str, owner: str | None, tip: int) -> bool:
         """Return whether an account is open and has the owner; None stands for every owner."""
         if self.opening(account_id) is None:
             return False
-        return owner is None or self.terms(account_id, tip).owner == owner
+        return owner is None or self.settings(account_id, tip).owner == owner
 
     def named(self, payer_id: str, transaction_id: str) -> list[Fact]:
         """Return all facts about a transfer, oldest first."""
@@ -269,11 +269,11 @@ class Books:
         """Return the result that the event of a sequence has for its sender."""
         fact = self.facts[sequence - 1]
         event, at_ms = fact.event, fact.at_ms
-        if isinstance(event, TransferRepeated):
-            return repeated_transfer(number, event.first_sequence)
-        if isinstance(event, AccountOpenRepeated):
+        if isinstance(event, TransferDeduplicated):
+            return duplicate_transfer(number, event.first_sequence)
+        if isinstance(event, AccountOpenDeduplicated):
             first = self.result(number, event.first_sequence)
-            return msgspec.structs.replace(first, repeated=True)
+            return msgspec.structs.replace(first, duplicate=True)
         rejection, balance, coordination = None, 0, Coordination.NONE
         if isinstance(event, AccountOpenRejected | AccountChangeRejected):
             rejection = event.reason
@@ -293,32 +293,32 @@ class Books:
             balance,
             sequence,
             at_ms,
-            repeated=False,
+            duplicate=False,
             coordination=coordination,
         )
 
     # --- what a query is told ---
 
-    def account(self, account_id: str, sequence: int, *, tip: int) -> Answer:
+    def account(self, account_id: str, sequence: int, *, tip: int) -> Response:
         """Return an account's state at a sequence, as a reader at `tip` must answer it."""
         first = self.opening(account_id)
         if first is None or first.sequence > tip:
             return NotFound(self.partition, tip, Missing.ACCOUNT)
         if first.sequence > sequence:
-            return NotFound(self.partition, sequence, Missing.MOMENT)
+            return NotFound(self.partition, sequence, Missing.TIMESTAMP)
         assert isinstance(first.event, AccountOpened)
-        terms = self.terms(account_id, sequence)
-        return AccountAnswer(
+        settings = self.settings(account_id, sequence)
+        return AccountResponse(
             partition=self.partition,
             sequence=sequence,
             at_ms=self.facts[sequence - 1].at_ms,
             currency=first.event.currency,
-            overdraft_limit_minor=terms.overdraft_limit_minor,
+            overdraft_limit_minor=settings.overdraft_limit_minor,
             posted_minor=self.posted(account_id, sequence),
             held_minor=self.held(account_id, sequence),
-            owner=terms.owner,
-            status=terms.status,
-            terms_sequence=terms.sequence,
+            owner=settings.owner,
+            status=settings.status,
+            settings_sequence=settings.sequence,
         )
 
     def sequence_at(self, at_ms: int) -> int:
@@ -332,7 +332,7 @@ class Books:
         *,
         tip: int,
         from_ms: int | None = None,
-    ) -> EntriesAnswer:
+    ) -> EntriesResponse:
         """Return a page of the statement at a sequence."""
         entries: list[Entry] = []
         balance = 0
@@ -360,7 +360,7 @@ class Books:
         opening = self.opening(account_id)
         assert opening is not None
         assert isinstance(opening.event, AccountOpened)
-        return EntriesAnswer(
+        return EntriesResponse(
             partition=self.partition,
             sequence=tip,
             currency=opening.event.currency,
@@ -368,7 +368,7 @@ class Books:
             next_before_sequence=rest[0].sequence + 1 if rest else None,
         )
 
-    def transfer(self, payer_id: str, transaction_id: str, *, tip: int) -> Answer:
+    def transfer(self, payer_id: str, transaction_id: str, *, tip: int) -> Response:
         outcome, started = self.outcome(payer_id, transaction_id), None
         if outcome is None or isinstance(outcome.event, TransferFinished):
             started = self.start(payer_id, transaction_id)
@@ -378,7 +378,7 @@ class Books:
         content = started[1] if started else fact.event
         assert isinstance(content, TransferStarted | TransferCompleted | TransferRejected)
         steps = self.debit_steps(payer_id, transaction_id) if started else []
-        return TransferAnswer(
+        return TransferResponse(
             partition=self.partition,
             sequence=fact.sequence,
             at_ms=fact.at_ms,
@@ -395,7 +395,7 @@ class Books:
             transaction_id=transaction_id,
         )
 
-    def accounts(self, query: AccountsQuery, *, tip: int) -> AccountsAnswer:
+    def accounts(self, query: AccountsQuery, *, tip: int) -> AccountsResponse:
         """Return the accounts after an id in the order of their ids."""
         self._read_on()
         listed = [
@@ -404,11 +404,11 @@ class Books:
             if account_id > query.after_account_id and self.shows(account_id, query.owner, tip)
         ]
         accounts = ((each, self.account(each, tip, tip=tip)) for each in listed[: query.limit])
-        return AccountsAnswer(
-            {each: now for each, now in accounts if isinstance(now, AccountAnswer)}
+        return AccountsResponse(
+            {each: now for each, now in accounts if isinstance(now, AccountResponse)}
         )
 
-    def transfers(self, query: TransfersQuery) -> TransfersAnswer:
+    def transfers(self, query: TransfersQuery) -> TransfersResponse:
         """Return the newest transfers that have an outcome."""
         self._read_on()
         found = [(name, self.outcome(*name)) for name in self._named]
@@ -416,33 +416,33 @@ class Books:
         if query.before is not None:
             listed = [each for each in listed if each.rank < query.before]
         listed.sort(key=lambda transfer: transfer.sequence, reverse=True)
-        return TransfersAnswer(listed[: query.limit])
+        return TransfersResponse(listed[: query.limit])
 
-    def outcomes(self, query: OutcomesQuery) -> TransfersAnswer:
+    def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
         """Return the transfers with these names that have an outcome."""
         found = [(name, self.outcome(*name)) for name in query.names]
-        return TransfersAnswer([self._listed(*name, fact) for name, fact in found if fact])
+        return TransfersResponse([self._listed(*name, fact) for name, fact in found if fact])
 
-    def _listed(self, payer_id: str, transaction_id: str, outcome: Fact) -> TransferAnswer:
-        answer = self.transfer(payer_id, transaction_id, tip=outcome.sequence)
-        assert isinstance(answer, TransferAnswer)
-        return msgspec.structs.replace(answer, steps=[])
+    def _listed(self, payer_id: str, transaction_id: str, outcome: Fact) -> TransferResponse:
+        response = self.transfer(payer_id, transaction_id, tip=outcome.sequence)
+        assert isinstance(response, TransferResponse)
+        return msgspec.structs.replace(response, steps=[])
 
     def credit_steps(
         self, payee_id: str, payer_id: str, transaction_id: str, *, tip: int
-    ) -> CreditStepsAnswer:
+    ) -> CreditStepsResponse:
         steps = [
             fact
             for fact in self.named(payer_id, transaction_id)
-            if isinstance(fact.event, StepTaken | StepRefused)
+            if isinstance(fact.event, StepTaken | StepRejected)
             and fact.event.step in CREDIT_STEPS
             and fact.event.to_account_id == payee_id
         ]
-        return CreditStepsAnswer(self.partition, tip, [self._step_record(step) for step in steps])
+        return CreditStepsResponse(self.partition, tip, [self._step_record(step) for step in steps])
 
-    def unfinished_answer(self, limit: int, *, tip: int, at_ms: int) -> UnfinishedAnswer:
+    def unfinished_response(self, limit: int, *, tip: int, at_ms: int) -> UnfinishedResponse:
         unfinished = self.unfinished()
-        return UnfinishedAnswer(
+        return UnfinishedResponse(
             partition=self.partition,
             sequence=tip,
             at_ms=at_ms,

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import AccountChanged
-from contracts.messages.queries import AccountAnswer, AccountChanges, ChangesAnswer, ChangesQuery
+from contracts.messages.queries import (
+    AccountChanges,
+    AccountResponse,
+    ChangesQuery,
+    ChangesResponse,
+)
 from tests.reader.books import Books
 
 
@@ -15,7 +20,7 @@ def changes(books: Books, account_id: str, after: int, tip: int) -> list[Change]
         for each in all_changes(books, tip)
         if each.account_id == account_id
         and each.sequence > after
-        and each.direction is not Direction.TERMS
+        and each.direction is not Direction.SETTINGS
     ]
 
 
@@ -25,14 +30,14 @@ def all_changes(books: Books, tip: int) -> list[Change]:
     posted: dict[str, int] = {}
     held: dict[str, int] = {}
     for each in books.changes(tip):
-        is_terms = isinstance(each.fact.event, AccountChanged)
-        if not each.posted and not each.held and not is_terms:
+        is_settings = isinstance(each.fact.event, AccountChanged)
+        if not each.posted and not each.held and not is_settings:
             continue
         account_id = each.account_id
         posted[account_id] = posted.get(account_id, 0) + each.posted
         held[account_id] = held.get(account_id, 0) + each.held
-        if is_terms:
-            direction = Direction.TERMS
+        if is_settings:
+            direction = Direction.SETTINGS
         elif each.posted:
             direction = Direction.CREDIT if each.posted > 0 else Direction.DEBIT
         else:
@@ -53,12 +58,14 @@ def all_changes(books: Books, tip: int) -> list[Change]:
     return made
 
 
-def changes_answer(books: Books, query: ChangesQuery, *, tip: int, tip_ms: int) -> ChangesAnswer:
+def changes_response(
+    books: Books, query: ChangesQuery, *, tip: int, tip_ms: int
+) -> ChangesResponse:
     """Return the answer of a reader at the tip, if everything fits into one answer."""
     accounts: list[AccountChanges | None] = []
     for gap in query.gaps:
         now = books.account(gap.account_id, tip, tip=tip)
-        if not isinstance(now, AccountAnswer) or gap.owner not in {None, now.owner}:
+        if not isinstance(now, AccountResponse) or gap.owner not in {None, now.owner}:
             accounts.append(None)
             continue
         after = gap.after_sequence
@@ -77,4 +84,4 @@ def changes_answer(books: Books, query: ChangesQuery, *, tip: int, tip_ms: int) 
                 now.status,
             )
         )
-    return ChangesAnswer(0, tip, tip_ms, accounts)
+    return ChangesResponse(0, tip, tip_ms, accounts)

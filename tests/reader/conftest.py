@@ -4,12 +4,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from reader.core import listed, projection
+from reader.core import batch_rows, projection
 
 
 @pytest.fixture(autouse=True, scope="session")
-def lists_of_three_stay_columns() -> Iterator[None]:
+def batches_of_three_stay_columns() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(projection, "COLUMNS_MIN", 3)
-        patch.setattr(listed, "GROUP_ROWS", 2)
+        patch.setattr(batch_rows, "GROUP_ROWS", 2)
         yield

@@ -6,10 +6,10 @@ from pathlib import Path
 from contracts.chain import Chained, follow
 from contracts.messages.changes import Change
 from contracts.messages.results import Result
+from reader.core.memtable import Memtable
 from reader.core.projection import Projection
 from reader.core.rows import AnyRow, Cursor, row_of
-from reader.core.snapshot import freeze
-from reader.core.unstored import Unstored
+from reader.core.snapshot import dump_state
 from reader.queries.history import History, store
 from reader.service.storing import opened
 
@@ -23,9 +23,9 @@ class Desk:
     def __init__(self, folder: Path, partition: int = 0, *, expands: bool = False) -> None:
         self._expands = expands
         self.files, self.state = opened(folder, partition)
-        self.unstored = Unstored()
-        self.history = History(self.unstored, self.files)
-        self.projection = Projection(self.state, self.unstored, {})
+        self.memtable = Memtable()
+        self.history = History(self.memtable, self.files)
+        self.projection = Projection(self.state, self.memtable, {})
         self._stream_sequence = self.state.cursor.stream_sequence
         self._taken: Iterator[bytes] | None = None
 
@@ -43,19 +43,19 @@ class Desk:
     def begin_storing(self) -> None:
         """Take the pending rows, unless others are being written."""
         if self._taken is None:
-            self._taken = freeze(self.projection)
-            self.unstored.begin_writing()
+            self._taken = dump_state(self.projection)
+            self.memtable.begin_writing()
 
     def end_storing(self) -> None:
         """Write the rows that were taken."""
         if self._taken is not None:
             taken, self._taken = self._taken, None
             try:
-                store(self.files, self.unstored.writing, taken)
+                store(self.files, self.memtable.writing, taken)
             except OSError:
-                self.unstored.fail_writing()
+                self.memtable.fail_writing()
                 raise
-            self.unstored.end_writing()
+            self.memtable.end_writing()
 
     def store_pending(self) -> None:
         self.end_storing()

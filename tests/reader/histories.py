@@ -21,7 +21,7 @@ ACCOUNT_IDS: Final = ("issuer", "anna", "bert", "carl")
 STRANGER_IDS: Final = ("nobody", "astray")
 TRANSACTION_IDS: Final = tuple(f"t{number}" for number in range(12))
 
-WAYS: Final = tuple(way for way in Coordination if way)
+PROTOCOLS: Final = tuple(protocol for protocol in Coordination if protocol)
 OWNERS: Final = ("", "shop", "rival")
 REFERENCES: Final = ("", "", "Miete für März")
 openings: Final = drawn_at_once(
@@ -42,7 +42,7 @@ transfers: Final = drawn_at_once(
     range(1, 61),
     ("USD", "USD", "USD", "EUR"),
     TRANSACTION_IDS,
-    WAYS,
+    PROTOCOLS,
     REFERENCES,
     (None, None, None, Caller("shop", may_debit_any=False)),
 )
@@ -56,7 +56,7 @@ steps: Final = st.one_of(
         (*ACCOUNT_IDS[:-1], *ACCOUNT_IDS[:-1], "nobody"),
         range(1, 61),
         TRANSACTION_IDS[:6],
-        WAYS,
+        PROTOCOLS,
         range(6),
         REFERENCES,
     ),
@@ -88,17 +88,17 @@ near_transfers: Final = drawn_at_once(
     range(1, 61),
     ("USD",),
     TRANSACTION_IDS,
-    WAYS[:1],
+    PROTOCOLS[:1],
     REFERENCES,
 )
-lists: Final = st.builds(
+batches: Final = st.builds(
     Listed,
     st.sampled_from(("p1", "p2")),
     st.integers(0, 2),
     st.lists(near_transfers, min_size=1, max_size=9),
 )
 written_frames: Final = st.lists(
-    st.one_of(st.lists(sources, min_size=1, max_size=4), lists), max_size=10
+    st.one_of(st.lists(sources, min_size=1, max_size=4), batches), max_size=10
 )
 
 OPENED: Final[list[Command]] = [
@@ -132,10 +132,10 @@ def transfer(
 
 
 def incoming(
-    payee: str, amount: int, transaction_id: str, coordination: Coordination, way: int = 0
+    payee: str, amount: int, transaction_id: str, coordination: Coordination, protocol: int = 0
 ) -> Incoming:
     """Return the next step of a transfer from another partition. With way 0 it succeeds."""
-    return Incoming("far-1", payee, amount, transaction_id, coordination, way)
+    return Incoming("far-1", payee, amount, transaction_id, coordination, protocol)
 
 
 def opened_writer() -> Writer:
@@ -146,7 +146,7 @@ def opened_writer() -> Writer:
 
 
 def busy_writer(transfer_count: int, *, per_frame: int = 7) -> Writer:
-    """Return a writer of many transfers among a few accounts, some refused and some repeated.
+    """Return a writer of many transfers among a few accounts, some rejected and some repeated.
 
     Every fourth frame moves money from and to other partitions too, and leaves some of it held or
     in flight.
@@ -162,8 +162,11 @@ def busy_writer(transfer_count: int, *, per_frame: int = 7) -> Writer:
 
 def _far_sources(first: int) -> list[tuple[str, int, list[Cause]]]:
     """Sources of steps between two of commands, some with results for others than their sender."""
-    out = [transfer("issuer", "far-1", 2, f"out-{first}-{way}", way) for way in WAYS]
-    back = [incoming("anna", 3, f"in-{first}-{way}", way) for way in WAYS]
+    out = [
+        transfer("issuer", "far-1", 2, f"out-{first}-{protocol}", protocol)
+        for protocol in PROTOCOLS
+    ]
+    back = [incoming("anna", 3, f"in-{first}-{protocol}", protocol) for protocol in PROTOCOLS]
     again: list[Cause] = [*out[:1], transfer("issuer", "anna", 1, f"near-{first}")]
     on: list[Cause] = [GoOn(first + number, first) for number in range(3)]
     return [("p1", 1, [*out]), ("w", 0, [*back, *back, *on[:2]]), ("p2", 1, again), ("", 1, on)]
@@ -172,7 +175,7 @@ def _far_sources(first: int) -> list[tuple[str, int, list[Cause]]]:
 def _nth_transfer(number: int) -> Transfer:
     payee = ACCOUNT_IDS[1 + number % 3]
     if number % 11 == 5:
-        return transfer("anna", "bert", 1_000_000, f"refused-{number}")
+        return transfer("anna", "bert", 1_000_000, f"rejected-{number}")
     if number % 13 == 7:
         payee = ACCOUNT_IDS[1 + (number - 1) % 3]
         return transfer("issuer", payee, 1 + (number - 1) % 9, f"t{number - 1}")

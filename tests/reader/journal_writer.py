@@ -12,7 +12,7 @@ from contracts.coordination import Coordination, Step
 from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
-    ClosePast,
+    CloseTimestamp,
     Command,
     OpenAccount,
     Transfer,
@@ -20,26 +20,26 @@ from contracts.messages.commands import (
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     EpochOpened,
     Event,
-    PastClosed,
-    StepRefused,
+    StepRejected,
     StepTaken,
+    TimestampClosed,
     TransferAwaited,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
-from contracts.messages.frames import DECIDED_LIST, EVENT_FRAME, DecidedList, EventFrame, Source
-from contracts.messages.results import Result, repeated_transfer
+from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, DecidedBatch, EventFrame, Source
+from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import Rejection
 from tests.reader.books import START_MS, Books, Fact
-from tests.transfer_lists import list_of, outcomes_of
+from tests.transfer_lists import batch_frame_of, outcomes_of
 
 FAR_IDS: Final = ("far-1", "far-2")
 """Accounts of other partitions."""
@@ -52,7 +52,7 @@ class GoOn(NamedTuple):
     """Let one of the started transfers go on in one of the ways that it can."""
 
     transfer: int
-    way: int
+    protocol: int
 
 
 class Incoming(NamedTuple):
@@ -63,14 +63,14 @@ class Incoming(NamedTuple):
     amount_minor: int
     transaction_id: str
     coordination: Coordination
-    way: int
+    protocol: int
     reference: str = ""
 
 
 Cause = Command | GoOn | Incoming
 
 
-class Way(NamedTuple):
+class Protocol(NamedTuple):
     """A possible next step of one side of a transfer."""
 
     step: Step
@@ -83,60 +83,66 @@ _SHORT: Final = Rejection.INSUFFICIENT_FUNDS
 _FULL: Final = Rejection.BALANCE_LIMIT_EXCEEDED
 _LATE: Final = Rejection.COORDINATION_TIMED_OUT
 
-DEBIT_WAYS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Way]]] = {
+DEBIT_PROTOCOLS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Protocol]]] = {
     (Coordination.CHOREOGRAPHY, None): (
-        Way(Step.COMPLETE, ends=True),
-        Way(Step.REFUND, Rejection.TO_ACCOUNT_NOT_FOUND, ends=True),
+        Protocol(Step.COMPLETE, ends=True),
+        Protocol(Step.REFUND, Rejection.TO_ACCOUNT_NOT_FOUND, ends=True),
     ),
-    (Coordination.ORCHESTRATION, None): (Way(Step.DEBIT), Way(Step.DEBIT, _SHORT, ends=True)),
+    (Coordination.ORCHESTRATION, None): (
+        Protocol(Step.DEBIT),
+        Protocol(Step.DEBIT, _SHORT, ends=True),
+    ),
     (Coordination.ORCHESTRATION, Step.DEBIT): (
-        Way(Step.COMPLETE, ends=True),
-        Way(Step.REFUND, _FULL, ends=True),
+        Protocol(Step.COMPLETE, ends=True),
+        Protocol(Step.REFUND, _FULL, ends=True),
     ),
     (Coordination.TCC, None): (
-        Way(Step.TRY_DEBIT),
-        Way(Step.TRY_DEBIT),
-        Way(Step.TRY_DEBIT, _SHORT, ends=True),
-        Way(Step.CANCEL_DEBIT, _LATE, ends=True),
+        Protocol(Step.TRY_DEBIT),
+        Protocol(Step.TRY_DEBIT),
+        Protocol(Step.TRY_DEBIT, _SHORT, ends=True),
+        Protocol(Step.CANCEL_DEBIT, _LATE, ends=True),
     ),
     (Coordination.TCC, Step.TRY_DEBIT): (
-        Way(Step.CONFIRM_DEBIT),
-        Way(Step.CANCEL_DEBIT, _FULL, ends=True),
-        Way(Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED, ends=True),
+        Protocol(Step.CONFIRM_DEBIT),
+        Protocol(Step.CANCEL_DEBIT, _FULL, ends=True),
+        Protocol(Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED, ends=True),
     ),
-    (Coordination.TCC, Step.CONFIRM_DEBIT): (Way(Step.COMPLETE, ends=True),),
+    (Coordination.TCC, Step.CONFIRM_DEBIT): (Protocol(Step.COMPLETE, ends=True),),
     (Coordination.TWO_PHASE_COMMIT, None): (
-        Way(Step.PREPARE_DEBIT),
-        Way(Step.PREPARE_DEBIT, _SHORT, ends=True),
-        Way(Step.ABORT_DEBIT, _LATE, ends=True),
+        Protocol(Step.PREPARE_DEBIT),
+        Protocol(Step.PREPARE_DEBIT, _SHORT, ends=True),
+        Protocol(Step.ABORT_DEBIT, _LATE, ends=True),
     ),
     (Coordination.TWO_PHASE_COMMIT, Step.PREPARE_DEBIT): (
-        Way(Step.COMMIT_DEBIT, ends=True),
-        Way(Step.ABORT_DEBIT, _FULL, ends=True),
+        Protocol(Step.COMMIT_DEBIT, ends=True),
+        Protocol(Step.ABORT_DEBIT, _FULL, ends=True),
     ),
 }
 """Last step of the payer's side → possible next steps."""
 
-CREDIT_WAYS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Way]]] = {
-    (Coordination.CHOREOGRAPHY, None): (Way(Step.CREDIT), Way(Step.CREDIT, _FULL)),
-    (Coordination.ORCHESTRATION, None): (Way(Step.CREDIT), Way(Step.CREDIT, _FULL)),
+CREDIT_PROTOCOLS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Protocol]]] = {
+    (Coordination.CHOREOGRAPHY, None): (Protocol(Step.CREDIT), Protocol(Step.CREDIT, _FULL)),
+    (Coordination.ORCHESTRATION, None): (Protocol(Step.CREDIT), Protocol(Step.CREDIT, _FULL)),
     (Coordination.TCC, None): (
-        Way(Step.TRY_CREDIT),
-        Way(Step.TRY_CREDIT, _FULL),
-        Way(Step.CANCEL_CREDIT),
+        Protocol(Step.TRY_CREDIT),
+        Protocol(Step.TRY_CREDIT, _FULL),
+        Protocol(Step.CANCEL_CREDIT),
     ),
-    (Coordination.TCC, Step.TRY_CREDIT): (Way(Step.CONFIRM_CREDIT), Way(Step.CANCEL_CREDIT)),
+    (Coordination.TCC, Step.TRY_CREDIT): (
+        Protocol(Step.CONFIRM_CREDIT),
+        Protocol(Step.CANCEL_CREDIT),
+    ),
     (Coordination.TWO_PHASE_COMMIT, None): (
-        Way(Step.PREPARE_CREDIT),
-        Way(Step.PREPARE_CREDIT, _FULL),
-        Way(Step.ABORT_CREDIT),
+        Protocol(Step.PREPARE_CREDIT),
+        Protocol(Step.PREPARE_CREDIT, _FULL),
+        Protocol(Step.ABORT_CREDIT),
     ),
     (Coordination.TWO_PHASE_COMMIT, Step.PREPARE_CREDIT): (
-        Way(Step.COMMIT_CREDIT),
-        Way(Step.ABORT_CREDIT),
+        Protocol(Step.COMMIT_CREDIT),
+        Protocol(Step.ABORT_CREDIT),
     ),
 }
-"""Last step of the payee's side → possible next steps. A refusal is always the last one."""
+"""Last step of the payee's side → possible next steps. A rejection is always the last one."""
 
 _ENDS: Final = {Step.CREDIT, Step.CANCEL_CREDIT, Step.CONFIRM_CREDIT}
 _NEEDS_ACCOUNT: Final = {Step.CREDIT, Step.TRY_CREDIT, Step.PREPARE_CREDIT}
@@ -153,9 +159,9 @@ class Writer:
     facts: list[Fact] = field(default_factory=list)
     frames: list[bytes] = field(default_factory=list)
     requests: dict[str, int] = field(default_factory=dict)
-    askers: dict[tuple[str, str], list[tuple[str, int, bool]]] = field(default_factory=dict)
+    requesters: dict[tuple[str, str], list[tuple[str, int, bool]]] = field(default_factory=dict)
     """Name of an unfinished transfer → requests that wait for it: (proxy, number, repeated)."""
-    incoming: dict[tuple[str, str], tuple[Incoming, Way | None]] = field(default_factory=dict)
+    incoming: dict[tuple[str, str], tuple[Incoming, Protocol | None]] = field(default_factory=dict)
     """Name of a transfer from another partition → its content and last step."""
     expected: list[dict[str, list[Result]]] = field(default_factory=list)
     """The results of each frame, by proxy. A decided list has none, because it holds them."""
@@ -213,8 +219,11 @@ class Writer:
         self.requests[sender_id] = first + count
         for number, command in enumerate(transfers, first):
             self._take(sender_id, number, command, {})
-        events, asked = [fact.event for fact in self.facts], list_of(transfers, first, sender_id)
-        decided = DecidedList(
+        events, asked = (
+            [fact.event for fact in self.facts],
+            batch_frame_of(transfers, first, sender_id),
+        )
+        decided = DecidedBatch(
             epoch=self.tip.epoch,
             first_sequence=self.tip.sequence + 1,
             prev_hash=self.tip.hash,
@@ -223,10 +232,10 @@ class Writer:
             transfers=asked,
             outcomes=outcomes_of(asked, events[-count:], events),
         )
-        return self._append(decided, DECIDED_LIST.encode(decided), {})
+        return self._append(decided, DECIDED_BATCH.encode(decided), {})
 
     def _append(
-        self, frame: EventFrame | DecidedList, data: bytes, expected: dict[str, list[Result]]
+        self, frame: EventFrame | DecidedBatch, data: bytes, expected: dict[str, list[Result]]
     ) -> bytes:
         self.tip = advanced(self.tip, frame, data)
         self.frames.append(data)
@@ -244,19 +253,19 @@ class Writer:
         told: list[tuple[str, int, bool]] = []
         match event:
             case TransferStarted():
-                self.askers[_name(event)] = [(sender_id, number, False)]
+                self.requesters[_name(event)] = [(sender_id, number, False)]
             case TransferAwaited():
-                self.askers[_name(event)].append((sender_id, number, True))
+                self.requesters[_name(event)].append((sender_id, number, True))
             case TransferFinished():
-                told = self.askers.pop(_name(event))
-            case StepTaken() | StepRefused():
+                told = self.requesters.pop(_name(event))
+            case StepTaken() | StepRejected():
                 pass
             case _:
                 expected.setdefault(sender_id, []).append(self.books.result(number, sequence))
-        for proxy_id, asked_as, repeated in told:
+        for proxy_id, asked_as, duplicate in told:
             result = self.books.result(asked_as, sequence)
-            again = repeated_transfer(asked_as, sequence)
-            expected.setdefault(proxy_id, []).append(again if repeated else result)
+            again = duplicate_transfer(asked_as, sequence)
+            expected.setdefault(proxy_id, []).append(again if duplicate else result)
 
     def _decide(self, cause: Cause) -> Event | None:
         match cause:
@@ -264,8 +273,8 @@ class Writer:
                 return self._decide_opening(cause)
             case Transfer():
                 return self._decide_transfer(cause)
-            case ClosePast():
-                return PastClosed()
+            case CloseTimestamp():
+                return TimestampClosed()
             case ChangeAccount():
                 return self._decide_change(cause)
             case GoOn():
@@ -285,14 +294,14 @@ class Writer:
         assert isinstance(opened, AccountOpened)
         asked = (command.currency, command.overdraft_limit_minor, command.owner)
         if (opened.currency, opened.overdraft_limit_minor, opened.owner) == asked:
-            return AccountOpenRepeated(command.account_id, first.sequence)
+            return AccountOpenDeduplicated(command.account_id, first.sequence)
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
 
     def _decide_change(self, command: ChangeAccount) -> Event:
         account_id, tip = command.account_id, len(self.facts)
         if self.books.opening(account_id) is None:
             return AccountChangeRejected(account_id, Rejection.ACCOUNT_CHANGED)
-        known = self.books.terms(account_id, tip)
+        known = self.books.settings(account_id, tip)
         if command.known_sequence not in {AS_KNOWN_NOW, known.sequence}:
             return AccountChangeRejected(account_id, Rejection.ACCOUNT_CHANGED)
         posted, held = self.books.posted(account_id, tip), self.books.held(account_id, tip)
@@ -321,15 +330,15 @@ class Writer:
             known = (event.to_account_id, event.amount_minor, event.currency, event.reference)
             if known != (*content[1:4], reference):
                 return TransferRejected(*content, Rejection.IDEMPOTENCY_CONFLICT, reference)
-            return TransferRepeated(*name, first.sequence) if first else TransferAwaited(*name)
-        reason = self._why_refused(command)
+            return TransferDeduplicated(*name, first.sequence) if first else TransferAwaited(*name)
+        reason = self._why_rejected(command)
         if reason is not None:
             return TransferRejected(*content, reason, reference)
         if command.to_account_id in FAR_IDS:
             return TransferStarted(*content, command.coordination, reference)
         return TransferCompleted(*content, reference)
 
-    def _why_refused(self, command: Transfer) -> Rejection | None:
+    def _why_rejected(self, command: Transfer) -> Rejection | None:
         if command.from_account_id == command.to_account_id:
             return Rejection.SAME_ACCOUNT
         if command.to_account_id == "astray":
@@ -343,19 +352,23 @@ class Writer:
             if payee is None:
                 return Rejection.TO_ACCOUNT_NOT_FOUND
             currencies.add(payee.currency)
-        return self._why_terms_refuse(command, is_currency_right=currencies == {command.currency})
+        return self._why_settings_reject(
+            command, is_currency_right=currencies == {command.currency}
+        )
 
-    def _why_terms_refuse(self, command: Transfer, *, is_currency_right: bool) -> Rejection | None:
+    def _why_settings_reject(
+        self, command: Transfer, *, is_currency_right: bool
+    ) -> Rejection | None:
         payer_id, payee_id, tip = command.from_account_id, command.to_account_id, len(self.facts)
-        terms = self.books.terms(payer_id, tip)
-        if terms.status is not AccountStatus.OPEN:
+        settings = self.books.settings(payer_id, tip)
+        if settings.status is not AccountStatus.OPEN:
             return Rejection.FROM_ACCOUNT_NOT_OPEN
         is_near = payee_id not in FAR_IDS
-        if is_near and self.books.terms(payee_id, tip).status is AccountStatus.CLOSED:
+        if is_near and self.books.settings(payee_id, tip).status is AccountStatus.CLOSED:
             return Rejection.TO_ACCOUNT_CLOSED
         if not is_currency_right:
             return Rejection.CURRENCY_MISMATCH
-        available = self.books.posted(payer_id, tip) + terms.overdraft_limit_minor
+        available = self.books.posted(payer_id, tip) + settings.overdraft_limit_minor
         available -= self.books.held(payer_id, tip)
         return None if command.amount_minor <= available else Rejection.INSUFFICIENT_FUNDS
 
@@ -368,12 +381,14 @@ class Writer:
         start = unfinished[cause.transfer % len(unfinished)].event
         assert isinstance(start, TransferStarted)
         last = self.books.debit_steps(*_name(start))[-1].event
-        ways = DEBIT_WAYS[start.coordination, last.step if isinstance(last, StepTaken) else None]
-        way = ways[cause.way % len(ways)]
-        if way.ends:
-            return TransferFinished(*_name(start), way.step, way.reason)
+        protocols = DEBIT_PROTOCOLS[
+            start.coordination, last.step if isinstance(last, StepTaken) else None
+        ]
+        protocol = protocols[cause.protocol % len(protocols)]
+        if protocol.ends:
+            return TransferFinished(*_name(start), protocol.step, protocol.reason)
         return StepTaken(
-            way.step,
+            protocol.step,
             start.from_account_id,
             start.to_account_id,
             start.amount_minor,
@@ -387,18 +402,18 @@ class Writer:
         first, last = self.incoming.get(name, (cause, None))
         if last is not None and (last.reason or last.step in _ENDS):
             return None
-        ways = CREDIT_WAYS.get((first.coordination, last and last.step))
-        if ways is None:
+        protocols = CREDIT_PROTOCOLS.get((first.coordination, last and last.step))
+        if protocols is None:
             return None
-        way = ways[cause.way % len(ways)]
+        protocol = protocols[cause.protocol % len(protocols)]
         payee = self.books.opened(first.payee_id)
-        if way.step in _NEEDS_ACCOUNT and (payee is None or payee.currency != "USD"):
-            way = Way(way.step, Rejection.TO_ACCOUNT_NOT_FOUND)
-        self.incoming[name] = (first, way)
-        content = (way.step, *first[:3], "USD", first.transaction_id)
-        if way.reason is None:
+        if protocol.step in _NEEDS_ACCOUNT and (payee is None or payee.currency != "USD"):
+            protocol = Protocol(protocol.step, Rejection.TO_ACCOUNT_NOT_FOUND)
+        self.incoming[name] = (first, protocol)
+        content = (protocol.step, *first[:3], "USD", first.transaction_id)
+        if protocol.reason is None:
             return StepTaken(*content, first.reference)
-        return StepRefused(*content, way.reason, first.reference)
+        return StepRejected(*content, protocol.reason, first.reference)
 
 
 def _name(event: TransferStarted | TransferAwaited | TransferFinished) -> tuple[str, str]:

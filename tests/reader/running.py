@@ -7,18 +7,17 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Self
 
-from broker.memory.broker import MemoryServer
 from contracts.messages.frames import RESULT_FRAME
 from contracts.messages.queries import (
     AccountQuery,
-    Answer,
     Missing,
     NotFound,
     Query,
-    decode_answer,
+    Response,
+    decode_response,
     encode_query,
 )
-from contracts.messages.results import ListResult, Result
+from contracts.messages.results import BatchResult, Result
 from contracts.messages.status import ReaderStatus, decode_status
 from contracts.subjects import (
     journal_stream,
@@ -28,8 +27,9 @@ from contracts.subjects import (
     result_subject,
     status_subject,
 )
+from infra.broker.memory.broker import MemoryServer
+from infra.runtime.settings import JournalSettings
 from reader.bootstrap import serve_on
-from runtime.settings import JournalSettings
 from tests.reader.books import START_MS
 from tests.reader.journal_writer import Writer
 
@@ -69,7 +69,7 @@ class Running:
         self.connection = journals.server.connect()
         self.client = journals.server.connect()
         self.pushed: dict[str, list[Result]] = {}
-        self.pushed_lists: list[ListResult] = []
+        self.pushed_batches: list[BatchResult] = []
         self._was_pushed = asyncio.Event()
         self._stop = asyncio.Event()
         self._threads = ThreadPoolExecutor()
@@ -110,22 +110,22 @@ class Running:
         assert self._task is not None
         await self._task
 
-    async def ask(self, query: Query, partition: int = 0, *, timeout_s: float = 10.0) -> Answer:
+    async def ask(self, query: Query, partition: int = 0, *, timeout_s: float = 10.0) -> Response:
         data = await self.client.request(
             query_subject(partition), encode_query(query), timeout_s=timeout_s
         )
-        return decode_answer(data)
+        return decode_response(data)
 
-    async def ask_with_others(self, query: Query, partition: int = 0) -> list[Answer]:
+    async def ask_with_others(self, query: Query, partition: int = 0) -> list[Response]:
         """Ask all readers, and return the answers that come soon."""
-        subject, question = query_all_subject(partition), encode_query(query)
-        answers = await self.client.request_all(subject, question, timeout_s=0.5)
-        return [decode_answer(each) for each in answers]
+        subject, request = query_all_subject(partition), encode_query(query)
+        responses = await self.client.request_all(subject, request, timeout_s=0.5)
+        return [decode_response(each) for each in responses]
 
     async def reach(self, sequence: int, partition: int = 0) -> None:
         """Return when the reader has reached a sequence."""
-        answer = await self.ask(AccountQuery("nobody", min_sequence=sequence), partition)
-        assert answer == NotFound(partition, sequence, Missing.ACCOUNT)
+        response = await self.ask(AccountQuery("nobody", min_sequence=sequence), partition)
+        assert response == NotFound(partition, sequence, Missing.ACCOUNT)
 
     async def status(self) -> ReaderStatus:
         status = decode_status(
@@ -141,20 +141,20 @@ class Running:
                 pass
 
     async def pushes(
-        self, wanted: Mapping[str, Sequence[Result]], lists: Sequence[ListResult] = ()
+        self, wanted: Mapping[str, Sequence[Result]], batches: Sequence[BatchResult] = ()
     ) -> None:
         """Wait until as many results are pushed as are wanted, and compare them."""
         async with asyncio.timeout(60):
-            while _count(self.pushed) < _count(wanted) or len(self.pushed_lists) < len(lists):
+            while _count(self.pushed) < _count(wanted) or len(self.pushed_batches) < len(batches):
                 self._was_pushed.clear()
                 await self._was_pushed.wait()
         assert self.pushed == wanted
-        assert self.pushed_lists == [*lists]
+        assert self.pushed_batches == [*batches]
 
     def _note_pushed(self, proxy_id: str, data: bytes) -> None:
         frame = RESULT_FRAME.decode(data)
         self.pushed.setdefault(proxy_id, []).extend(frame.results)
-        self.pushed_lists += frame.lists
+        self.pushed_batches += frame.batches
         self._was_pushed.set()
 
 

@@ -13,20 +13,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from broker.port import NoResponse
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX
 from contracts.messages.changes import Change, ChangeFrame
 from contracts.messages.commands import AccountStatus, ChangeAccount
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import (
     AccountQuery,
-    ChangesAnswer,
     ChangesQuery,
+    ChangesResponse,
     Gap,
     Missing,
     NotFound,
 )
 from contracts.subjects import change_subject, journal_stream, listen_subject
+from infra.broker.port import NoResponseError
 from tests.drawing import examples
 from tests.reader.changed_books import all_changes, changes
 from tests.reader.desk import Desk
@@ -125,9 +125,9 @@ async def test_many_changes_come_in_several_frames_that_follow_each_other(tmp_pa
         await heard.listen()
         await heard.reach(tip)
         # The odd one lets the first full frame end between the two changes of a transfer.
-        terms = ChangeAccount("bert", AS_KNOWN_NOW, "shop", 50, AccountStatus.OPEN)
+        settings = ChangeAccount("bert", AS_KNOWN_NOW, "shop", 50, AccountStatus.OPEN)
         transfers = [transfer("issuer", "anna", 1, f"n{number}") for number in range(1_100)]
-        await journals.append([writer.write([("p1", 1, [terms, *transfers])])])
+        await journals.append([writer.write([("p1", 1, [settings, *transfers])])])
         await heard.reach(writer.tip.sequence)
     pushed = [change for frame in heard.frames for change in frame.changes]
     assert pushed == [each for each in all_changes(writer.books, 9_999) if each.sequence > tip]
@@ -146,11 +146,11 @@ async def test_accounts_that_do_not_fit_into_an_answer_are_left_out(tmp_path: Pa
     tip = writer.tip.sequence
     gaps = [Gap("anna", 0)] * 200
     async with Running(journals, tmp_path) as reader:
-        answer = await reader.ask(ChangesQuery(gaps, 200))
-    assert isinstance(answer, ChangesAnswer)
-    assert 1 < len(answer.accounts) < len(gaps)
+        response = await reader.ask(ChangesQuery(gaps, 200))
+    assert isinstance(response, ChangesResponse)
+    assert 1 < len(response.accounts) < len(gaps)
     expected = changes(writer.books, "anna", 0, tip)
-    assert all(each is not None and each.changes == expected for each in answer.accounts)
+    assert all(each is not None and each.changes == expected for each in response.accounts)
 
 
 @contextmanager
@@ -173,11 +173,11 @@ async def test_a_reader_that_lags_denies_no_account_that_its_journal_holds(tmp_p
             await journals.append([writer.write([("p1", 1, OPENED)])])
             asking = asyncio.create_task(reader.ask(ChangesQuery([Gap("anna", None)], 1)))
             assert await reader.ask(AccountQuery("anna")) == NotFound(0, 1, Missing.ACCOUNT)
-        answer = await asking
-    assert isinstance(answer, ChangesAnswer)
-    assert answer.sequence == writer.tip.sequence
-    assert answer.accounts != [None]
-    assert answer.is_up_to_date
+        response = await asking
+    assert isinstance(response, ChangesResponse)
+    assert response.sequence == writer.tip.sequence
+    assert response.accounts != [None]
+    assert response.is_up_to_date
 
 
 @pytest.mark.parametrize("account_ids", [["anna", "nobody"], ["nobody", "anna"], ["nobody"]])
@@ -185,17 +185,19 @@ async def test_a_reader_that_does_not_catch_up_denies_nothing_and_tells_what_it_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, account_ids: list[str]
 ) -> None:
     """Otherwise one unknown account would delay the known ones in the same query."""
-    monkeypatch.setattr("reader.queries.answering.QUERY_WAIT_S", 0.01)
+    monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
     journals, writer = Journals(), opened_writer()
     await journals.append(writer.frames)
     tip = writer.tip.sequence
     async with Running(journals, tmp_path) as reader:
         with held_back(journals):
             await journals.append([writer.write([("p1", 9, [transfer("issuer", "anna", 7, "n")])])])
-            answer = await reader.ask(ChangesQuery([Gap(each, None) for each in account_ids], 1))
-    assert isinstance(answer, ChangesAnswer)
-    assert (answer.sequence, answer.is_up_to_date) == (tip, False)
-    assert [each is None for each in answer.accounts] == [each == "nobody" for each in account_ids]
+            response = await reader.ask(ChangesQuery([Gap(each, None) for each in account_ids], 1))
+    assert isinstance(response, ChangesResponse)
+    assert (response.sequence, response.is_up_to_date) == (tip, False)
+    assert [each is None for each in response.accounts] == [
+        each == "nobody" for each in account_ids
+    ]
 
 
 async def test_known_accounts_are_answered_while_the_end_of_the_journal_is_unknown(
@@ -206,11 +208,11 @@ async def test_known_accounts_are_answered_while_the_end_of_the_journal_is_unkno
     await journals.append(writer.frames)
 
     async def silent(stream: str) -> int:
-        raise NoResponse(f"no leader of {stream}")
+        raise NoResponseError(f"no leader of {stream}")
 
     async with Running(journals, tmp_path) as reader:
         monkeypatch.setattr(reader.connection, "last_sequence", silent)
-        answer = await reader.ask(ChangesQuery([Gap("nobody", None), Gap("anna", None)], 1))
-    assert isinstance(answer, ChangesAnswer)
-    assert [each is None for each in answer.accounts] == [True, False]
-    assert answer.is_up_to_date
+        response = await reader.ask(ChangesQuery([Gap("nobody", None), Gap("anna", None)], 1))
+    assert isinstance(response, ChangesResponse)
+    assert [each is None for each in response.accounts] == [True, False]
+    assert response.is_up_to_date

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from broker.port import NoResponse
 from contracts.messages.queries import EntriesQuery
 from contracts.subjects import journal_stream
-from history.party import history_folder
-from runtime.process import Unfit
+from infra.broker.port import NoResponseError
+from infra.runtime.process import FatalError
+from infra.storage.partition_store import history_folder
 from tests.reader.desk import stored_rows
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.journal_writer import Writer
@@ -84,10 +84,10 @@ async def test_a_reader_that_can_not_use_its_folder_says_so(tmp_path: Path) -> N
     obstacle = history_folder(tmp_path, 0, "reader")
     obstacle.parent.mkdir()
     obstacle.touch()
-    with pytest.raises(ExceptionGroup) as refusal:
+    with pytest.raises(ExceptionGroup) as rejection:
         async with Running(Journals(), tmp_path):
             pass
-    assert refusal.group_contains(Unfit, match="can't be used")
+    assert rejection.group_contains(FatalError, match="can't be used")
 
 
 async def test_a_partition_with_a_damaged_journal_leaves_the_others_alone(
@@ -103,7 +103,7 @@ async def test_a_partition_with_a_damaged_journal_leaves_the_others_alone(
         async with Running(journals, tmp_path, partitions=2) as reader:
             await _check(reader, writers[0])
             assert [each.partition for each in (await reader.status()).partitions] == [0]
-    assert "Partition 1 is refused, the others go on" in caplog.text
+    assert "Partition 1 is rejected, the others go on" in caplog.text
 
 
 async def _check(reader: Running, writer: Writer) -> None:
@@ -113,6 +113,6 @@ async def _check(reader: Running, writer: Writer) -> None:
         for account_id in ACCOUNT_IDS:
             page = None
             while page is None:
-                with suppress(NoResponse):
+                with suppress(NoResponseError):
                     page = await reader.ask(EntriesQuery(account_id, 500), timeout_s=0.1)
             assert page == writer.books.entries(account_id, 500, None, tip=tip)

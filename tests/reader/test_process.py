@@ -12,17 +12,17 @@ from typing import Final
 
 import pytest
 
-from broker.nats.broker import NatsBroker
 from contracts.messages.queries import (
     AccountQuery,
     EntriesQuery,
     Query,
-    decode_answer,
+    decode_response,
     encode_query,
 )
 from contracts.subjects import journal_subject, query_subject
-from ewallet.embedded.listening import free_loopback_ports
-from history.party import history_folder
+from ewallet.embedded.ports import free_loopback_ports
+from infra.broker.nats.broker import NatsBroker
+from infra.storage.partition_store import history_folder
 from tests.connecting import connected
 from tests.reader.desk import stored_rows
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
@@ -82,8 +82,8 @@ class Wallet:
         """Ask for every account and every entry."""
         tip = writer.tip.sequence
         for account_id in ACCOUNT_IDS:
-            answer = await self._ask(AccountQuery(account_id, min_sequence=tip))
-            assert answer == writer.books.account(account_id, tip, tip=tip)
+            response = await self._ask(AccountQuery(account_id, min_sequence=tip))
+            assert response == writer.books.account(account_id, tip, tip=tip)
             page = await self._ask(EntriesQuery(account_id, 500))
             assert page == writer.books.entries(account_id, 500, None, tip=tip)
 
@@ -91,7 +91,7 @@ class Wallet:
         data = await self.broker.request(
             query_subject(0), encode_query(query), timeout_s=DEADLINE_S
         )
-        return decode_answer(data)
+        return decode_response(data)
 
 
 @pytest.fixture
@@ -172,11 +172,11 @@ async def test_a_reader_waits_for_its_journals(tmp_path: Path) -> None:
 
 
 async def test_what_a_restart_does_not_cure_is_said_in_one_sentence(wallet: Wallet) -> None:
-    await _refuses(await wallet.start(EWALLET_PARTITIONS="zero"), "EWALLET_PARTITIONS")
-    await _refuses(await wallet.start(python=["-O"]), "python -O")
+    await _rejects(await wallet.start(EWALLET_PARTITIONS="zero"), "EWALLET_PARTITIONS")
+    await _rejects(await wallet.start(python=["-O"]), "python -O")
     running = await wallet.start()
     await _ready(running)
-    await _refuses(await wallet.start(), "one reader on a data folder")
+    await _rejects(await wallet.start(), "one reader on a data folder")
     assert await _stopped(running, signal.SIGTERM) == 0
 
 
@@ -199,7 +199,7 @@ async def _stopped(reader: asyncio.subprocess.Process, signal_number: int) -> in
     return await asyncio.wait_for(reader.wait(), STOP_S)
 
 
-async def _refuses(reader: asyncio.subprocess.Process, words: str) -> None:
+async def _rejects(reader: asyncio.subprocess.Process, words: str) -> None:
     _, log = await asyncio.wait_for(reader.communicate(), DEADLINE_S)
     last = log.decode().splitlines()[-1]
     assert (reader.returncode, words in last) == (os.EX_CONFIG, True), log.decode()

@@ -1,4 +1,4 @@
-"""A whole reader on a memory broker: pushes, restarts and refusals."""
+"""A whole reader on a memory broker: pushes, restarts and rejections."""
 
 import asyncio
 import shutil
@@ -7,21 +7,25 @@ from typing import Any
 
 import pytest
 
-from broker.port import BrokerUnfit
-from broker.verifier import BrokenChainError
-from broker.witness import WitnessInUse, read_witness, witness_path
+from contracts.messages.batches import COMPLETED
 from contracts.messages.frames import frame_hash
-from contracts.messages.lists import COMPLETED
 from contracts.messages.queries import EntriesQuery
-from contracts.messages.results import ListResult
+from contracts.messages.results import BatchResult
 from contracts.messages.status import ReaderStatus, decode_status
 from contracts.rejections import Rejection
 from contracts.subjects import journal_stream, status_subject
-from history.party import PartyHistory, history_folder
+from infra.broker.high_water_mark import (
+    HighWaterMarkInUseError,
+    high_water_mark_path,
+    read_high_water_mark,
+)
+from infra.broker.port import FatalBrokerError
+from infra.broker.verifier import BrokenChainError
+from infra.runtime.journal_check import JournalMismatchError
+from infra.runtime.settings import JournalSettings
+from infra.storage.partition_store import PartitionStore, history_folder
 from reader.bootstrap import serve_on
-from runtime.journal_check import JournalInDoubt
-from runtime.settings import JournalSettings
-from tests.broker.test_verifier import with_forged_epoch
+from tests.infra.broker.test_verifier import with_forged_epoch
 from tests.reader.desk import stored_rows
 from tests.reader.histories import busy_writer, opened_writer, transfer
 from tests.reader.journal_writer import Writer
@@ -45,8 +49,8 @@ async def test_the_outcomes_of_a_list_are_pushed_as_one_result(tmp_path: Path) -
         await journals.append(writer.frames)
         await reader.reach(writer.tip.sequence)
         codes = bytes((COMPLETED, Rejection.INSUFFICIENT_FUNDS, COMPLETED, COMPLETED))
-        lists = [ListResult(5, b""), ListResult(6, codes, replayed=bytes((0, 0, 1, 0)))]
-        await reader.pushes({"p1": writer.expected[1]["p1"]}, lists)
+        batches = [BatchResult(5, b""), BatchResult(6, codes, replayed=bytes((0, 0, 1, 0)))]
+        await reader.pushes({"p1": writer.expected[1]["p1"]}, batches)
         page = await reader.ask(EntriesQuery("anna", 500))
         assert page == writer.books.entries("anna", 500, None, tip=writer.tip.sequence)
 
@@ -94,11 +98,11 @@ async def test_a_repeat_after_a_restart_names_the_first_outcome(
     async with Running(journals, tmp_path):
         pass
     async with Running(journals, tmp_path) as reader:
-        again = [transfer("issuer", "anna", 1, "t0"), transfer("anna", "bert", 10**6, "refused-5")]
+        again = [transfer("issuer", "anna", 1, "t0"), transfer("anna", "bert", 10**6, "rejected-5")]
         await journals.append([writer.write([("p2", 1, again)])])
         await reader.reach(writer.tip.sequence)
         await reader.pushes({"p2": writer.expected[-1]["p2"]})
-        assert [result.repeated for result in reader.pushed["p2"]] == [True, True]
+        assert [result.duplicate for result in reader.pushed["p2"]] == [True, True]
 
 
 async def test_a_query_to_all_readers_is_answered_by_each(tmp_path: Path) -> None:
@@ -117,10 +121,10 @@ async def test_the_witness_names_the_newest_frame(tmp_path: Path) -> None:
     await journals.append(writer.frames)
     async with Running(journals, tmp_path):
         pass
-    witness = read_witness(witness_path(tmp_path, 0, "reader"))
-    assert witness is not None
-    assert witness == (writer.tip.sequence, writer.tip.hash, len(writer.frames))
-    assert witness.hash == frame_hash(writer.frames[-1])
+    high_water_mark = read_high_water_mark(high_water_mark_path(tmp_path, 0, "reader"))
+    assert high_water_mark is not None
+    assert high_water_mark == (writer.tip.sequence, writer.tip.hash, len(writer.frames))
+    assert high_water_mark.hash == frame_hash(writer.frames[-1])
 
 
 async def test_a_lost_connection_delays_and_loses_nothing(tmp_path: Path) -> None:
@@ -141,8 +145,8 @@ async def test_several_partitions_are_followed_side_by_side(tmp_path: Path) -> N
     async with Running(journals, tmp_path, partitions=3) as reader:
         await journals.append(writers[0].frames, 0)
         await reader.reach(1, 0)
-        (answer,) = await reader.client.request_all(status_subject("reader"), b"", timeout_s=5.0)
-        status = decode_status(answer)
+        (response,) = await reader.client.request_all(status_subject("reader"), b"", timeout_s=5.0)
+        status = decode_status(response)
         assert isinstance(status, ReaderStatus)
         assert [(p.partition, p.sequence, p.lag_frames) for p in status.partitions] == [
             (0, 1, 0),
@@ -154,7 +158,7 @@ async def test_several_partitions_are_followed_side_by_side(tmp_path: Path) -> N
 async def test_one_reader_at_a_time_uses_a_folder(tmp_path: Path) -> None:
     journals = Journals()
     async with Running(journals, tmp_path) as reader:
-        with pytest.raises(WitnessInUse, match="one reader on a data folder"):
+        with pytest.raises(HighWaterMarkInUseError, match="one reader on a data folder"):
             await serve_on(
                 journals.server.connect(), reader.settings, asyncio.Event(), lambda: None
             )
@@ -171,7 +175,7 @@ async def test_a_journal_that_ends_before_the_cursor_is_refused(tmp_path: Path, 
     shutil.rmtree(tmp_path / lost)
     journals.server.lose_tail(journal_stream(0), 2)
     words = f"events up to sequence {writer.tip.sequence}, .*Now it is gone"
-    await _refused(journals, settings, words)
+    await _rejected(journals, settings, words)
 
 
 async def test_a_journal_with_another_history_is_refused(tmp_path: Path) -> None:
@@ -185,7 +189,7 @@ async def test_a_journal_with_another_history_is_refused(tmp_path: Path) -> None
     assert other.frames == writer.frames[:-1]
     other.write([("p2", 1, [transfer("issuer", "anna", 5, "other")] * 9)])
     await journals.append(other.frames[-1:])
-    await _refused(journals, settings, "Now it is another one")
+    await _rejected(journals, settings, "Now it is another one")
     assert stored_rows(history_folder(tmp_path, 0, "reader")) == before
 
 
@@ -196,10 +200,10 @@ async def test_a_chain_that_does_not_lead_to_the_witness_is_refused(tmp_path: Pa
         settings = reader.settings
     shutil.rmtree(tmp_path / "history")
     await forged.append(with_forged_epoch(writer.frames))
-    with pytest.raises(ExceptionGroup) as refusal:
+    with pytest.raises(ExceptionGroup) as rejection:
         await serve_on(forged.server.connect(), settings, asyncio.Event(), pytest.fail)
     words = f"Partition 0: .* high-water mark, which is sequence {writer.tip.sequence}"
-    assert refusal.group_contains(BrokenChainError, match=words)
+    assert rejection.group_contains(BrokenChainError, match=words)
 
 
 async def test_a_journal_that_loses_frames_that_were_read_stops_the_reader(tmp_path: Path) -> None:
@@ -209,7 +213,7 @@ async def test_a_journal_that_loses_frames_that_were_read_stops_the_reader(tmp_p
     journals.server.lose_tail(journal_stream(0), 2)
     with pytest.raises(ExceptionGroup) as stopped:
         await reader.ended()
-    assert stopped.group_contains(BrokerUnfit)
+    assert stopped.group_contains(FatalBrokerError)
 
 
 async def test_a_disk_that_is_full_for_a_while_delays_nothing(
@@ -217,16 +221,16 @@ async def test_a_disk_that_is_full_for_a_while_delays_nothing(
 ) -> None:
     """Results are pushed and queries answered meanwhile, and in the end every row is there."""
     is_full, tried = True, asyncio.Event()
-    write = PartyHistory.store
+    write = PartitionStore.store
     loop = asyncio.get_running_loop()
 
-    def write_unless_full(files: PartyHistory, *what: Any) -> None:
+    def write_unless_full(files: PartitionStore, *what: Any) -> None:
         if is_full:
             loop.call_soon_threadsafe(tried.set)
             raise OSError("disk is full")
         write(files, *what)
 
-    monkeypatch.setattr(PartyHistory, "store", write_unless_full)
+    monkeypatch.setattr(PartitionStore, "store", write_unless_full)
     journals, writer = Journals(), busy_writer(60)
     async with Running(journals, tmp_path) as reader:
         await journals.append(writer.frames)
@@ -245,10 +249,10 @@ async def test_a_disk_that_is_full_for_a_while_delays_nothing(
     assert "disk is full" in caplog.text
 
 
-async def _refused(journals: Journals, settings: JournalSettings, words: str) -> None:
-    with pytest.raises(ExceptionGroup) as refusal:
+async def _rejected(journals: Journals, settings: JournalSettings, words: str) -> None:
+    with pytest.raises(ExceptionGroup) as rejection:
         await serve_on(journals.server.connect(), settings, asyncio.Event(), lambda: None)
-    assert refusal.group_contains(JournalInDoubt, match=words)
+    assert rejection.group_contains(JournalMismatchError, match=words)
 
 
 def _count(writer: Writer, frames: int) -> int:

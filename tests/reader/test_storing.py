@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from contracts.chain import genesis
 from contracts.messages.events import (
     Event,
-    StepRefused,
+    StepRejected,
     StepTaken,
     TransferCompleted,
     TransferFinished,
@@ -17,8 +17,8 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.rejections import NOT_REMEMBERED
-from history import party
-from reader.core.rows import Cursor, MomentRow, State
+from infra.storage import partition_store
+from reader.core.rows import Cursor, State, TimestampRow
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import busy_writer, written, written_frames
 from tests.reader.journal_writer import Writer
@@ -37,7 +37,7 @@ def test_stored_rows_are_found_again(tmp_path: Path) -> None:
     for fact, row in zip(writer.facts, rows, strict=True):
         assert row is not None
         assert row.at_ms == fact.at_ms
-        is_own = row.sequence == fact.sequence and not isinstance(row, MomentRow)
+        is_own = row.sequence == fact.sequence and not isinstance(row, TimestampRow)
         assert is_own == _has_row(fact.event)
 
 
@@ -88,7 +88,7 @@ def test_a_full_disk_leaves_the_files_as_they_were(
         raise OSError("no space left on device")
 
     with monkeypatch.context() as full:
-        full.setattr(party, "write_file", fail)
+        full.setattr(partition_store, "write_file", fail)
         with pytest.raises(OSError, match="no space"):
             desk.store_pending()
     assert (stored_rows(tmp_path), sorted(tmp_path.iterdir())) == (before, names)
@@ -106,5 +106,5 @@ def _has_row(event: Event) -> bool:
     if isinstance(event, TransferRejected):
         return event.reason not in NOT_REMEMBERED
     return isinstance(
-        event, TransferCompleted | TransferStarted | TransferFinished | StepTaken | StepRefused
+        event, TransferCompleted | TransferStarted | TransferFinished | StepTaken | StepRejected
     )

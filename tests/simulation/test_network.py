@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from broker.memory.broker import MemoryServer
-from broker.port import AppendRefused, AppendUnknown, NoResponse
 from contracts.subjects import command_subject, journal_stream, journal_subject, queue_stream
+from infra.broker.memory.broker import MemoryServer
+from infra.broker.port import AppendRejectedError, AppendTimeoutError, NoResponseError
 from simulation.loop import VirtualLoop
 
 JOURNAL, JOURNAL_SUBJECT = journal_stream(0), journal_subject(0)
@@ -50,8 +50,8 @@ class Net:
 
     def __init__(self) -> None:
         times = count(1)
-        self.weather = Climate()
-        self.server = MemoryServer(lambda: next(times), self.weather)
+        self.network_model = Climate()
+        self.server = MemoryServer(lambda: next(times), self.network_model)
         self.server.add_stream(JOURNAL, JOURNAL_SUBJECT)
         self.server.add_stream(queue_stream(0), command_subject(0))
 
@@ -88,10 +88,10 @@ def test_appends_of_one_connection_arrive_in_their_order() -> None:
 def test_an_append_is_acknowledged_only_when_it_is_durable() -> None:
     async def work() -> None:
         net = Net()
-        (answer,) = await sent(net, 1)
+        (response,) = await sent(net, 1)
         await asyncio.sleep(0.4)
         assert not net.stored(JOURNAL)
-        await answer
+        await response
         assert net.stored(JOURNAL) == [b"0"]
 
     play(work())
@@ -100,10 +100,10 @@ def test_an_append_is_acknowledged_only_when_it_is_durable() -> None:
 def test_an_append_whose_acknowledgement_got_lost_is_unknown_and_stored() -> None:
     async def work() -> None:
         net = Net()
-        net.weather.is_deaf = True
-        (answer,) = await sent(net, 1)
-        with pytest.raises(AppendUnknown):
-            await answer
+        net.network_model.is_deaf = True
+        (response,) = await sent(net, 1)
+        with pytest.raises(AppendTimeoutError):
+            await response
         assert net.stored(JOURNAL) == [b"0"]
 
     play(work())
@@ -122,7 +122,7 @@ def test_a_deposed_writers_second_frame_is_accepted_when_the_numbers_match_again
         ]
         await (await new.append(JOURNAL_SUBJECT, b"new", expected_last_sequence=0))
         outcomes = await asyncio.gather(*in_flight, return_exceptions=True)
-        assert [type(outcome) for outcome in outcomes] == [AppendUnknown, AppendUnknown]
+        assert [type(outcome) for outcome in outcomes] == [AppendTimeoutError, AppendTimeoutError]
         await asyncio.sleep(200)
         assert net.stored(JOURNAL) == [b"new", b"old1"]
 
@@ -155,13 +155,13 @@ def test_a_crash_of_the_server_loses_what_was_not_acknowledged_and_memory_stream
         ]
         while len(net.server.streams[JOURNAL].disk) < 2:  # noqa: ASYNC110  # in virtual time
             await asyncio.sleep(0.01)
-        net.weather.left = 1
+        net.network_model.left = 1
         broker.cut()
-        net.server.crash([queue_stream(0)], net.weather)
+        net.server.crash([queue_stream(0)], net.network_model)
         assert net.stored(JOURNAL) == [b"kept", b"1"]
         assert queue_stream(0) not in net.server.streams
         outcomes = await asyncio.gather(*in_flight, return_exceptions=True)
-        assert {type(outcome) for outcome in outcomes} == {AppendUnknown}
+        assert {type(outcome) for outcome in outcomes} == {AppendTimeoutError}
 
     play(work())
 
@@ -171,7 +171,7 @@ def test_published_messages_may_be_lost_doubled_and_overtaken() -> None:
         net = Net()
         broker = net.server.connect()
         for data, copies in ((b"lost", ()), (b"late", (30.0,)), (b"twice", (0.0, 10.0))):
-            net.weather.copies = copies
+            net.network_model.copies = copies
             await broker.publish(command_subject(0), data)
         await asyncio.sleep(60)
         assert net.stored(queue_stream(0)) == [b"twice", b"twice", b"late"]
@@ -183,11 +183,11 @@ def test_a_following_goes_on_where_it_was_after_a_cut() -> None:
     async def work() -> None:
         net = Net()
         reader = net.server.connect()
-        following = await reader.follow(JOURNAL, after=None)
+        consumer = await reader.follow(JOURNAL, after=None)
         taken: list[bytes] = []
 
         async def take() -> None:
-            async for messages in following:
+            async for messages in consumer:
                 taken.extend(message.data for message in messages)
 
         taking = asyncio.ensure_future(take())
@@ -198,7 +198,7 @@ def test_a_following_goes_on_where_it_was_after_a_cut() -> None:
         reader.mend()
         await asyncio.sleep(5)
         assert taken == [b"%d" % at for at in range(6)]
-        await following.close()
+        await consumer.close()
         await taking
 
     play(work())
@@ -208,9 +208,9 @@ def test_a_wrong_expectation_is_refused_at_its_arrival() -> None:
     async def work() -> None:
         net = Net()
         broker = net.server.connect()
-        answer = await broker.append(JOURNAL_SUBJECT, b"x", expected_last_sequence=3)
-        with pytest.raises(AppendRefused):
-            await answer
+        response = await broker.append(JOURNAL_SUBJECT, b"x", expected_last_sequence=3)
+        with pytest.raises(AppendRejectedError):
+            await response
 
     play(work())
 
@@ -222,7 +222,7 @@ def test_a_question_to_a_server_that_is_cut_off_meanwhile_gets_no_answer() -> No
         asking = asyncio.ensure_future(broker.last_sequence(JOURNAL))
         await asyncio.sleep(0)
         broker.cut()
-        with pytest.raises(NoResponse):
+        with pytest.raises(NoResponseError):
             await asking
 
     play(work())

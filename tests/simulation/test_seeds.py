@@ -15,7 +15,7 @@ from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferCompleted, TransferStarted
 from contracts.messages.frames import decode_event_frame
-from contracts.parties import COORDINATOR, parties
+from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from simulation.__main__ import run_seeds
 from simulation.cases import NEEDED
@@ -23,7 +23,7 @@ from simulation.processes import PARTITION_COUNT
 from simulation.run import run_seed
 from simulation.world import Appended
 from tests.ewallet.backup.backup_world import (
-    by_party,
+    by_partition,
     chained,
     check_goes_on,
     cut_of,
@@ -49,7 +49,9 @@ A change of behaviour can change what happens in a seed. If a case is then missi
 reaches it: `run_seed(seed).cases` counts the cases of a seed.
 """
 
-STREAMS: Final = {journal_stream(party): party for party in parties(PARTITION_COUNT)}
+STREAMS: Final = {
+    journal_stream(partition): partition for partition in all_partitions(PARTITION_COUNT)
+}
 BACKUPS: Final = 24
 
 _HASH: Final = "from simulation.run import run_seed; print(run_seed({seed}).journals.hex())"
@@ -67,14 +69,14 @@ async def test_a_seed_that_found_a_bug_is_clean_and_can_go_on_from_a_backup_of_a
     seed: int,
 ) -> None:
     written = await asyncio.to_thread(_written, seed)
-    chance, transfers = Random(f"{seed} tips"), _transfers(written)
+    rng, transfers = Random(f"{seed} tips"), _transfers(written)
     for _ in range(BACKUPS):
-        before, at = tips(written, chance, chance.randrange(len(written)), PARTITION_COUNT)
-        seen, _ = tips(written, chance, at, PARTITION_COUNT)
-        kept = by_party(await cut_of(seen), PARTITION_COUNT)
-        for party in parties(PARTITION_COUNT):
-            durable = chained(party, before[party])
-            assert kept[party][: len(durable)] == durable, "all of it when the backup began"
+        before, at = tips(written, rng, rng.randrange(len(written)), PARTITION_COUNT)
+        seen, _ = tips(written, rng, at, PARTITION_COUNT)
+        kept = by_partition(await cut_of(seen), PARTITION_COUNT)
+        for partition in all_partitions(PARTITION_COUNT):
+            durable = chained(partition, before[partition])
+            assert kept[partition][: len(durable)] == durable, "all of it when the backup began"
         check_goes_on(restored(kept), transfers)
 
 
@@ -94,17 +96,17 @@ def _written(seed: int) -> list[tuple[int, bytes]]:
 def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
     """Return the transfers that were completed at once or started."""
     found: dict[tuple[str, str], Transfer] = {}
-    for party, data in written:
-        for event in decode_event_frame(data).events if party != COORDINATOR else ():
+    for partition, data in written:
+        for event in decode_event_frame(data).events if partition != COORDINATOR else ():
             if isinstance(event, TransferCompleted | TransferStarted):
-                way = getattr(event, "coordination", Coordination.CHOREOGRAPHY)
+                protocol = getattr(event, "coordination", Coordination.CHOREOGRAPHY)
                 found[event.from_account_id, event.transaction_id] = Transfer(
                     event.from_account_id,
                     event.to_account_id,
                     event.amount_minor,
                     event.currency,
                     event.transaction_id,
-                    way,
+                    protocol,
                     event.reference,
                 )
     return list(found.values())

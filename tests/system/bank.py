@@ -12,7 +12,9 @@ import aiohttp
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from ewallet_client import AsyncWalletClient
 
-WAYS = tuple(name for way, name in COORDINATION_NAMES.items() if way is not Coordination.NONE)
+PROTOCOLS = tuple(
+    name for protocol, name in COORDINATION_NAMES.items() if protocol is not Coordination.NONE
+)
 ACCOUNTS = [f"user-{number}" for number in range(20)]
 CLIENTS = 24
 RETRY_S = 0.05
@@ -29,7 +31,7 @@ class Bank:
     """Clients that repeat each transfer until they know its outcome, and all outcomes."""
 
     url: str
-    ways: tuple[str, ...] = ("choreography",)
+    protocols: tuple[str, ...] = ("choreography",)
     """Asked for in turn."""
     prefix: str = "t"
     """Prefix of transaction ids: another one for each load on the same wallet."""
@@ -45,34 +47,34 @@ class Bank:
             await self.more.wait()
 
     async def run_client(self, session: aiohttp.ClientSession, number: int) -> None:
-        chance = random.Random(number)  # chooses accounts
+        rng = random.Random(number)  # chooses accounts
         count = 0
         while not self.is_over:
             count += 1
-            payer, payee = chance.sample(ACCOUNTS, 2)
+            payer, payee = rng.sample(ACCOUNTS, 2)
             body = {
                 "from_account_id": payer,
                 "to_account_id": payee,
-                "amount": f"{chance.randint(1, 9)}.00",
+                "amount": f"{rng.randint(1, 9)}.00",
                 "currency": "USD",
                 "transaction_id": f"{self.prefix}-{number}-{count}",
             }
-            way = self.ways[count % len(self.ways)]
-            outcome = await self.transfer(session, body, way)
+            protocol = self.protocols[count % len(self.protocols)]
+            outcome = await self.transfer(session, body, protocol)
             self.told[payer, body["transaction_id"]] = outcome
             self.more.set()
             await asyncio.sleep(PAUSE_S)
 
     async def transfer(
-        self, session: aiohttp.ClientSession, body: dict[str, Any], way: str
+        self, session: aiohttp.ClientSession, body: dict[str, Any], protocol: str
     ) -> dict[str, Any]:
-        url, headers = f"{self.url}/wallet/transfer", {"Wallet-Coordination": way} | PATIENT
+        url, headers = f"{self.url}/wallet/transfer", {"Wallet-Coordination": protocol} | PATIENT
         while True:
             try:
                 async with session.post(url, json=body, headers=headers) as response:
                     if response.status in (201, 422):
-                        answer: dict[str, Any] = await response.json(content_type=None)
-                        return answer | {"http": response.status}
+                        reply: dict[str, Any] = await response.json(content_type=None)
+                        return reply | {"http": response.status}
                     self.errors[str(response.status)] += 1
             except (aiohttp.ClientError, ConnectionError) as error:
                 self.errors[type(error).__name__] += 1

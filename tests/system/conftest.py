@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.bank import WAYS
+from tests.system.bank import PROTOCOLS
 from tests.system.embedded_stack import Stack
 
 
@@ -33,7 +33,7 @@ def wallet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
     They are in the group "running wallet", so that one process of pytest runs them all.
     """
     stack = Stack(tmp_path_factory.mktemp("running") / "wallet", EWALLET_PARTITIONS="2")
-    stack.configure(EWALLET_PROXIES="2", EWALLET_COORDINATION_CHOICES=",".join(WAYS))
+    stack.configure(EWALLET_PROXIES="2", EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS))
     try:
         yield stack.start()
         stack.stop()

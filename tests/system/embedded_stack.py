@@ -53,7 +53,7 @@ class Stack:
                 return self
         pytest.fail(f"ewallet up ended with {process.wait()}:\n{self.errors()}")
 
-    def refuses_to_start(self) -> str:
+    def rejects_to_start(self) -> str:
         """Start the wallet, check that it exits with an error, and return its output."""
         before = len(self.errors()) if self._stderr.exists() else 0
         self._process = self._spawn()

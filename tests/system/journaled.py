@@ -19,11 +19,11 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.money import format_amount
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from tests.system.bank import ACCOUNTS, Bank, minor
 from tests.system.watcher import Watcher
 
-Name = tuple[str, str]
+IdempotencyKey = tuple[str, str]
 """(payer's account id, transaction id)"""
 
 DEBIT, CREDIT, HOLD, RELEASE, _ = Direction
@@ -42,16 +42,16 @@ class Journaled:
     """The journals of all partitions, added up."""
 
     def __init__(self, journals: Sequence[Sequence[Event]]) -> None:
-        self.outcomes: dict[Name, Outcome] = {}
-        self.received = Counter[Name]()
+        self.outcomes: dict[IdempotencyKey, Outcome] = {}
+        self.received = Counter[IdempotencyKey]()
         """How often each transfer's payee got the money."""
         self.posted, self.held = Counter[str](), Counter[str]()
         self.changes: list[Change] = []
         """Return the changes of each account, in order and without their times."""
         self.survivors = 0
         """Transfers that were started in one epoch and finished in a later one."""
-        self._started: dict[Name, tuple[TransferStarted, int]] = {}
-        self._holds: dict[Name, int] = {}
+        self._started: dict[IdempotencyKey, tuple[TransferStarted, int]] = {}
+        self._holds: dict[IdempotencyKey, int] = {}
         for journal in journals:
             epoch = 0
             for sequence, event in enumerate(journal, 1):
@@ -149,7 +149,7 @@ class Journaled:
         )
 
 
-def check_sides(journaled: Journaled) -> None:
+def check_legs(journaled: Journaled) -> None:
     """Check that only completed transfers reached their payees, each once."""
     completed = {name for name, outcome in journaled.outcomes.items() if outcome.is_completed}
     assert journaled.received == Counter(completed)

@@ -105,7 +105,7 @@ def test_clients_do_what_their_keys_allow_until_these_are_revoked(wallet: Stack)
     said(wallet, "transfer bank ann 10.00 USD", bank)
     said(wallet, "transfer ann bank 1.00 USD", ann)
     assert "(not_your_account)" in ewallet(wallet, "transfer bank ann 1.00 USD", ann).output
-    assert "(not_allowed)" in ewallet(wallet, "status", ann).output
+    assert "(insufficient_scope)" in ewallet(wallet, "status", ann).output
 
     bob = said(wallet, "keys create bob --scope open --scope transfer --scope read")
     some = (Scope.OPEN, Scope.TRANSFER, Scope.READ)

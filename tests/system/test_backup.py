@@ -11,14 +11,14 @@ import aiohttp
 import pytest
 
 from contracts.chain import Chained, follow, genesis
-from contracts.parties import parties, party_name
+from contracts.partitions import all_partitions, partition_name
 from contracts.subjects import journal_stream
 from ewallet.backup.file import Backup, Reached
 from tests.journal_files import stream_folders
-from tests.system.bank import ACCOUNTS, CLIENTS, WAYS, Bank, minor, open_accounts, read_model
+from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, Bank, minor, open_accounts, read_model
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
 from tests.system.embedded_stack import Stack, read_stream
-from tests.system.journaled import Journaled, check_sides
+from tests.system.journaled import Journaled, check_legs
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -32,9 +32,9 @@ async def test_a_backup_under_load_brings_back_all_that_was_told_before_it(
 ) -> None:
     stack.configure(
         EWALLET_PARTITIONS=str(PARTITIONS),
-        EWALLET_COORDINATION_CHOICES=",".join(WAYS),
+        EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS),
     ).start()
-    bank = Bank(stack.url, WAYS)
+    bank = Bank(stack.url, PROTOCOLS)
     await open_accounts(stack.url)
     async with _session() as session:
         clients = [asyncio.create_task(bank.run_client(session, n)) for n in range(CLIENTS)]
@@ -82,7 +82,7 @@ def _restore_twice(file: Path, new: Stack) -> None:
         restoring.kill()
     if not _is_begun(new.data):
         raise TimeoutError("the restore did not begin")
-    assert "run it again with the same file" in new.refuses_to_start()
+    assert "run it again with the same file" in new.rejects_to_start()
     ewallet(*command)
     assert "There is a wallet already" in run(*command).stderr
 
@@ -104,18 +104,18 @@ async def _check_restored(
     for account_id in ACCOUNTS:
         old = shown[account_id]
         assert statements[account_id][-len(old) :] == old or not old, "newest come first"
-    for (payer, transaction_id), answer in told.items():
+    for (payer, transaction_id), reply in told.items():
         path = f"{url}/wallet/accounts/{payer}"
         async with session.get(f"{path}/transfers/{transaction_id}") as response:
             recorded = await response.json()
-        assert (recorded["status"] == "completed") == (answer["http"] == 201)
-        if answer["http"] != 201:
-            assert recorded["code"] == answer["code"]
+        assert (recorded["status"] == "completed") == (reply["http"] == 201)
+        if reply["http"] != 201:
+            assert recorded["code"] == reply["code"]
             continue
-        assert recorded["balance"] == answer["balance"]
-        past = f"{path}?sequence={answer['sequence']}"
+        assert recorded["balance"] == reply["balance"]
+        past = f"{path}?sequence={reply['sequence']}"
         async with session.get(past) as response:
-            assert (await response.json())["balance"] == answer["balance"]
+            assert (await response.json())["balance"] == reply["balance"]
     await _check_repeats(session, url, told)
     bank = Bank(url, told=told)
     balances = await read_model(session, url, bank)
@@ -127,11 +127,11 @@ async def _check_repeats(
     session: aiohttp.ClientSession, url: str, told: dict[tuple[str, str], dict[str, Any]]
 ) -> None:
     """Check that repeated requests get their first answers."""
-    for answer in list(told.values())[:100]:
-        if answer["http"] != 201:
+    for reply in list(told.values())[:100]:
+        if reply["http"] != 201:
             continue
         body = {
-            name: answer[name]
+            name: reply[name]
             for name in (
                 "from_account_id",
                 "to_account_id",
@@ -143,7 +143,7 @@ async def _check_repeats(
         async with session.post(f"{url}/wallet/transfer", json=body) as response:
             assert response.status == 201
             assert response.headers["Idempotent-Replayed"] == "true"
-            assert (await response.json()) | {"http": 201} == answer
+            assert (await response.json()) | {"http": 201} == reply
 
 
 def _check_journals(stack: Stack, told: dict[tuple[str, str], dict[str, Any]]) -> None:
@@ -151,7 +151,7 @@ def _check_journals(stack: Stack, told: dict[tuple[str, str], dict[str, Any]]) -
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     outcomes = {name: outcome.is_completed for name, outcome in journaled.outcomes.items()}
     assert outcomes.items() >= {name: each["http"] == 201 for name, each in told.items()}.items()
-    check_sides(journaled)
+    check_legs(journaled)
     assert journaled.survivors > 0, "some were under way in the backup"
 
 
@@ -192,12 +192,12 @@ async def _statements(session: aiohttp.ClientSession, url: str) -> dict[str, lis
 def _tips(data: Path) -> dict[str, Reached]:
     """Return the ends of a stopped wallet's journals."""
     reached = {}
-    for party in parties(PARTITIONS):
-        tip, frames = genesis(party), 0
-        (folder,) = stream_folders(data / "nats", journal_stream(party))
+    for partition in all_partitions(PARTITIONS):
+        tip, frames = genesis(partition), 0
+        (folder,) = stream_folders(data / "nats", journal_stream(partition))
         for record in read_stream(folder):
             link = follow(tip, record.payload)
             assert isinstance(link, Chained)
             tip, frames = link.tip, frames + 1
-        reached[party_name(party)] = Reached.of(tip, frames)
+        reached[partition_name(partition)] = Reached.of(tip, frames)
     return reached

@@ -1,4 +1,4 @@
-"""After a restore, every stored cursor into the lost events is refused, and older ones go on."""
+"""After a restore, every stored cursor into the lost events is rejected, and older ones go on."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from ewallet_client import RejectedError, WalletClient
-from history.party import history_folder
+from infra.storage.partition_store import history_folder
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet, run
 from tests.system.embedded_stack import Stack
@@ -119,4 +119,4 @@ def test_pages_go_on_only_within_the_backup(restored: Restored) -> None:
 def test_files_of_the_lost_history_are_refused(restored: Restored, role: str, stack: Stack) -> None:
     ewallet("restore", restored.old_data.parent / "backup", "--data-dir", stack.data)
     shutil.copytree(history_folder(restored.old_data, 0, role), history_folder(stack.data, 0, role))
-    assert "held events up to sequence" in stack.refuses_to_start()
+    assert "held events up to sequence" in stack.rejects_to_start()

@@ -16,7 +16,7 @@ import asyncpg
 import pytest
 
 from bench.peers.postgresql import find_binaries, postgresql_server
-from tests.system.bank import ACCOUNTS, WAYS, Bank, minor, open_accounts, read_model
+from tests.system.bank import ACCOUNTS, PROTOCOLS, Bank, minor, open_accounts, read_model
 from tests.system.commands import environment, ewallet
 from tests.system.embedded_stack import Stack
 
@@ -35,8 +35,10 @@ Line = dict[str, Any]
 @asynccontextmanager
 async def load(stack: Stack) -> AsyncIterator[Bank]:
     """Pay in all ways between accounts of two partitions, and wait for the last outcomes."""
-    stack.configure(EWALLET_PARTITIONS="2", EWALLET_COORDINATION_CHOICES=",".join(WAYS)).start()
-    bank = Bank(stack.url, WAYS)
+    stack.configure(
+        EWALLET_PARTITIONS="2", EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS)
+    ).start()
+    bank = Bank(stack.url, PROTOCOLS)
     await open_accounts(stack.url)
     async with (
         aiohttp.ClientSession() as session,
@@ -68,7 +70,7 @@ def by_partition(text: str) -> list[list[Line]]:
 
 
 @contextmanager
-def following_into(live: Path, stack: Stack) -> Iterator[subprocess.Popen[bytes]]:
+def consumer_into(live: Path, stack: Stack) -> Iterator[subprocess.Popen[bytes]]:
     """Follow all events into a file, until the end of the block."""
     command = [sys.executable, "-m", "ewallet", "follow", "--from-start"]
     with (
@@ -78,19 +80,19 @@ def following_into(live: Path, stack: Stack) -> Iterator[subprocess.Popen[bytes]
             env=environment(EWALLET_DATA_DIR=str(stack.data)),
             stdout=output,
             stderr=subprocess.PIPE,
-        ) as following,
+        ) as consumer,
     ):
         try:
-            yield following
+            yield consumer
         finally:
-            following.kill()
+            consumer.kill()
 
 
-def until_grown(file: Path, following: subprocess.Popen[bytes], *, above: int) -> None:
+def until_grown(file: Path, consumer: subprocess.Popen[bytes], *, above: int) -> None:
     """Return when a program has written more than `above` bytes to a file."""
     deadline_s = time.monotonic() + WAIT_S_MAX
     while file.stat().st_size <= above:
-        assert following.poll() is None, following.communicate()
+        assert consumer.poll() is None, consumer.communicate()
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"{file} did not grow")
         time.sleep(0.05)
@@ -100,13 +102,13 @@ async def test_every_event_is_told_once_also_when_nats_dies(stack: Stack, tmp_pa
     live = tmp_path / "live.jsonl"
     with ExitStack() as ends:
         async with load(stack) as bank:
-            following = ends.enter_context(following_into(live, stack))
+            consumer = ends.enter_context(consumer_into(live, stack))
             for role in ("nats-server", "writer"):
-                await asyncio.to_thread(until_grown, live, following, above=live.stat().st_size)
+                await asyncio.to_thread(until_grown, live, consumer, above=live.stat().st_size)
                 stack.kill(role)
             await bank.reach(len(bank.told) + LOADED)
         everything = await asyncio.to_thread(follow, stack, "--from-start")
-        await asyncio.to_thread(until_grown, live, following, above=len(everything) - 1)
+        await asyncio.to_thread(until_grown, live, consumer, above=len(everything) - 1)
         assert by_partition(live.read_text()) == by_partition(everything)
 
         lines = everything.splitlines(keepends=True)
@@ -124,7 +126,7 @@ async def test_every_event_is_told_once_also_when_nats_dies(stack: Stack, tmp_pa
 
         stack.stop()
         stack.start()
-        _, errors = await asyncio.to_thread(following.communicate, timeout=WAIT_S_MAX)
+        _, errors = await asyncio.to_thread(consumer.communicate, timeout=WAIT_S_MAX)
         assert errors.endswith(b"Go on with --resume\n"), "a new start has new passwords"
 
 
@@ -135,12 +137,12 @@ def check_quiet_end(stack: Stack) -> None:
         env=environment(EWALLET_DATA_DIR=str(stack.data)),
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
-    ) as following:
-        assert following.stdout is not None
-        assert following.stderr is not None
-        assert json.loads(following.stdout.readline())["type"] == "account_opened"
-        following.stdout.close()
-        assert following.stderr.read() == b""
+    ) as consumer:
+        assert consumer.stdout is not None
+        assert consumer.stderr is not None
+        assert json.loads(consumer.stdout.readline())["type"] == "account_opened"
+        consumer.stdout.close()
+        assert consumer.stderr.read() == b""
 
 
 @pytest.fixture

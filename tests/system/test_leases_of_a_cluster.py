@@ -9,9 +9,9 @@ from typing import Final
 
 import pytest
 
-from contracts.parties import parties
+from contracts.partitions import all_partitions
 from contracts.subjects import LEASES_STREAM
-from runtime.settings import JournalSettings
+from infra.runtime.settings import JournalSettings
 from tests.connecting import connected
 from tests.nats_cluster import SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import Writers, make_writers, provide
@@ -39,7 +39,7 @@ class Heard:
         self.times_ms: dict[str, list[int]] = {each: [] for each in NAMES}
         self.dead = set[str]()
         self.has_resigned = False
-        """Gave a party up because something else went wrong than that a lease ended."""
+        """Gave a partition up because something else went wrong than that a lease ended."""
         self._name = name
         self._writers = writers
         self._leases = writers.leading.leases
@@ -57,8 +57,8 @@ class Heard:
 
         monkeypatch.setattr(self._leases, "renewed", noted)
         monkeypatch.setattr(self._leases, "expire", watched)
-        for mandate in writers.leading.mandates.values():
-            monkeypatch.setattr(mandate, "resign", self._noting_it(mandate.resign))
+        for leadership in writers.leading.leaderships.values():
+            monkeypatch.setattr(leadership, "resign", self._noting_it(leadership.resign))
 
     def _noting_it(self, resign: Callable[[], None]) -> Callable[[], None]:
         def noted() -> None:
@@ -69,14 +69,18 @@ class Heard:
 
     @property
     def leaders(self) -> dict[int, str]:
-        """Return the leader of each party, by the leases."""
+        """Return the leader of each partition, by the leases."""
         return dict(self._leases.leaders)
 
     @property
     def leads_its_half(self) -> bool:
-        """Whether each writer leads half of the parties, so that no party would move."""
-        led = [writer.party for writer in self._writers.parties if writer.is_leading.is_set()]
-        has_half = len(led) == len(parties(PARTITIONS)) // len(NAMES)
+        """Whether each writer leads half of the partitions, so that no partition would move."""
+        led = [
+            writer.partition
+            for writer in self._writers.all_partitions
+            if writer.is_leading.is_set()
+        ]
+        has_half = len(led) == len(all_partitions(PARTITIONS)) // len(NAMES)
         return has_half and self._knows_all_leaders
 
     def forget(self) -> None:
@@ -93,7 +97,7 @@ class Heard:
 
     @property
     def _knows_all_leaders(self) -> bool:
-        return len(self.leaders) == len(parties(PARTITIONS))
+        return len(self.leaders) == len(all_partitions(PARTITIONS))
 
     @property
     def alone_ms(self) -> int:
@@ -135,10 +139,10 @@ def test_one_is_alone_while_it_hears_itself_and_not_the_other(
 
 @asynccontextmanager
 async def writer(cluster: NatsCluster, folder: Path, name: str) -> AsyncIterator[Writers]:
-    """Run a writer of all parties, with its own connection."""
+    """Run a writer of all partitions, with its own connection."""
     urls = ",".join(cluster.nats_urls("writer"))
     settings = JournalSettings(partition_count=PARTITIONS, data_dir=folder / name)
-    led = parties(PARTITIONS)
+    led = all_partitions(PARTITIONS)
     async with connected(urls, replicas=SERVERS) as broker:
         slots = await provide(broker, PARTITIONS)
         with ExitStack() as stack:
@@ -170,7 +174,7 @@ async def test_no_party_changes_hands_when_the_server_is_lost_that_leads_the_lea
 ) -> None:
     """A round doesn't count if a writer heard only itself for too long, as on a slow machine.
 
-    The lost server may lead journals too. A writer whose journal fails gives up that party, and
+    The lost server may lead journals too. A writer whose journal fails gives up that partition, and
     another writer may get it. No writer counts as dead then either.
     """
     async with AsyncExitStack() as stack:

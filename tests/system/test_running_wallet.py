@@ -15,7 +15,7 @@ from typing import Any, Final
 import pytest
 from click.testing import CliRunner, Result
 
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from ewallet.cli.main import main
 from tests.system.commands import environment
 from tests.system.embedded_stack import STOP_S_MAX, Stack
@@ -40,7 +40,7 @@ SETTINGS: Final = """
 [[operations]]
 include-name = "POST /wallet/transfers"
 phases.examples.enabled = false # it can't write lines of JSON
-generation.mode = "positive" # wrong transfers are refused one by one, in a 200
+generation.mode = "positive" # wrong transfers are rejected one by one, in a 200
 """
 PHASES: Final = ("Examples", "Coverage", "Fuzzing", "Stateful")
 
@@ -95,9 +95,9 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     steps = said(wallet, "transfers show bank t9")
     assert re.findall(r"^[a-z]+_[a-z]+", steps, re.MULTILINE)[0] == "try_debit"
     assert document(wallet, "transfers unfinished")["count"] == 0
-    refused = ewallet(wallet, f"transfer {payee} bank 99.00 USD")
-    assert refused.exit_code == 1
-    assert "(insufficient_funds)" in refused.stderr
+    rejected = ewallet(wallet, f"transfer {payee} bank 99.00 USD")
+    assert rejected.exit_code == 1
+    assert "(insufficient_funds)" in rejected.stderr
 
 
 def test_accounts_are_changed_and_found_with_their_transfers(wallet: Stack) -> None:
@@ -107,8 +107,8 @@ def test_accounts_are_changed_and_found_with_their_transfers(wallet: Stack) -> N
     said(wallet, f"{pay} cup-1 --reference Coffee:1")
     changed = document(wallet, "accounts change guest --status frozen --owner shop-app")
     assert (changed["status"], changed["owner"]) == ("frozen", "shop-app")
-    refused = ewallet(wallet, "transfer guest till 1.00 USD")
-    assert "(from_account_not_open)" in refused.stderr
+    rejected = ewallet(wallet, "transfer guest till 1.00 USD")
+    assert "(from_account_not_open)" in rejected.stderr
     said(wallet, f"{pay} cup-2 --reference Coffee:2")
     listed = document(wallet, "accounts list --owner shop-app")
     assert [each["account_id"] for each in listed["accounts"]] == ["guest", "till"]
@@ -248,7 +248,7 @@ def test_the_terminal_tells_of_a_child_that_died_and_of_its_return(
 
 def test_second_instance_leaves_the_first_alone(wallet: Stack) -> None:
     second = Stack(wallet.data, EWALLET_PARTITIONS="2")
-    assert "or its nats-server runs on the data folder" in second.refuses_to_start()
+    assert "or its nats-server runs on the data folder" in second.rejects_to_start()
     assert said(wallet, "status")
 
 

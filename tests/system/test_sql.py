@@ -14,9 +14,9 @@ from typing import Any, Final
 import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from ewallet_client import AsyncWalletClient
-from tests.system.bank import WAYS
+from tests.system.bank import PROTOCOLS
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet
 from tests.system.embedded_stack import Stack
 
@@ -81,7 +81,7 @@ def alike(rows: Rows, fields: Sequence[str]) -> list[list[Any]]:
 
 
 async def live(client: AsyncWalletClient) -> None:
-    """Make transfers of every kind: within and between partitions, and refused ones."""
+    """Make transfers of every kind: within and between partitions, and rejected ones."""
     slots = SlotMap(2)
     names = [f"sql-{number}" for number in range(40)]
     near, far = ([name for name in names if slots.partition_of(name) == each] for each in (0, 1))
@@ -91,21 +91,21 @@ async def live(client: AsyncWalletClient) -> None:
         await client.open_account(account_id, "BHD", "20.000")
     for account_id in closed:
         await client.change_account(account_id, status="closed", overdraft_limit="7.125")
-    for way in WAYS:
+    for protocol in PROTOCOLS:
         transfers = [
             {
                 "from_account_id": payer,
                 "to_account_id": payee,
                 "amount": amount,
                 "currency": "BHD",
-                "transaction_id": f"{way}-{payee}-{amount[0]}",
-                "reference": way,
+                "transaction_id": f"{protocol}-{payee}-{amount[0]}",
+                "reference": protocol,
             }
             for payer, payee, amount in product(accounts, (*accounts, *closed), ("1.005", "99.0"))
             if payer != payee
         ]
-        outcomes = [each async for each in client.transfer_many(transfers, coordination=way)]
-        assert {each["status"] for each in outcomes} == {"completed", "refused"}
+        outcomes = [each async for each in client.transfer_batch(transfers, coordination=protocol)]
+        assert {each["status"] for each in outcomes} == {"completed", "rejected"}
 
 
 async def told_by_api(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:

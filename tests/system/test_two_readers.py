@@ -15,7 +15,7 @@ from tests.system.second_reader import second_reader
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
-MANY_QUESTIONS = 10 * (
+MANY_QUERIES = 10 * (
     AccountQuery("a"),
     AccountQuery("a", min_sequence=1),
     TransferQuery("a", "t0"),
@@ -31,5 +31,5 @@ async def test_questions_to_a_frozen_reader_are_answered_by_the_other_one(stack:
             readers = Readers(broker)
             stack.kill("reader", signal.SIGSTOP)
             async with asyncio.timeout(STALL_S_MAX):
-                answers = await asyncio.gather(*(readers.ask(0, each) for each in MANY_QUESTIONS))
-    assert not any(isinstance(answer, NotFound) for answer in answers)
+                responses = await asyncio.gather(*(readers.ask(0, each) for each in MANY_QUERIES))
+    assert not any(isinstance(response, NotFound) for response in responses)

@@ -1,4 +1,4 @@
-"""One party's writer on a memory broker, and the events of its journal."""
+"""One partition's writer on a memory broker, and the events of its journal."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -6,8 +6,6 @@ from contextlib import asynccontextmanager, contextmanager
 from itertools import count
 from pathlib import Path
 
-from broker.memory.broker import MemoryBroker, MemoryServer
-from broker.witness import Witness
 from contracts.chain import Chained, follow, genesis
 from contracts.messages.commands import Command, OpenAccount, Transfer
 from contracts.messages.events import (
@@ -16,7 +14,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import COMMAND_FRAME, STEP_FRAME, CommandFrame, EventFrame, StepFrame
 from contracts.messages.steps import StepMessage, TakeStep
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     command_subject,
     journal_stream,
@@ -24,24 +22,26 @@ from contracts.subjects import (
     queue_stream,
     step_subject,
 )
-from history.party import PartyHistory
-from runtime.settings import SNAPSHOT_EVENTS_DEFAULT
+from infra.broker.high_water_mark import HighWaterMarkFile
+from infra.broker.memory.broker import MemoryBroker, MemoryServer
+from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
+from infra.storage.partition_store import PartitionStore
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.leadership.mandate import Mandate
+from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock
+from writer.service.group_commit import GroupCommit
 from writer.service.leader import Leader
-from writer.service.party import PartyWriter
-from writer.service.shared import PartyContext, Shared
+from writer.service.partition_writer import PartitionWriter
+from writer.service.shared import PartitionContext, Shared
 from writer.service.snapshots import Snapshots
 from writer.service.steps import StepSender
-from writer.service.turns import Turns
 
 DEADLINE_S = 60.0
 _KEY = b"k" * FINGERPRINT_KEY_BYTES
 OPENINGS: list[Command] = [OpenAccount("a", "USD", 100), OpenAccount("b", "USD", 0)]
 
 
-class LoneMandate(Mandate):
+class LoneLeadership(Leadership):
     """The mandate of a writer without a standby: after a fault it is granted again at once."""
 
     def resign(self) -> None:
@@ -59,7 +59,7 @@ class World:
         self.server.add_stream(journal_stream(0), journal_subject(0))
         self.server.add_stream(queue_stream(0), command_subject(0), step_subject(0))
         self.client = self.server.connect()
-        self.party: PartyWriter | None = None
+        self.partition: PartitionWriter | None = None
         """The writer that was started last."""
         self.steps: StepSender | None = None
         """The step sender of its process."""
@@ -67,7 +67,7 @@ class World:
         """Whether authentication is on for writers that are started from now on."""
         self._folder = folder
         self._requests = count(1)
-        self.mandates: dict[str, Mandate] = {}
+        self.leaderships: dict[str, Leadership] = {}
         """Mandates by the writer's name."""
 
     @asynccontextmanager
@@ -76,18 +76,18 @@ class World:
         name: str = "w",
         connection: MemoryBroker | None = None,
         snapshot_events: int = SNAPSHOT_EVENTS_DEFAULT,
-        kind: type[Mandate] = Mandate,
+        kind: type[Leadership] = Leadership,
     ) -> AsyncIterator[asyncio.Task[None]]:
         """Run a writer with a mandate, and yield its task."""
-        mandate = self.mandates[name] = kind(lambda: None)
-        mandate.grant()
-        with self._witness(name) as witness:
+        leadership = self.leaderships[name] = kind(lambda: None)
+        leadership.grant()
+        with self._high_water_mark(name) as high_water_mark:
             broker = connection or self.server.connect()
             steps = self.steps = StepSender(broker, f"{name}-steps")
             snapshots = Snapshots(
                 broker,
                 0,
-                PartyHistory(self.folder_of(name)),
+                PartitionStore(self.folder_of(name)),
                 due_events=snapshot_events,
                 reading=asyncio.Lock(),
             )
@@ -96,12 +96,14 @@ class World:
                 broker,
                 self.slots,
                 steps,
-                Turns(),
+                GroupCommit(),
                 Clock(),
                 lambda: _KEY,
                 self.needs_callers,
             )
-            writer = self.party = PartyWriter(PartyContext(shared, 0, mandate, witness, snapshots))
+            writer = self.partition = PartitionWriter(
+                PartitionContext(shared, 0, leadership, high_water_mark, snapshots)
+            )
             task = asyncio.create_task(writer.run())
             sending = asyncio.create_task(steps.run())
             is_leading = asyncio.create_task(writer.is_leading.wait())
@@ -113,13 +115,13 @@ class World:
 
     async def take_back(self, name: str) -> None:
         """Withdraw a writer's mandate, and return when the writer has stopped leading."""
-        self.mandates[name].withdraw()
+        self.leaderships[name].withdraw()
         await self.until_free(name)
 
     async def until_free(self, name: str) -> None:
         """Return when a writer has no frame in flight."""
         async with asyncio.timeout(DEADLINE_S):
-            while self.mandates[name].is_used:  # noqa: ASYNC110  # no event tells it
+            while self.leaderships[name].is_used:  # noqa: ASYNC110  # no event tells it
                 await asyncio.sleep(0)
 
     def folder_of(self, name: str) -> Path:
@@ -127,17 +129,17 @@ class World:
         return self._folder / name
 
     @contextmanager
-    def _witness(self, name: str) -> Iterator[Witness]:
-        witness = Witness(self._folder / f"{name}.witness")
-        yield witness
-        witness.close()
+    def _high_water_mark(self, name: str) -> Iterator[HighWaterMarkFile]:
+        high_water_mark = HighWaterMarkFile(self._folder / f"{name}.witness")
+        yield high_water_mark
+        high_water_mark.close()
 
     @property
     def leader(self) -> Leader:
         """The leader in the writer that was started last."""
-        assert self.party is not None
-        assert self.party.leader is not None
-        return self.party.leader
+        assert self.partition is not None
+        assert self.partition.leader is not None
+        return self.partition.leader
 
     async def send(self, *commands: Command) -> None:
         frame = CommandFrame("proxy", next(self._requests) * 1_000, list(commands))

@@ -9,31 +9,31 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from broker.memory.broker import MemoryBroker, MemoryServer
-from broker.port import BrokerFault
-from broker.slot_map import provide_slot_map
 from contracts.messages.commands import Command, OpenAccount
 from contracts.messages.events import EpochOpened, Event
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame, decode_event_frame
-from contracts.parties import parties
-from contracts.partitioning import SlotMap
+from contracts.partitions import all_partitions
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     LEASES_STREAM,
     command_subject,
     journal_stream,
 )
-from runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
+from infra.broker.memory.broker import MemoryBroker, MemoryServer
+from infra.broker.port import BrokerError
+from infra.broker.slot_map import provide_slot_map
+from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from writer.bootstrap import Writers, make_writers
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 
 DEADLINE_S = 60.0
 PARTITIONS = 3
-ALL = parties(PARTITIONS)
+ALL = all_partitions(PARTITIONS)
 
 
 async def faulty(*_arguments: object) -> None:
     """Stand for a method of a connection that always fails."""
-    raise BrokerFault("not to be had here")
+    raise BrokerError("not to be had here")
 
 
 async def never(*_arguments: object) -> Any:
@@ -54,11 +54,11 @@ class Wallet:
         self._slots = SlotMap(PARTITIONS)
         self._numbers = count(1)
         self._folder = folder
-        self._chance = Random(7)
+        self._rng = Random(7)
 
     @asynccontextmanager
     async def writer(self, name: str) -> AsyncIterator[Writers]:
-        """Run a writer of all parties."""
+        """Run a writer of all partitions."""
         connection = self.connections[name] = self.server.connect()
         await connection.provide_streams(PARTITIONS)
         await provide_slot_map(connection, self._slots)
@@ -75,7 +75,7 @@ class Wallet:
                 name,
                 stack,
                 led=ALL,
-                fresh_key=lambda: self._chance.randbytes(FINGERPRINT_KEY_BYTES),
+                fresh_key=lambda: self._rng.randbytes(FINGERPRINT_KEY_BYTES),
             )
             tasks = [asyncio.create_task(work) for work in writers.works()]
             self.running[name] = writers
@@ -98,17 +98,17 @@ class Wallet:
         frame = CommandFrame("proxy", next(self._numbers), [command])
         await self.client.publish(command_subject(partition), COMMAND_FRAME.encode(frame))
 
-    def events(self, party: int) -> list[Event]:
-        """Return the events in a party's journal."""
-        stored = self.server.streams[journal_stream(party)].messages
+    def events(self, partition: int) -> list[Event]:
+        """Return the events in a partition's journal."""
+        stored = self.server.streams[journal_stream(partition)].messages
         return [event for message in stored for event in decode_event_frame(message.data).events]
 
     def epochs(self) -> dict[int, int]:
-        """Return the present epoch of each party that has a leader."""
+        """Return the present epoch of each partition that has a leader."""
         return {
-            writer.party: writer.leader.epoch
+            writer.partition: writer.leader.epoch
             for writers in self.running.values()
-            for writer in writers.parties
+            for writer in writers.all_partitions
             if writer.leader is not None
         }
 
@@ -119,7 +119,7 @@ class Wallet:
 
     def epochs_of(self, name: str) -> int:
         """Return how many epochs a writer has opened."""
-        events = [event for party in ALL for event in self.events(party)]
+        events = [event for partition in ALL for event in self.events(partition)]
         return sum(isinstance(event, EpochOpened) and event.writer_id == name for event in events)
 
     def lose_leases(self) -> None:
@@ -132,10 +132,10 @@ class Wallet:
             connection.mend()
 
     def load(self) -> Counter[str]:
-        """Return how many parties each writer leads."""
+        """Return how many partitions each writer leads."""
         led = Counter(dict.fromkeys(self.running, 0))
         for name, writers in self.running.items():
-            led[name] += sum(writer.is_leading.is_set() for writer in writers.parties)
+            led[name] += sum(writer.is_leading.is_set() for writer in writers.all_partitions)
         return led
 
     async def until(self, holds: Callable[[], bool]) -> None:
@@ -145,7 +145,7 @@ class Wallet:
                 await asyncio.sleep(0.005)
 
     async def until_even(self) -> None:
-        """Return when each party has one leader, and the loads differ by one at most."""
+        """Return when each partition has one leader, and the loads differ by one at most."""
 
         def is_even() -> bool:
             load = self.load().values()

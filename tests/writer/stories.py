@@ -25,19 +25,19 @@ from contracts.messages.commands import (
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     EpochOpened,
     Event,
     TransferAwaited,
     TransferCompleted,
+    TransferDeduplicated,
     TransferForbidden,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.partition import Partition
 from writer.core.rules import Blocked
@@ -53,7 +53,7 @@ def outcome(event: Event) -> str:
             return "not_your_account"
         case TransferAwaited():
             return "awaited"
-        case AccountOpenRepeated() | TransferRepeated():
+        case AccountOpenDeduplicated() | TransferDeduplicated():
             return f"repeated@{event.first_sequence}"
         case AccountOpenRejected() | AccountChangeRejected() | TransferRejected():
             return event.reason.name.lower()

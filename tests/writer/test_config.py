@@ -1,10 +1,10 @@
-"""The writer's settings. Wrong values are refused with a sentence."""
+"""The writer's settings. Wrong values are rejected with a sentence."""
 
 import pytest
 
-from broker.archive import PART_BYTES
-from runtime.process import Unfit
-from runtime.settings import SNAPSHOT_EVENTS_DEFAULT
+from infra.broker.archive import PART_BYTES
+from infra.runtime.process import FatalError
+from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from writer.config import read_writer_settings
 
 LEAST = {"EWALLET_PARTITIONS": "1"}
@@ -19,19 +19,21 @@ def test_when_snapshots_are_due_can_be_set() -> None:
 def test_a_writer_has_a_name_that_can_be_a_files() -> None:
     assert read_writer_settings(LEAST).name == "writer"
     assert read_writer_settings(LEAST | {"EWALLET_WRITER_NAME": "w-2"}).name == "w-2"
-    with pytest.raises(Unfit, match="EWALLET_WRITER_NAME must match"):
+    with pytest.raises(FatalError, match="EWALLET_WRITER_NAME must match"):
         read_writer_settings(LEAST | {"EWALLET_WRITER_NAME": "../x"})
 
 
 @pytest.mark.parametrize("value", ["0", "-1", "1.5", "many", "1_0", "9999999999999"])
 def test_a_bad_value_is_refused_by_its_name(value: str) -> None:
-    with pytest.raises(Unfit, match="EWALLET_SNAPSHOT_EVENTS must be a whole number from 1 to"):
+    with pytest.raises(
+        FatalError, match="EWALLET_SNAPSHOT_EVENTS must be a whole number from 1 to"
+    ):
         read_writer_settings(LEAST | {"EWALLET_SNAPSHOT_EVENTS": value})
 
 
 @pytest.mark.parametrize("replicas", ["0", "6", "three"])
 def test_replicas_are_one_to_five(replicas: str) -> None:
-    with pytest.raises(Unfit, match="EWALLET_REPLICAS must be a whole number from 1 to 5"):
+    with pytest.raises(FatalError, match="EWALLET_REPLICAS must be a whole number from 1 to 5"):
         read_writer_settings(LEAST | {"EWALLET_REPLICAS": replicas})
 
 
@@ -48,5 +50,5 @@ def test_what_nats_keeps_of_a_journal_can_be_chosen_by_size_or_by_days() -> None
     assert archive is not None
     assert (archive.keep_bytes, archive.keep_days) == (2 * PART_BYTES, 90)
     for size in ("10", "0GB", "10 GB", "-1GB"):
-        with pytest.raises(Unfit, match="a size such as 10GB, or days"):
+        with pytest.raises(FatalError, match="a size such as 10GB, or days"):
             read_writer_settings(chosen | {"EWALLET_JOURNAL_KEEP": size})

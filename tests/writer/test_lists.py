@@ -11,14 +11,14 @@ from contracts.messages.events import (
     AccountOpened,
     StepTaken,
     TransferCompleted,
+    TransferDeduplicated,
     TransferForbidden,
-    TransferRepeated,
     TransferStarted,
 )
-from contracts.messages.frames import TRANSFER_LIST
+from contracts.messages.frames import TRANSFER_BATCH
 from contracts.messages.steps import TakeStep
 from contracts.subjects import command_subject, journal_stream
-from tests.transfer_lists import list_of
+from tests.transfer_lists import batch_frame_of
 from tests.writer.one_party import OPENINGS, World, transfer
 
 pytestmark = pytest.mark.virtual_time
@@ -29,20 +29,20 @@ def world(tmp_path: Path) -> World:
     return World(tmp_path)
 
 
-async def send_list(world: World, transfers: Sequence[Transfer], first_number: int) -> None:
-    data = TRANSFER_LIST.encode(list_of(transfers, first_number))
+async def send_batch(world: World, transfers: Sequence[Transfer], first_number: int) -> None:
+    data = TRANSFER_BATCH.encode(batch_frame_of(transfers, first_number))
     await world.client.publish(command_subject(0), data)
 
 
 async def test_a_restarted_writer_continues_after_the_last_list(world: World) -> None:
     async with world.writer():
         await world.send(*OPENINGS)
-        await send_list(world, [transfer(f"t{number}") for number in range(90)], 1)
+        await send_batch(world, [transfer(f"t{number}") for number in range(90)], 1)
         await world.until(TransferCompleted, 90)
     async with world.writer():
-        await send_list(world, [transfer("t5"), transfer("new")], 100)
+        await send_batch(world, [transfer("t5"), transfer("new")], 100)
         await world.until(TransferCompleted, 91)
-    assert sum(isinstance(event, TransferRepeated) for event in world.events()) == 1
+    assert sum(isinstance(event, TransferDeduplicated) for event in world.events()) == 1
 
 
 async def test_a_single_transfer_waits_for_one_list_at_most(world: World) -> None:
@@ -50,7 +50,7 @@ async def test_a_single_transfer_waits_for_one_list_at_most(world: World) -> Non
         await world.send(*OPENINGS)
         await world.until(AccountOpened, len(OPENINGS))
     for number, name in enumerate(("first", "second", "third"), 1):
-        await send_list(world, [transfer(name)], number)
+        await send_batch(world, [transfer(name)], number)
     await world.send(transfer("single"))
     async with world.writer():
         await world.until(TransferCompleted, 4)
@@ -74,7 +74,7 @@ async def test_a_strangers_list_stores_no_content_and_does_not_hold_up_others(wo
     async with world.writer():
         await world.send(*OPENINGS)
         await world.until(AccountOpened, len(OPENINGS))
-    await send_list(world, forbidden, 10_000)
+    await send_batch(world, forbidden, 10_000)
     await world.send(transfer("single"))
     async with world.writer():
         await world.until(TransferForbidden, len(forbidden))
@@ -89,13 +89,13 @@ async def test_ids_of_a_list_are_used_for_ever(world: World) -> None:
     transfers = [transfer(f"t{number}") for number in range(90)]
     async with world.writer(snapshot_events=1):
         await world.send(*OPENINGS)
-        await send_list(world, transfers, 1)
+        await send_batch(world, transfers, 1)
         await world.until(TransferCompleted, 90)
-        await send_list(world, transfers, 100)
-        await world.until(TransferRepeated, 90)
+        await send_batch(world, transfers, 100)
+        await world.until(TransferDeduplicated, 90)
     async with world.writer():
         await world.send(*transfers)
-        await world.until(TransferRepeated, 180)
+        await world.until(TransferDeduplicated, 180)
 
 
 async def test_only_the_transfers_of_locked_accounts_wait(world: World) -> None:
@@ -109,14 +109,14 @@ async def test_only_the_transfers_of_locked_accounts_wait(world: World) -> None:
         await world.step(lock)
         await world.until(StepTaken, 1)
         waiting = Transfer("a", "c", 1, "USD", "waiting")
-        await send_list(world, [waiting, *(transfer(f"t{n}") for n in range(600))], 1)
+        await send_batch(world, [waiting, *(transfer(f"t{n}") for n in range(600))], 1)
         await world.until(TransferCompleted, 600)
         await world.step(unlock)
         await world.until(TransferCompleted, 601)
     async with world.writer():
-        await send_list(world, [transfer("last")], 1_000)
+        await send_batch(world, [transfer("last")], 1_000)
         await world.until(TransferCompleted, 602)
-    assert not any(isinstance(event, TransferRepeated) for event in world.events())
+    assert not any(isinstance(event, TransferDeduplicated) for event in world.events())
 
 
 async def test_a_transfer_to_another_partition_is_started_though_it_stands_in_a_list(
@@ -128,5 +128,5 @@ async def test_a_transfer_to_another_partition_is_started_though_it_stands_in_a_
     there = next(name for name in "abcdefgh" if world.slots.partition_of(name) == 1)
     async with world.writer():
         await world.send(OpenAccount(here, "USD", 100))
-        await send_list(world, [Transfer(here, there, 1, "USD", "t1")], 1)
+        await send_batch(world, [Transfer(here, there, 1, "USD", "t1")], 1)
         await world.until(TransferStarted, 1)

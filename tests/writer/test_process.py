@@ -1,4 +1,4 @@
-"""The writer as a process: it refuses unfit NATS servers, and waits for those that start."""
+"""The writer as a process: it rejects unfit NATS servers, and waits for those that start."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.embedded.listening import free_loopback_ports
+from ewallet.embedded.ports import free_loopback_ports
 from tests.nats_cluster import SERVERS, NatsCluster
 
 pytestmark = pytest.mark.server

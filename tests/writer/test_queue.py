@@ -4,11 +4,11 @@ import logging
 
 import pytest
 
-from broker.port import StoredMessage
-from contracts.messages.commands import Caller, ClosePast, Command, OpenAccount, Transfer
-from contracts.messages.frames import COMMAND_FRAME, TRANSFER_LIST, CommandFrame
+from contracts.messages.commands import Caller, CloseTimestamp, Command, OpenAccount, Transfer
+from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.subjects import command_subject
-from tests.transfer_lists import list_of
+from infra.broker.port import StoredMessage
+from tests.transfer_lists import batch_frame_of
 from writer.service.queue import OncePerSecond, queued_frames
 
 ANN = Caller("ann", may_debit_any=False)
@@ -25,7 +25,7 @@ def test_no_byte_of_a_frame_can_stop_a_writer() -> None:
     transfers = [Transfer("a", "b", 1, "USD", "t1", reference="é")]
     frames = (
         COMMAND_FRAME.encode(CommandFrame("proxy", 1, [*transfers])),
-        TRANSFER_LIST.encode(list_of(transfers)),
+        TRANSFER_BATCH.encode(batch_frame_of(transfers)),
     )
     for data in frames:
         for at in range(len(data)):
@@ -41,7 +41,7 @@ def test_no_byte_of_a_frame_can_stop_a_writer() -> None:
         (Transfer("a", "b", 1, "USD", "t1", caller=ANN), 1),
         (OpenAccount("a", "USD", 0), 0),
         (OpenAccount("a", "USD", 0, caller=ANN), 1),
-        (ClosePast("a"), 1),
+        (CloseTimestamp("a"), 1),
     ],
 )
 def test_with_authentication_only_clients_commands_with_a_caller_count(
@@ -55,7 +55,7 @@ def test_with_authentication_only_clients_commands_with_a_caller_count(
 
 def test_a_list_counts_like_its_transfers() -> None:
     def counts(*transfers: Transfer, needs_callers: bool = False) -> bool:
-        data = TRANSFER_LIST.encode(list_of(transfers))
+        data = TRANSFER_BATCH.encode(batch_frame_of(transfers))
         message = StoredMessage(1, 1, command_subject(0), data)
         return bool(list(queued_frames(0, [message], needs_callers=needs_callers)))
 
@@ -68,7 +68,7 @@ def test_a_list_counts_like_its_transfers() -> None:
 @pytest.mark.parametrize("strange", ["t\0", "\0", "é" * 64, "t 1", "t\n"])
 def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -> None:
     """Two such ids may have the same fingerprint. Then one of two debits would have no credit."""
-    alone: list[Command] = [OpenAccount(strange, "USD", 0), ClosePast(strange)]
+    alone: list[Command] = [OpenAccount(strange, "USD", 0), CloseTimestamp(strange)]
     transfers = [
         Transfer(strange, "b", 1, "USD", "t"),
         Transfer("a", strange, 1, "USD", "t"),
@@ -77,8 +77,8 @@ def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -
     frames = [COMMAND_FRAME.encode(CommandFrame("p", 1, [each])) for each in (*alone, *transfers)]
     # In a list, a space is between two accounts.
     listed = [each for each in transfers if strange != "t 1" or each.transaction_id == strange]
-    frames += [TRANSFER_LIST.encode(list_of([each])) for each in listed]
-    frames.append(COMMAND_FRAME.encode(CommandFrame(strange, 1, [ClosePast("a")])))
+    frames += [TRANSFER_BATCH.encode(batch_frame_of([each])) for each in listed]
+    frames.append(COMMAND_FRAME.encode(CommandFrame(strange, 1, [CloseTimestamp("a")])))
     for data in frames:
         assert not list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), data)]))
 

@@ -11,22 +11,22 @@ import msgspec
 import numpy as np
 import pytest
 
-from broker.verifier import BrokenChainError
 from contracts.chain import Tip
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
     AccountOpened,
     EpochOpened,
     TransferCompleted,
-    TransferRepeated,
+    TransferDeduplicated,
 )
 from contracts.subjects import journal_stream, journal_subject
-from history import party
-from history.party import PartyHistory
-from runtime.journal_check import JournalInDoubt
+from infra.broker.verifier import BrokenChainError
+from infra.runtime.journal_check import JournalMismatchError
+from infra.storage import partition_store
+from infra.storage.partition_store import PartitionStore
 from simulation.audit.states import state_of
-from tests.broker.test_verifier import with_forged_epoch
-from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneMandate, World, transfer
+from tests.infra.broker.test_verifier import with_forged_epoch
+from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
 from writer.core.machine import Machine
 
 pytestmark = pytest.mark.virtual_time
@@ -42,9 +42,9 @@ def world(tmp_path: Path) -> World:
 
 async def snapshot_at(world: World, sequence: int) -> None:
     """Return once the newest writer has written a snapshot at a sequence or later."""
-    assert world.party is not None
+    assert world.partition is not None
     async with asyncio.timeout(DEADLINE_S):
-        while world.party.snapshots.written_sequence < sequence:  # noqa: ASYNC110  # only this test waits for it
+        while world.partition.snapshots.written_sequence < sequence:  # noqa: ASYNC110  # only this test waits for it
             await asyncio.sleep(0.001)
 
 
@@ -96,7 +96,7 @@ async def test_recovery_from_snapshot_and_tail_equals_a_full_replay(
         assert min(taken.sequences) > newest, "nothing before the snapshot was read"
         assert state_of(live(world)) == state_of(replayed(world))
         await world.send(*(transfer(f"t{number}") for number in (*range(20), 30)))
-        await world.until(TransferRepeated, 1 + 21)
+        await world.until(TransferDeduplicated, 1 + 21)
     assert sum(isinstance(event, TransferCompleted) for event in world.events()) == 21
 
 
@@ -128,13 +128,13 @@ async def test_a_standby_has_snapshots_and_ids_of_its_own(
 ) -> None:
     async with world.writer("standby", snapshot_events=1):
         await world.take_back("standby")
-        standby = world.party
+        standby = world.partition
         await worked(world, 10)
-        world.party = standby
+        world.partition = standby
         await snapshot_at(world, len(world.events()))
-        world.mandates["standby"].grant()
+        world.leaderships["standby"].grant()
         await world.send(transfer("t0"), transfer("t9"))
-        await world.until(TransferRepeated, 2)
+        await world.until(TransferDeduplicated, 2)
         await snapshot_at(world, len(world.events()))
     taken = Taken(monkeypatch)
     async with world.writer("standby"):
@@ -168,7 +168,7 @@ async def test_without_an_intact_file_the_whole_journal_is_read(
         assert min(taken.sequences) == 1
         assert ("is not used" in caplog.text) == (damage is not Path.unlink or pattern == "ids-*")
         await world.send(*(transfer(f"t{number}") for number in range(3)))
-        await world.until(TransferRepeated, 3)
+        await world.until(TransferDeduplicated, 3)
         await snapshot_at(world, len(world.events()))
     assert sum(isinstance(event, TransferCompleted) for event in world.events()) == 3
 
@@ -178,7 +178,7 @@ async def test_a_snapshot_with_wrong_balances_is_not_used(
 ) -> None:
     """No damage does that, but a bug of an older version may have."""
     await worked(world, 3)
-    files = PartyHistory(world.folder_of("w"))
+    files = PartitionStore(world.folder_of("w"))
     chunks = files.load()
     assert chunks is not None
     *others, rows = chunks
@@ -192,7 +192,7 @@ async def test_a_snapshot_with_wrong_balances_is_not_used(
 
 async def test_ids_that_are_damaged_while_a_writer_leads_are_made_again(world: World) -> None:
     """It must not decide before it knows them again."""
-    async with world.writer(snapshot_events=1, kind=LoneMandate):
+    async with world.writer(snapshot_events=1, kind=LoneLeadership):
         await world.send(*OPENINGS, *(transfer(f"t{number}") for number in range(90)))
         await world.until(TransferCompleted, 90)
         await snapshot_at(world, len(world.events()))
@@ -201,7 +201,7 @@ async def test_ids_that_are_damaged_while_a_writer_leads_are_made_again(world: W
             file.write(bytes(run.stat().st_size))
         await world.send(transfer("t7"), transfer("new"))
         await world.until(TransferCompleted, 91)
-        await world.until(TransferRepeated, 1)
+        await world.until(TransferDeduplicated, 1)
     assert sum(isinstance(event, EpochOpened) for event in world.events()) == 2
 
 
@@ -210,19 +210,19 @@ async def test_a_standby_makes_damaged_ids_again_before_it_leads(
 ) -> None:
     async with world.writer("standby", snapshot_events=1):
         await world.take_back("standby")
-        standby = world.party
+        standby = world.partition
         await worked(world, 3)
-        world.party = standby
+        world.partition = standby
         await snapshot_at(world, len(world.events()))
         for run in world.folder_of("standby").glob("ids-*"):
             exchanged(run)
         await worked(world, 20)  # so many that the damaged ones are merged
-        world.party = standby
+        world.partition = standby
         await snapshot_at(world, len(world.events()))
         assert "rebuilding after Damaged" in caplog.text
-        world.mandates["standby"].grant()
+        world.leaderships["standby"].grant()
         await world.send(transfer("t0"), transfer("t19"))
-        await world.until(TransferRepeated, 3 + 2)
+        await world.until(TransferDeduplicated, 3 + 2)
     assert caplog.text.count("rebuilding") == 1
 
 
@@ -234,7 +234,7 @@ async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_witness_is_da
     cut_short = len(world.events())
     next(world.folder_of("w").parent.glob("w.witness")).write_bytes(b"damaged")
     async with world.writer() as task:
-        with pytest.raises(JournalInDoubt, match=r"its history in .*w shows"):
+        with pytest.raises(JournalMismatchError, match=r"its history in .*w shows"):
             await task
     assert len(world.events()) == cut_short
 
@@ -266,8 +266,8 @@ async def test_snapshots_are_due_by_the_count_of_events_and_frames(world: World)
         await snapshot_at(world, 5)  # 5 events, and 3 frames that cost 15
         await world.send(*(transfer(f"t{number}") for number in range(2, 16)))
         await world.until(TransferCompleted, 16)
-        assert world.party is not None
-        assert world.party.snapshots.written_sequence == 5
+        assert world.partition is not None
+        assert world.partition.snapshots.written_sequence == 5
         await world.send(transfer("t16"))
         await snapshot_at(world, 20)
 
@@ -280,8 +280,8 @@ async def test_snapshots_are_rarer_the_more_accounts_they_hold(world: World) -> 
             await world.send(Transfer("a1", "a2", 1, "USD", f"t{number}"))
             await world.until(TransferCompleted, number)
         await snapshot_at(world, 401 + 17)  # 17 events in as many frames count as 102
-        assert world.party is not None
-        assert world.party.snapshots.written_sequence == 401 + 17
+        assert world.partition is not None
+        assert world.partition.snapshots.written_sequence == 401 + 17
 
 
 async def test_a_disk_that_takes_nothing_does_not_stop_the_writer(
@@ -294,17 +294,17 @@ async def test_a_disk_that_takes_nothing_does_not_stop_the_writer(
 
     async with world.writer(snapshot_events=1):
         with monkeypatch.context() as disk:
-            disk.setattr(party, "write_file", full)
+            disk.setattr(partition_store, "write_file", full)
             await world.send(*OPENINGS, transfer("t1"))
             await world.until(TransferCompleted, 1)
             await world.send(transfer("t1"))
-            await world.until(TransferRepeated, 1)
+            await world.until(TransferDeduplicated, 1)
         assert "No space left on device" in caplog.text
         await world.send(transfer("t2"))
         await world.until(TransferCompleted, 2)
         await snapshot_at(world, len(world.events()))
         await world.send(transfer("t1"), transfer("t2"))
-        await world.until(TransferRepeated, 3)
+        await world.until(TransferDeduplicated, 3)
     assert sum(isinstance(event, EpochOpened) for event in world.events()) == 1
 
 

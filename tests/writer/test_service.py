@@ -14,7 +14,7 @@ from contracts.messages.events import (
     AccountOpened,
     EpochOpened,
     TransferCompleted,
-    TransferRepeated,
+    TransferDeduplicated,
 )
 from contracts.subjects import (
     command_subject,
@@ -22,8 +22,8 @@ from contracts.subjects import (
     journal_subject,
     queue_stream,
 )
-from runtime.process import Unfit
-from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneMandate, World, transfer
+from infra.runtime.process import FatalError
+from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
 from writer.core.machine import Machine
 from writer.service import standby
 from writer.service.snapshots import Snapshots
@@ -67,7 +67,7 @@ async def test_a_new_writer_goes_on_where_the_last_one_stopped(world: World) -> 
     await world.send(transfer("t1"), transfer("t2"))
     async with world.writer("second"):
         await world.until(TransferCompleted, 2)
-    assert sum(isinstance(event, TransferRepeated) for event in world.events()) == 1
+    assert sum(isinstance(event, TransferDeduplicated) for event in world.events()) == 1
     assert [frame.epoch for frame in world.frames()] == [1, 1, 2, 2]
 
 
@@ -106,7 +106,7 @@ async def test_a_queue_that_vanished_is_made_again_and_costs_one_epoch(world: Wo
 
 
 async def test_a_foreign_append_makes_the_writer_rebuild_and_lose_nothing(world: World) -> None:
-    async with world.writer(kind=LoneMandate) as run:
+    async with world.writer(kind=LoneLeadership) as run:
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
         await world.client.publish(journal_subject(0), b"no frame at all")
@@ -118,7 +118,7 @@ async def test_a_foreign_append_makes_the_writer_rebuild_and_lose_nothing(world:
 
 async def test_a_writer_that_was_disconnected_rebuilds_and_loses_nothing(world: World) -> None:
     connection = world.server.connect()
-    async with world.writer("w", connection, kind=LoneMandate):
+    async with world.writer("w", connection, kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
         connection.cut()
@@ -139,8 +139,8 @@ async def test_a_deposed_writer_leads_again_only_with_a_new_mandate(world: World
             await world.send(transfer("t2"))
             await world.until(TransferCompleted, 2)
             assert world.frames()[-1].epoch == 2
-        assert not world.mandates["old"].granted.is_set()
-        world.mandates["old"].grant()
+        assert not world.leaderships["old"].granted.is_set()
+        world.leaderships["old"].grant()
         await world.send(transfer("t3"))
         await world.until(TransferCompleted, 3)
     assert [frame.epoch for frame in world.frames()][-1] == 3
@@ -173,7 +173,7 @@ async def test_the_machine_of_a_failed_leader_is_freed_before_another_one_is_mad
         return await restore(self, fresh)
 
     monkeypatch.setattr(Snapshots, "restore", noted)
-    async with world.writer("w", kind=LoneMandate):
+    async with world.writer("w", kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
         led.append(weakref.ref(world.leader.machine))
@@ -191,7 +191,7 @@ async def test_a_writer_that_handed_over_can_lead_again(world: World) -> None:
         async with world.writer("new"):
             await world.send(transfer("t2"))
             await world.until(TransferCompleted, 2)
-        world.mandates["old"].grant()
+        world.leaderships["old"].grant()
         await world.send(transfer("t1"), transfer("t3"))
         await world.until(TransferCompleted, 3)
 
@@ -203,7 +203,7 @@ async def test_a_journal_shorter_than_its_witness_is_refused_and_left_alone(worl
     world.server.lose_tail(journal_stream(0), 1)
     before = len(world.server.streams[journal_stream(0)].messages)
     async with world.writer("w") as run:
-        with pytest.raises(Unfit, match=r"up to sequence 4, .*Now it is gone"):
+        with pytest.raises(FatalError, match=r"up to sequence 4, .*Now it is gone"):
             await run
     assert len(world.server.streams[journal_stream(0)].messages) == before
 
@@ -236,7 +236,7 @@ async def test_a_journal_of_another_history_is_refused_and_left_alone(world: Wor
         await world.until(TransferCompleted, 2)
     before = len(world.server.streams[journal_stream(0)].messages)
     async with world.writer("w") as run:
-        with pytest.raises(Unfit, match="Now it is another one"):
+        with pytest.raises(FatalError, match="Now it is another one"):
             await run
     assert len(world.server.streams[journal_stream(0)].messages) == before
 
@@ -265,6 +265,6 @@ async def test_a_journal_whose_end_does_not_come_is_followed_again(
         return last + 1
 
     monkeypatch.setattr(connection, "last_sequence", longer)
-    async with asyncio.timeout(DEADLINE_S), world.writer("w", connection, kind=LoneMandate):
+    async with asyncio.timeout(DEADLINE_S), world.writer("w", connection, kind=LoneLeadership):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)

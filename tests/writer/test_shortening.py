@@ -9,18 +9,18 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from broker.archive import Archive
-from broker.archived import ArchivedJournals
-from broker.port import Broker, BrokerUnfit, JournalShortened, StoredMessage
-from broker.verifier import BrokenChainError
 from contracts.chain import Chained, follow, genesis, tip_after
 from contracts.messages.events import AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
-from history.checked_file import write_file
-from tests.broker.followed_journal import append, read, take
-from tests.broker.implementations import IMPLEMENTATIONS, Connect
-from writer.service.shortening import Shortening
+from infra.broker.archive import Archive
+from infra.broker.archived import ArchivedJournals
+from infra.broker.port import Broker, FatalBrokerError, JournalTruncatedError, StoredMessage
+from infra.broker.verifier import BrokenChainError
+from infra.storage.checked_file import write_file
+from tests.infra.broker.followed_journal import append, read, take
+from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
+from writer.service.archiver import Archiver
 
 
 def journal_of(sizes: Sequence[int]) -> list[bytes]:
@@ -95,10 +95,10 @@ async def test_a_shortened_journal_is_read_whole_by_those_who_have_the_archive(
     before = await read(broker, length)
     behind = await broker.follow(JOURNAL, after=before[2])
     faults = dict[str, str]()
-    shortening = Shortening(broker, archive, faults)
-    assert await shortening.shorten_if_due(0)
+    archiver = Archiver(broker, archive, faults)
+    assert await archiver.truncate_if_due(0)
     first_part = (await broker.extent(JOURNAL)).first
-    while await shortening.shorten_if_due(0):
+    while await archiver.truncate_if_due(0):
         pass
     extent = await broker.extent(JOURNAL)
     assert 1 < first_part < extent.first < extent.last == length
@@ -108,7 +108,7 @@ async def test_a_shortened_journal_is_read_whole_by_those_who_have_the_archive(
     for message in before:
         assert await broker.stored_message(JOURNAL, message.sequence) == message
     other = await connect()
-    with pytest.raises(JournalShortened, match="Let EWALLET_ARCHIVE name its two folders"):
+    with pytest.raises(JournalTruncatedError, match="Let EWALLET_ARCHIVE name its two folders"):
         await other.follow(JOURNAL, after=None)
     assert await other.stored_message(JOURNAL, length) == before[-1]
     await other.close()
@@ -122,7 +122,7 @@ async def test_a_journal_that_was_made_to_be_kept_whole_stays_whole(
     broker = await wallet(connect, None)
     await fill(broker)
     faults = dict[str, str]()
-    assert not await Shortening(broker, archive, faults).shorten_if_due(0)
+    assert not await Archiver(broker, archive, faults).truncate_if_due(0)
     assert "made without EWALLET_ARCHIVE" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == 1
     await broker.close()
@@ -137,8 +137,8 @@ async def test_messages_stay_in_nats_for_as_many_days_as_wanted(
     broker = await wallet(connect, archive)
     await fill(broker)
     kept = structs.replace(archive, keep_days=1)
-    assert not await Shortening(broker, kept, {}).shorten_if_due(0)
-    assert await Shortening(broker, archive, {}).shorten_if_due(0)
+    assert not await Archiver(broker, kept, {}).truncate_if_due(0)
+    assert await Archiver(broker, archive, {}).truncate_if_due(0)
     await broker.close()
 
 
@@ -149,9 +149,9 @@ async def test_two_writers_that_both_think_they_lead_shorten_a_journal_as_one_wo
     broker, other = await wallet(connect, archive), await wallet(connect, archive)
     length = await fill(broker)
     before = await read(broker, length)
-    writers = [Shortening(each, archive, {}) for each in (broker, other)]
+    writers = [Archiver(each, archive, {}) for each in (broker, other)]
     while (await broker.extent(JOURNAL)).byte_count > 2_100:
-        await asyncio.gather(*(writer.shorten_if_due(0) for writer in writers))
+        await asyncio.gather(*(writer.truncate_if_due(0) for writer in writers))
     assert await read(broker, length) == await read(other, length) == before
     await broker.close()
     await other.close()
@@ -166,8 +166,8 @@ async def test_a_deletion_that_the_death_of_nats_interrupted_is_completed(
     before = await read(broker, length)
     for folder in archive.folders:
         archive.store(folder, JOURNAL, before[:7])
-    await broker.shorten(JOURNAL, 3)
-    assert await Shortening(broker, archive, {}).shorten_if_due(0)
+    await broker.truncate(JOURNAL, 3)
+    assert await Archiver(broker, archive, {}).truncate_if_due(0)
     assert (await broker.extent(JOURNAL)).first > 7
     assert await read(broker, length) == before
     await broker.close()
@@ -180,28 +180,28 @@ async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
     broker, (folder, other) = await wallet(connect, archive), archive.folders
     await fill(broker)
     faults = dict[str, str]()
-    shortening = Shortening(broker, archive, faults)
+    archiver = Archiver(broker, archive, faults)
     away = folder.rename(folder.with_name("away"))
-    assert not await shortening.shorten_if_due(0)
+    assert not await archiver.truncate_if_due(0)
     assert "No such file" in faults[JOURNAL]
     away.rename(folder)
     (folder / JOURNAL).mkdir()
     (folder / JOURNAL / "1.new").symlink_to("/dev/full")
-    assert not await shortening.shorten_if_due(0)
+    assert not await archiver.truncate_if_due(0)
     assert f"{folder} can't be used (No space left" in faults[JOURNAL]
-    assert await shortening.shorten_if_due(0)
+    assert await archiver.truncate_if_due(0)
     assert not faults
     first = (await broker.extent(JOURNAL)).first
 
     away = folder.rename(folder.with_name("away"))
     folder.mkdir()  # as a disk that is not mounted
-    assert not await shortening.shorten_if_due(0)
+    assert not await archiver.truncate_if_due(0)
     assert "is missing. Mount its disk" in faults[JOURNAL]
     folder.rmdir()
     away.rename(folder)
     (folder / JOURNAL / "1").write_bytes((other / JOURNAL / "1").read_bytes()[:100])
     (other / JOURNAL / "1").unlink()
-    assert not await shortening.shorten_if_due(0)
+    assert not await archiver.truncate_if_due(0)
     assert "can't be read from any folder" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == first
     await broker.close()
@@ -216,7 +216,7 @@ async def test_a_journal_whose_hash_chain_is_broken_is_not_shortened(
     for frame in (*FRAMES[:3], *FRAMES[4:] * 40):
         length = await append(broker, frame, length)
     faults = dict[str, str]()
-    assert not await Shortening(broker, archive, faults).shorten_if_due(0)
+    assert not await Archiver(broker, archive, faults).truncate_if_due(0)
     assert (
         "Partition 0: the hash chain of the journal EVT_0 is broken at sequence 6"
         in faults[JOURNAL]
@@ -231,7 +231,7 @@ async def test_a_damaged_part_is_read_from_the_other_folder_and_written_again(
     broker = await wallet(connect, archive)
     length = await fill(broker)
     before = await read(broker, length)
-    while await Shortening(broker, archive, {}).shorten_if_due(0):
+    while await Archiver(broker, archive, {}).truncate_if_due(0):
         pass
     part, other, *_ = sorted((archive.folders[0] / JOURNAL).iterdir())
     content = part.read_bytes()
@@ -252,13 +252,13 @@ async def test_damage_to_one_copy_is_mended_before_anything_reads_it(
     broker = await wallet(connect, archive)
     await fill(broker)
     faults, months = dict[str, str](), count(0, 30 * 86_400_000)
-    shortening = Shortening(broker, archive, faults)
-    while await shortening.shorten_if_due(0):
+    archiver = Archiver(broker, archive, faults)
+    while await archiver.truncate_if_due(0):
         pass
 
     async def pass_a_month() -> None:
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(shortening.check(lambda: next(months)), timeout=61)
+            await asyncio.wait_for(archiver.check(lambda: next(months)), timeout=61)
 
     copies = [folder / JOURNAL / "1" for folder in archive.folders]
     content = copies[0].read_bytes()
@@ -293,7 +293,7 @@ def test_a_part_that_is_missing_in_both_folders_is_named(archive: Archive, lost:
     check_all(archive)
     for folder in archive.folders:
         (folder / JOURNAL / str(3 * lost + 1)).unlink()
-    with pytest.raises(BrokerUnfit, match=f"{JOURNAL}/{3 * lost + 1} can't be read"):
+    with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/{3 * lost + 1} can't be read"):
         check_all(archive)
 
 
@@ -321,14 +321,14 @@ async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
 ) -> None:
     broker, faults = await wallet(connect, archive), dict[str, str]()
     await fill(broker)
-    shortening = Shortening(broker, archive, faults)
-    assert await shortening.shorten_if_due(0)
+    archiver = Archiver(broker, archive, faults)
+    assert await archiver.truncate_if_due(0)
     *part, last = archive.messages(JOURNAL, 1)
     for folder in archive.folders:
         (folder / JOURNAL / "1").unlink()
         archive.store(folder, JOURNAL, [*part, changed(last)])
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(shortening.check(lambda: 0), timeout=61)
+        await asyncio.wait_for(archiver.check(lambda: 0), timeout=61)
     assert f"message {last.sequence} differs between the archive and NATS" in "".join(faults)
     await broker.close()
 
@@ -345,7 +345,7 @@ def test_a_part_of_another_journal_counts_as_damaged(archive: Archive, other: st
     assert first.read_bytes() == second.read_bytes()
     first.write_bytes(foreign)
     second.unlink()
-    with pytest.raises(BrokerUnfit, match=r"Partition 0: .* from stream sequence 1 on"):
+    with pytest.raises(FatalBrokerError, match=r"Partition 0: .* from stream sequence 1 on"):
         archive.messages("EVT_0-100", 1)
 
 
@@ -355,7 +355,7 @@ def test_an_early_part_without_a_name_is_read_only_by_its_own_partition(archive:
         (archive.folders[0] / journal).mkdir()
         write_file(archive.folders[0] / journal / "1", [len(content).to_bytes(8), content])
     assert archive.messages(JOURNAL, 1) == MESSAGES
-    with pytest.raises(BrokerUnfit, match="Partition 1"):
+    with pytest.raises(FatalBrokerError, match="Partition 1"):
         archive.messages("EVT_1", 1)
 
 
@@ -363,11 +363,11 @@ def test_a_part_that_differs_from_nats_is_never_replaced(archive: Archive) -> No
     ours, theirs = ([StoredMessage(1, 5, "", frame)] for frame in FRAMES[:2])
     folder = archive.folders[0]
     archive.store(folder, JOURNAL, theirs)
-    with pytest.raises(BrokerUnfit, match="has other messages than NATS"):
+    with pytest.raises(FatalBrokerError, match="has other messages than NATS"):
         archive.store(folder, JOURNAL, ours)
     assert archive.messages(JOURNAL, 1) == theirs
     archive.store(archive.folders[1], JOURNAL, ours)
-    with pytest.raises(BrokerUnfit, match="have different events"):
+    with pytest.raises(FatalBrokerError, match="have different events"):
         archive.messages(JOURNAL, 1)
 
 
@@ -380,7 +380,7 @@ async def test_wallets_with_the_same_folders_never_mix(tmp_path: Path, archive: 
             broker = await wallet(connect, archive)
             for place, frame in enumerate(frames):
                 await append(broker, frame, place)
-            while await Shortening(broker, archive, {}).shorten_if_due(0):
+            while await Archiver(broker, archive, {}).truncate_if_due(0):
                 pass
             assert (await broker.extent(JOURNAL)).first > 1
             assert [each.data for each in await read(broker, len(frames))] == frames

@@ -1,15 +1,15 @@
-"""Parties of one process append together. Futures stand for the frames in flight."""
+"""Partitions of one process append together. Futures stand for the frames in flight."""
 
 import asyncio
 
-from broker.port import AppendUnknown
-from writer.service.turns import Turns
+from infra.broker.port import AppendTimeoutError
+from writer.service.group_commit import GroupCommit
 
 Frame = asyncio.Future[int]
 
 
 async def test_frames_of_one_pass_of_the_event_loop_leave_together() -> None:
-    turns, out = Turns(), []
+    turns, out = GroupCommit(), []
 
     async def append() -> None:
         await turns.join()
@@ -22,27 +22,27 @@ async def test_frames_of_one_pass_of_the_event_loop_leave_together() -> None:
 
 
 async def test_later_frames_wait_until_all_others_are_acknowledged() -> None:
-    turns = Turns()
+    turns = GroupCommit()
     first, second = _send(turns), _send(turns)
     await _let_others_run()
     late = asyncio.create_task(turns.join())
     first.set_result(1)
     await _let_others_run()
     assert not late.done()
-    second.set_exception(AppendUnknown("no answer"))
+    second.set_exception(AppendTimeoutError("no answer"))
     await _let_others_run()
     assert late.done()
 
 
 async def test_a_frame_that_is_given_up_delays_no_other() -> None:
-    turns = Turns()
+    turns = GroupCommit()
     _send(turns).cancel()
     await _let_others_run()
     await turns.join()
 
 
 async def test_a_frame_that_stalls_delays_one_turn() -> None:
-    turns = Turns()
+    turns = GroupCommit()
     stalled = _send(turns)
     await _let_others_run()
     async with asyncio.timeout(60):
@@ -57,7 +57,7 @@ async def test_a_frame_that_stalls_delays_one_turn() -> None:
     stalled.cancel()
 
 
-def _send(turns: Turns) -> Frame:
+def _send(turns: GroupCommit) -> Frame:
     frame: Frame = asyncio.get_running_loop().create_future()
     turns.sent(frame)
     return frame

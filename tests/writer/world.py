@@ -9,15 +9,15 @@ from random import Random
 
 from contracts.chain import Chained
 from contracts.coordination import Coordination, Step
-from contracts.limits import PARTY_ANSWER_TICKS_MAX
+from contracts.limits import STEP_RESPONSE_TICKS_MAX
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.events import Event, TransferFinished
 from contracts.messages.frames import CommandFrame, StepFrame, decode_event_frame
 from contracts.messages.steps import StepMessage, TakeStep, Tick
-from contracts.parties import COORDINATOR, parties
-from contracts.partitioning import SlotMap
-from contracts.protocols import WAYS
+from contracts.partitions import COORDINATOR, all_partitions
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from tests.transfer_lists import queued
 from writer.core.coordinator import Coordinator
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
@@ -26,7 +26,7 @@ from writer.core.partition import Partition
 from writer.core.rules import Outgoing
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
-COORDINATED = [way for way, table in WAYS.items() if table.stages]
+COORDINATED = [protocol for protocol, table in PROTOCOLS.items() if table.stages]
 """Ways that need the coordinator."""
 
 
@@ -40,16 +40,16 @@ class World:
     """Messages that have not arrived."""
     journals: dict[int, list[bytes]] = field(default_factory=dict)
     stored: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
-    """Records of old transaction ids, by party."""
+    """Records of old transaction ids, by partition."""
     machines: dict[int, Machine] = field(default_factory=dict)
     _numbers: int = 0
 
     def __post_init__(self) -> None:
         self.slots = SlotMap(self.partition_count)
-        for party in parties(self.partition_count):
-            self.journals[party] = []
-            self.stored[party] = {}
-            self.restart(party)
+        for partition in all_partitions(self.partition_count):
+            self.journals[partition] = []
+            self.stored[partition] = {}
+            self.restart(partition)
 
     def account(self, name: str, partition: int) -> str:
         """An account id of a partition that begins with the name."""
@@ -58,33 +58,33 @@ class World:
 
     # --- what happens ---
 
-    def restart(self, party: int) -> None:
+    def restart(self, partition: int) -> None:
         """Forget a machine and replay its journal."""
-        self._lead(party, self._replayed(party))
+        self._lead(partition, self._replayed(partition))
 
     def command(self, *commands: Command) -> list[Event]:
         """Send commands of one partition in a frame. Return the events that they cause at once."""
-        (party,) = {self.slots.partition_of(each.routing_account_id) for each in commands}
+        (partition,) = {self.slots.partition_of(each.routing_account_id) for each in commands}
         frame = CommandFrame("proxy", self._number(len(commands)), list(commands))
-        return self._queue(party, frame)
+        return self._queue(partition, frame)
 
     def transfer_list(self, *transfers: Transfer) -> list[Event]:
         """Send transfers within one partition as a list, and return their events."""
-        party = self.slots.partition_of(transfers[0].from_account_id)
-        machine, arrived = self.machines[party], queued(transfers, self._number(len(transfers)))
+        partition = self.slots.partition_of(transfers[0].from_account_id)
+        machine, arrived = self.machines[partition], queued(transfers, self._number(len(transfers)))
         batch = machine.batch(arrived, self.now_ms)
         names = batch.records["name"].tolist()
-        stored = {name: record for name, record in self.stored[party].items() if name in names}
-        decision = machine.decide_list(arrived, batch, stored)
+        stored = {name: record for name, record in self.stored[partition].items() if name in names}
+        decision = machine.decide_batch(arrived, batch, stored)
         assert decision is not None, "no account is locked"
         assert decision.data is not None, "each transfer has an event"
-        self._written(party, decision)
+        self._written(partition, decision)
         return decode_event_frame(decision.data).events
 
-    def step(self, party: int, *steps: StepMessage) -> list[Event]:
-        """Let messages arrive at a party."""
+    def step(self, partition: int, *steps: StepMessage) -> list[Event]:
+        """Let messages arrive at a partition."""
         frame = StepFrame("writer.x", self._number(len(steps)), list(steps))
-        return self._queue(party, frame)
+        return self._queue(partition, frame)
 
     def deliver(self, step: Step | None = None) -> list[Event]:
         """Let the oldest message arrive, or the oldest that asks for a step."""
@@ -94,7 +94,7 @@ class World:
             if step is None or (isinstance(each.message, TakeStep) and each.message.step is step)
         ]
         self.bag.remove(asks[0])
-        return self.step(asks[0].party, asks[0].message)
+        return self.step(asks[0].partition, asks[0].message)
 
     def deliver_all(self) -> list[Event]:
         """Let everything arrive, and what that causes, in order."""
@@ -108,17 +108,17 @@ class World:
         self.bag.clear()
 
     def pass_time(self, milliseconds: int) -> list[Event]:
-        """Let time pass, and tell all parties."""
+        """Let time pass, and tell all partitions."""
         self.now_ms += milliseconds
-        return [event for party in self.machines for event in self.tick(party)]
+        return [event for partition in self.machines for event in self.tick(partition)]
 
-    def tick(self, party: int) -> list[Event]:
-        """Let a party know that time passes."""
-        return self.step(party, Tick(self.machines[party].tip.epoch))
+    def tick(self, partition: int) -> list[Event]:
+        """Let a partition know that time passes."""
+        return self.step(partition, Tick(self.machines[partition].tip.epoch))
 
     def give_up(self) -> None:
         """Let time pass until the coordinator gives up."""
-        for _ in range(PARTY_ANSWER_TICKS_MAX + 1):
+        for _ in range(STEP_RESPONSE_TICKS_MAX + 1):
             self.tick(COORDINATOR)
 
     def settle(self) -> None:
@@ -133,7 +133,7 @@ class World:
     # --- what is seen ---
 
     def partitions(self) -> list[Partition]:
-        return [self.machines[party].partition for party in range(self.partition_count)]
+        return [self.machines[partition].partition for partition in range(self.partition_count)]
 
     def coordinator(self) -> Coordinator:
         rules = self.machines[COORDINATOR].rules
@@ -143,7 +143,7 @@ class World:
     def is_settled(self) -> bool:
         waits = any(machine.waiting_count for machine in self.machines.values())
         partitions = self.partitions()
-        busy = any(each.sides.payers or each.sides.payees for each in partitions)
+        busy = any(each.legs.payers or each.legs.payees for each in partitions)
         return not (waits or busy or self.coordinator().running or self.bag)
 
     def columns(self, account_id: str) -> tuple[int, int, int]:
@@ -156,8 +156,10 @@ class World:
             accounts.incoming_minor[number],
         )
 
-    def events(self, party: int) -> list[Event]:
-        return [event for data in self.journals[party] for event in decode_event_frame(data).events]
+    def events(self, partition: int) -> list[Event]:
+        return [
+            event for data in self.journals[partition] for event in decode_event_frame(data).events
+        ]
 
     def check_money(self) -> None:
         """Assert that no money was made or lost, and that no account is below its limit."""
@@ -167,7 +169,7 @@ class World:
             for number, currency in enumerate(map(accounts.currency, range(len(accounts)))):
                 sums[currency] = sums.get(currency, 0) + accounts.posted_minor[number]
                 assert accounts.available_minor(number) >= 0
-                assert accounts.room_minor(number) >= 0
+                assert accounts.headroom_minor(number) >= 0
             assert not any(sums.values()), sums
 
     def check_settled(self) -> None:
@@ -175,7 +177,7 @@ class World:
         self.check_money()
         in_flight: dict[str, int] = {}
         for partition in self.partitions():
-            assert not partition.sides.locked
+            assert not partition.legs.locked
             assert not any(partition.accounts.held_minor)
             assert not any(partition.accounts.incoming_minor)
             for currency, sent in partition.accounts.in_transit_minor.items():
@@ -184,31 +186,31 @@ class World:
 
     # --- inside ---
 
-    def _replayed(self, party: int) -> Machine:
-        machine = Machine(party, self.slots)
-        for data in self.journals[party]:
+    def _replayed(self, partition: int) -> Machine:
+        machine = Machine(partition, self.slots)
+        for data in self.journals[partition]:
             assert isinstance(machine.replay(data), Chained)
         return machine
 
-    def _lead(self, party: int, machine: Machine) -> None:
-        self.machines[party] = machine
-        self._written(party, machine.open_epoch("writer", KEY, self.now_ms))
+    def _lead(self, partition: int, machine: Machine) -> None:
+        self.machines[partition] = machine
+        self._written(partition, machine.open_epoch("writer", KEY, self.now_ms))
 
     def _number(self, count: int) -> int:
         first = self._numbers + 1
         self._numbers += count
         return first
 
-    def _queue(self, party: int, frame: CommandFrame | StepFrame) -> list[Event]:
-        machine, group = self.machines[party], [QueuedFrame(frame.first_number, frame)]
-        stored = {name: self.stored[party].get(name, b"") for name in machine.names(group)}
+    def _queue(self, partition: int, frame: CommandFrame | StepFrame) -> list[Event]:
+        machine, group = self.machines[partition], [QueuedFrame(frame.first_number, frame)]
+        stored = {name: self.stored[partition].get(name, b"") for name in machine.names(group)}
         decision = machine.decide(group, self.now_ms, stored)
-        self._written(party, decision)
+        self._written(partition, decision)
         return [] if decision.data is None else decode_event_frame(decision.data).events
 
-    def _written(self, party: int, decision: Decision) -> None:
+    def _written(self, partition: int, decision: Decision) -> None:
         if decision.data is not None:
-            self.journals[party].append(decision.data)
+            self.journals[partition].append(decision.data)
         self.bag += decision.outgoing
 
 
@@ -225,12 +227,12 @@ def transfer(
     payee: str,
     amount: int,
     transaction_id: str = "t1",
-    way: Coordination = Coordination.CHOREOGRAPHY,
+    protocol: Coordination = Coordination.CHOREOGRAPHY,
     *,
     reference: str = "",
 ) -> Transfer:
     """A transfer of USD."""
-    return Transfer(payer, payee, amount, "USD", transaction_id, way, reference)
+    return Transfer(payer, payee, amount, "USD", transaction_id, protocol, reference)
 
 
 def changed(
@@ -238,7 +240,7 @@ def changed(
 ) -> ChangeAccount:
     """A change by a client that knows the account's newest terms."""
     accounts = world.partitions()[world.slots.partition_of(account_id)].accounts
-    known = accounts.terms(accounts.numbers[account_id])
+    known = accounts.settings(accounts.numbers[account_id])
     return ChangeAccount(account_id, known.sequence, owner, limit, status)
 
 
@@ -248,18 +250,18 @@ def outcomes(world: World, payer: str) -> list[Rejection | None]:
     return [event.reason for event in events if isinstance(event, TransferFinished)]
 
 
-def shake(world: World, chance: Random, turns: int) -> None:
+def shake(world: World, rng: Random, turns: int) -> None:
     """Let messages arrive in any order, twice or never, while writers crash."""
     for _ in range(turns):
-        kind = chance.random()
+        kind = rng.random()
         if kind < 0.75 and world.bag:
-            at = chance.randrange(len(world.bag))
-            sent = world.bag[at] if chance.random() < 0.15 else world.bag.pop(at)
-            world.step(sent.party, sent.message)
+            at = rng.randrange(len(world.bag))
+            sent = world.bag[at] if rng.random() < 0.15 else world.bag.pop(at)
+            world.step(sent.partition, sent.message)
         elif kind < 0.80 and world.bag:
-            world.bag.pop(chance.randrange(len(world.bag)))
+            world.bag.pop(rng.randrange(len(world.bag)))
         elif kind < 0.90:
-            world.pass_time(chance.choice([100, 1_000, 6_000, 40_000]))
+            world.pass_time(rng.choice([100, 1_000, 6_000, 40_000]))
         else:
-            world.restart(chance.choice(list(world.machines)))
+            world.restart(rng.choice(list(world.machines)))
         world.check_money()

@@ -14,31 +14,31 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
-from contracts.identifiers import Name
-from contracts.limits import DUE_EVENTS_MAX, PARTY_ANSWER_TICKS_MAX
-from contracts.messages.commands import Caller, ChangeAccount, ClosePast, OpenAccount, Transfer
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import DUE_EVENTS_MAX, STEP_RESPONSE_TICKS_MAX
+from contracts.messages.commands import Caller, ChangeAccount, CloseTimestamp, OpenAccount, Transfer
 from contracts.messages.events import (
     CoordinationBegun,
     CoordinationTimedOut,
     EpochOpened,
     Event,
-    StepAnswerRecorded,
+    StepResponseRecorded,
 )
-from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
-from contracts.parties import COORDINATOR
-from contracts.partitioning import SlotMap
+from contracts.messages.steps import Coordinate, StepResponse, TakeStep, Tick
+from contracts.partitions import COORDINATOR
 from contracts.postings import account_of
-from contracts.protocols import WAYS
+from contracts.protocols import PROTOCOLS
 from contracts.protocols.lifecycle import Phase
 from contracts.rejections import Rejection
-from writer.core.idempotency import Contents, KnownOutcomes
-from writer.core.rules import Message, Outgoing
-from writer.core.sides import (
+from contracts.slot_map import SlotMap
+from writer.core.idempotency import Contents, IdempotencyStore
+from writer.core.legs import (
     LANE_TRANSFERS_MAX,
     content_of,
     count_tick,
-    name_of,
+    key_of,
 )
+from writer.core.rules import Message, Outgoing
 
 
 class Running(Struct, array_like=True):
@@ -64,13 +64,13 @@ class Coordinator:
 
     def __init__(self, slots: SlotMap) -> None:
         self._slots = slots
-        self.outcomes = KnownOutcomes()
-        self.running: dict[Name, Running] = {}
+        self.outcomes = IdempotencyStore()
+        self.running: dict[IdempotencyKey, Running] = {}
         """Unfinished transfers, the oldest first."""
         self._lanes = Counter[int]()
         """The same transfers, counted by the payee's partition."""
         self.released: list[int] = []
-        self._overdue: dict[Name, None] = {}
+        self._overdue: dict[IdempotencyKey, None] = {}
         """Transfers to give up as soon as there is room for the events. Not made by events."""
 
     @property
@@ -92,7 +92,7 @@ class Coordinator:
         """See Partition."""
         match message:
             case Coordinate():
-                name = name_of(message)
+                name = key_of(message)
                 if name in self.running or self.outcomes.find(*name) is not None:
                     return None
                 if self._lanes[self._payee(message)] >= LANE_TRANSFERS_MAX:
@@ -100,20 +100,27 @@ class Coordinator:
                 return CoordinationBegun(
                     *content_of(message), message.coordination, message.reference
                 )
-            case StepAnswered():
-                return self._decide_answer(message)
-            case Transfer() | OpenAccount() | ChangeAccount() | ClosePast() | TakeStep() | Tick():
+            case StepResponse():
+                return self._decide_response(message)
+            case (
+                Transfer()
+                | OpenAccount()
+                | ChangeAccount()
+                | CloseTimestamp()
+                | TakeStep()
+                | Tick()
+            ):
                 return None
             case _:
                 assert_never(message)
 
-    def _decide_answer(self, answer: StepAnswered) -> Event | None:
+    def _decide_response(self, response: StepResponse) -> Event | None:
         """Return the event of an answer, None if it is no longer awaited."""
-        name = name_of(answer)
+        name = key_of(response)
         running = self.running.get(name)
-        if running is None or _phase_after(running, answer) is None:
+        if running is None or _phase_after(running, response) is None:
             return None
-        return StepAnswerRecorded(*name, answer.step, answer.reason)
+        return StepResponseRecorded(*name, response.step, response.reason)
 
     def allows(self, _caller: Caller, _event: Event) -> bool:
         """See Partition. The payer's partition has checked the caller."""
@@ -126,27 +133,29 @@ class Coordinator:
                 self.outcomes.set_key(event.fingerprint_key)
             case CoordinationBegun():
                 self._begin(event, at_ms)
-            case StepAnswerRecorded():
-                running = self.running[name_of(event)]
+            case StepResponseRecorded():
+                running = self.running[key_of(event)]
                 running.reason = running.reason or event.reason
                 self._enter(running, _phase_after(running, event), sequence)
             case CoordinationTimedOut():
-                running = self.running[name_of(event)]
+                running = self.running[key_of(event)]
                 running.reason = running.reason or Rejection.COORDINATION_TIMED_OUT
-                self._enter(running, WAYS[running.coordination].timed_out(running.phase), sequence)
+                self._enter(
+                    running, PROTOCOLS[running.coordination].timed_out(running.phase), sequence
+                )
             case _:
                 raise AssertionError("an event of a partition's journal")
 
     def _begin(self, event: CoordinationBegun, at_ms: int) -> None:
-        phase = WAYS[event.coordination].begun(event.from_account_id, event.to_account_id)
+        phase = PROTOCOLS[event.coordination].begun(event.from_account_id, event.to_account_id)
         running = Running(*content_of(event), event.reference, event.coordination, at_ms, phase)
-        self.running[name_of(event)] = running
+        self.running[key_of(event)] = running
         self._lanes[self._payee(event)] += 1
 
     def _enter(self, running: Running, phase: Phase | None, sequence: int) -> None:
         """Go to the next phase. The last one ends the transfer."""
         assert phase is not None, "an event leads to another phase"
-        name = name_of(running)
+        name = key_of(running)
         running.phase = phase
         running.ticks = 0
         self._overdue.pop(name, None)
@@ -157,8 +166,8 @@ class Coordinator:
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """See Partition."""
-        if isinstance(event, CoordinationBegun | StepAnswerRecorded | CoordinationTimedOut):
-            running = self.running.get(name_of(event))
+        if isinstance(event, CoordinationBegun | StepResponseRecorded | CoordinationTimedOut):
+            running = self.running.get(key_of(event))
             # After the first of two answers, there is nothing new to ask for.
             return () if running is None or _is_half_answered(running) else self._ask([running])
         if isinstance(message, Tick):
@@ -172,16 +181,16 @@ class Coordinator:
     def check(self) -> None:
         """See Partition. The coordinator has no money to check."""
 
-    def freeze(self) -> Iterator[bytes]:
+    def dump_state(self) -> Iterator[bytes]:
         """See Partition. Transfers are copied, because they change."""
         running = [replace(each, ticks=0) for each in self.running.values()]
-        return chain([self.outcomes.freeze()], map(msgpack.encode, [running]))
+        return chain([self.outcomes.dump_state()], map(msgpack.encode, [running]))
 
-    def thaw(self, chunks: Iterator[bytes]) -> None:
+    def load_state(self, chunks: Iterator[bytes]) -> None:
         """See Partition."""
-        self.outcomes.thaw(next(chunks))
+        self.outcomes.load_state(next(chunks))
         for running in msgpack.decode(next(chunks), type=list[Running]):
-            self.running[name_of(running)] = running
+            self.running[key_of(running)] = running
             self._lanes[self._payee(running)] += 1
 
     def _payee(self, transfer: Contents) -> int:
@@ -191,8 +200,8 @@ class Coordinator:
         """Ask again for late answers, and note the transfers that waited too long."""
         asked_again = [running for running in self.running.values() if count_tick(running)]
         for name, running in self.running.items():
-            is_late = running.ticks >= PARTY_ANSWER_TICKS_MAX
-            if is_late and WAYS[running.coordination].timed_out(running.phase):
+            is_late = running.ticks >= STEP_RESPONSE_TICKS_MAX
+            if is_late and PROTOCOLS[running.coordination].timed_out(running.phase):
                 self._overdue[name] = None
         return self._ask(asked_again)
 
@@ -207,12 +216,12 @@ class Coordinator:
         return Outgoing(self._slots.partition_of(account_of(request)), request)
 
 
-def _phase_after(running: Running, answer: StepAnswered | StepAnswerRecorded) -> Phase | None:
+def _phase_after(running: Running, response: StepResponse | StepResponseRecorded) -> Phase | None:
     """Return the phase after an answer, None if it is no longer awaited."""
-    way = WAYS[running.coordination]
-    return way.answered(running.phase, answer.step, is_taken=answer.reason is None)
+    protocol = PROTOCOLS[running.coordination]
+    return protocol.answered(running.phase, response.step, is_taken=response.reason is None)
 
 
 def _is_half_answered(running: Running) -> bool:
     phase = running.phase
-    return phase.awaited != WAYS[running.coordination].stages[phase.stage].steps
+    return phase.awaited != PROTOCOLS[running.coordination].stages[phase.stage].steps

@@ -47,6 +47,6 @@ class Fences:
         while marks[oldest := next(iter(marks))][1] < at_ms - FENCE_MS:
             del marks[oldest]
 
-    def freeze(self) -> tuple[Fence, ...]:
+    def dump_state(self) -> tuple[Fence, ...]:
         """Return the state for a snapshot. The constructor restores it."""
         return tuple((*key, *mark) for key, mark in self._marks.items())

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from contracts import legacy_formats
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.lists import Columns, Numbers, Texts, TransferList
+from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch
 
 _KEY_BYTES: Final = 16
 FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES
@@ -102,7 +102,7 @@ class TransferFingerprints:
         named = legacy_formats.blank_unchecked_ids(ids)
         return self._names.begun(_words(np.array(named, np.bytes_)))
 
-    def of_list(self, transfers: TransferList, columns: Columns) -> tuple[Words, Words, Words]:
+    def of_batch(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Words, Words]:
         """Return the fingerprints of accounts, names and contents.
 
         Only the beginning of a content's fingerprint counts.

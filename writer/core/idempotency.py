@@ -11,10 +11,10 @@ import numpy as np
 from msgspec import Struct, msgpack
 from numpy.typing import NDArray
 
-from contracts.messages.lists import Columns, Numbers, TransferList
+from contracts.messages.batches import Columns, Numbers, TransferBatch
 from contracts.rejections import Rejection
-from history import ids
-from history.ids import NAME, Names, Unwritten
+from infra.storage import ids
+from infra.storage.ids import NAME, Memtable, Names
 from writer.core.fingerprints import CONTENT_BYTES, TransferFingerprints, Words
 
 _NAME_BYTES: Final = 16
@@ -46,7 +46,7 @@ class Decided(Struct, frozen=True):
     first_sequence: int
     content: bytes
     reason: Rejection | None
-    """Why it was refused; None if the money moved."""
+    """Why it was rejected; None if the money moved."""
 
 
 class Naming(Protocol):
@@ -71,16 +71,16 @@ class Contents(Naming, Protocol):
     def reference(self) -> str: ...  # noqa: D102  # as everywhere
 
 
-class KnownOutcomes:
+class IdempotencyStore:
     """The outcomes of transfers by name, under the key that the journal's first epoch brings."""
 
     def __init__(self) -> None:
         self.fingerprints: TransferFingerprints | None = None
         self.recent: dict[bytes, bytes] = {}
         """Fingerprint of the name → record, for those that were added one by one."""
-        self.unwritten = Unwritten(RECORD_BYTES)
+        self.memtable = Memtable(RECORD_BYTES)
         """All other records that are in no file."""
-        self.writing = Unwritten(RECORD_BYTES)
+        self.writing = Memtable(RECORD_BYTES)
         """Records that are being written to a file."""
         self.known: dict[bytes, bytes] = {}
         """Earlier records of the names that may be looked up now; empty for none."""
@@ -119,23 +119,23 @@ class KnownOutcomes:
 
     def look_up(self, names: Names, stored: dict[bytes, bytes]) -> None:
         """Prepare to find these names. `stored` has the records that files hold of them."""
-        self.known = stored | self.unwritten.find(names) | self.writing.find(names)
+        self.known = stored | self.memtable.find(names) | self.writing.find(names)
 
     def gather(self) -> None:
         """Put all new records where thousands are found at once."""
         if self.recent:
             records = np.frombuffer(b"".join(self.recent.values()), np.uint8)
-            self.unwritten.add(records.reshape(-1, RECORD_BYTES))
+            self.memtable.add(records.reshape(-1, RECORD_BYTES))
             self.recent = {}
 
     # --- many transfers at once ---
 
-    def records(self, transfers: TransferList, columns: Columns) -> tuple[Words, Records]:
+    def records(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Records]:
         """Return the fingerprints of a list's accounts, and a record for each transfer.
 
         The records are still without sequences and outcomes.
         """
-        accounts, names, contents = self._known().of_list(transfers, columns)
+        accounts, names, contents = self._known().of_batch(transfers, columns)
         records = np.zeros(len(names), _RECORD)
         records["name"] = names.view(NAME).ravel()
         records["content"] = np.ndarray(
@@ -143,7 +143,7 @@ class KnownOutcomes:
         )
         return accounts, records
 
-    def repeated(self, records: Records) -> tuple[Numbers, NDArray[np.uint8]]:
+    def duplicate(self, records: Records) -> tuple[Numbers, NDArray[np.uint8]]:
         """Return the sequences and codes of the first transfers that these repeat.
 
         The sequence is 0 for a new transfer, and if the first one had another content.
@@ -157,7 +157,7 @@ class KnownOutcomes:
         """Add outcomes for records of a list, whose names have none and differ."""
         records["high_sequence"], records["low_sequence"] = sequences >> 32, sequences & 0xFFFF_FFFF
         records["outcome"] = codes
-        self.unwritten.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
+        self.memtable.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
 
     # --- files and snapshots ---
 
@@ -168,7 +168,7 @@ class KnownOutcomes:
         """
         assert not len(self.writing.all), "one file is written at a time"
         self.gather()
-        self.writing, self.unwritten = self.unwritten, self.writing
+        self.writing, self.memtable = self.memtable, self.writing
         return self.writing.all
 
     def end_writing(self) -> None:
@@ -177,14 +177,14 @@ class KnownOutcomes:
 
     def fail_writing(self) -> None:
         """Keep the records that could not be written."""
-        self.unwritten.add(self.writing.all)
+        self.memtable.add(self.writing.all)
         self.end_writing()
 
-    def freeze(self) -> bytes:
+    def dump_state(self) -> bytes:
         """Return the chunk of a snapshot. Records are kept in files of their own."""
         return msgpack.encode(self.key)
 
-    def thaw(self, chunk: bytes) -> None:
+    def load_state(self, chunk: bytes) -> None:
         """Restore a frozen state."""
         key = msgpack.decode(chunk, type=bytes | None)
         if key is not None:

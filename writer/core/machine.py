@@ -1,8 +1,8 @@
-"""The write-side state machine: a party's state, and its place in its journal.
+"""The write-side state machine: a partition's state, and its place in its journal.
 
 While its process leads, it turns groups of queued frames into event frames, and assumes that they
 will be stored. In a recovery it replays the same frames from the journal. Both use the `evolve` of
-the party's rules and the chain, so a replayed machine equals the one that wrote.
+the partition's rules and the chain, so a replayed machine equals the one that wrote.
 
 Messages that wait for a locked account are kept in memory only. They are not decided yet, and their
 senders repeat them.
@@ -17,21 +17,21 @@ from msgspec import Struct
 
 from contracts.chain import Chained, Tip, Unchained, advanced, follow, genesis
 from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
+from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import Command, Transfer
 from contracts.messages.events import EpochOpened, Event
 from contracts.messages.frames import (
-    DECIDED_LIST,
+    DECIDED_BATCH,
     EVENT_FRAME,
     CommandFrame,
-    DecidedList,
+    DecidedBatch,
     EventFrame,
     StepFrame,
 )
-from contracts.messages.lists import Columns, TransferList
 from contracts.messages.steps import Coordinate, TakeStep, Tick
-from contracts.parties import COORDINATOR
-from contracts.partitioning import SlotMap
-from writer.core import lists
+from contracts.partitions import COORDINATOR
+from contracts.slot_map import SlotMap
+from writer.core import batches
 from writer.core.coordinator import Coordinator
 from writer.core.draft import Draft
 from writer.core.fences import PROVISIONAL_EVENTS, Fences
@@ -43,7 +43,7 @@ class QueuedFrame(Struct, frozen=True):
     """A frame as it came out of the queue."""
 
     sequence: int
-    """Stream sequence in the queue; 0 if it came from another party of this process instead."""
+    """Stream sequence in the queue; 0 if it came from another partition of this process instead."""
     frame: CommandFrame | StepFrame
     is_part: bool = False
     """Whether it is a part of a list that could not be decided whole."""
@@ -55,12 +55,12 @@ class QueuedFrame(Struct, frozen=True):
         return frame.commands if isinstance(frame, CommandFrame) else frame.steps
 
 
-class QueuedList(Struct, frozen=True):
+class QueuedBatch(Struct, frozen=True):
     """A list of transfers as it came out of the queue. It is decided alone."""
 
     sequence: int
     """Stream sequence in the queue."""
-    frame: TransferList
+    frame: TransferBatch
     columns: Columns
 
 
@@ -102,12 +102,12 @@ _LOOKED_UP: Final = (Transfer, TakeStep, Coordinate)
 
 
 class Machine:
-    """State and tip of one party. Its methods never await."""
+    """State and tip of one partition. Its methods never await."""
 
-    def __init__(self, party: int, slots: SlotMap) -> None:
-        """Make the machine of a party without a history."""
-        self.rules = Coordinator(slots) if party == COORDINATOR else Partition(party, slots)
-        self.tip = genesis(party)
+    def __init__(self, partition: int, slots: SlotMap) -> None:
+        """Make the machine of a partition without a history."""
+        self.rules = Coordinator(slots) if partition == COORDINATOR else Partition(partition, slots)
+        self.tip = genesis(partition)
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
         self._waiting: dict[int, dict[tuple[str, Message], Arrived]] = {}
@@ -117,7 +117,7 @@ class Machine:
 
     @property
     def partition(self) -> Partition:
-        """The rules, if the party is a partition."""
+        """The rules, if the partition is a partition."""
         assert isinstance(self.rules, Partition), "the coordinator has no accounts"
         return self.rules
 
@@ -125,7 +125,7 @@ class Machine:
         """Begin a new epoch. This makes its first frame, before any command.
 
         fresh_key is FINGERPRINT_KEY_BYTES random bytes, for a journal that has no key yet. The
-        decision also asks again for all answers that other parties still owe.
+        decision also asks again for all answers that other partitions still owe.
         """
         known = self.rules.outcomes.key
         opened = EpochOpened(writer_id, fresh_key if known is None else known)
@@ -170,13 +170,13 @@ class Machine:
                 break
         return self._chain(self.tip.epoch, draft)
 
-    def batch(self, queued: QueuedList, now_ms: int) -> lists.Batch:
-        """Return a list as `decide_list` takes it."""
+    def batch(self, queued: QueuedBatch, now_ms: int) -> batches.Batch:
+        """Return a list as `decide_batch` takes it."""
         sequence, at_ms = self.tip.sequence + 1, max(self.tip.at_ms, now_ms)
-        return lists.batch_of(self.partition, queued.frame, queued.columns, sequence, at_ms)
+        return batches.batch_of(self.partition, queued.frame, queued.columns, sequence, at_ms)
 
-    def decide_list(
-        self, queued: QueuedList, batch: lists.Batch, stored: dict[bytes, bytes]
+    def decide_batch(
+        self, queued: QueuedBatch, batch: batches.Batch, stored: dict[bytes, bytes]
     ) -> Decision | None:
         """Decide a list, and chain its events to the tip.
 
@@ -189,10 +189,10 @@ class Machine:
             return None
         self.rules.outcomes.gather()
         self.rules.outcomes.look_up(batch.records["name"], defaultdict(bytes, stored))
-        outcomes = lists.decide(self.partition, batch)
+        outcomes = batches.decide(self.partition, batch)
         if outcomes is None:
             return None
-        frame = DecidedList(
+        frame = DecidedBatch(
             epoch=self.tip.epoch,
             first_sequence=batch.first_sequence,
             prev_hash=self.tip.hash,
@@ -202,7 +202,7 @@ class Machine:
             outcomes=outcomes,
         )
         self.position = _position_after(frame, self.position)
-        return self._chained(frame, DECIDED_LIST.encode(frame), [])
+        return self._chained(frame, DECIDED_BATCH.encode(frame), [])
 
     def replay(self, data: bytes) -> Chained | Unchained:
         """Apply a frame of the journal, and assert that its callers were allowed to cause it.
@@ -214,10 +214,10 @@ class Machine:
             self.apply(link.content, link.tip)
         return link
 
-    def apply(self, frame: EventFrame | DecidedList, tip: Tip) -> None:
+    def apply(self, frame: EventFrame | DecidedBatch, tip: Tip) -> None:
         """Replay a frame that is known to continue the chain. `tip` is the tip after it."""
-        if isinstance(frame, DecidedList):
-            lists.replay(self.partition, frame)
+        if isinstance(frame, DecidedBatch):
+            batches.replay(self.partition, frame)
         else:
             self._replay(frame)
         self.tip = tip
@@ -314,15 +314,15 @@ class Machine:
         return self._chained(frame, EVENT_FRAME.encode(frame), draft.outgoing)
 
     def _chained(
-        self, frame: EventFrame | DecidedList, data: bytes, outgoing: list[Outgoing]
+        self, frame: EventFrame | DecidedBatch, data: bytes, outgoing: list[Outgoing]
     ) -> Decision:
         self.tip = advanced(self.tip, frame, data)
         return Decision(data, self.tip, outgoing)
 
 
-def _position_after(frame: EventFrame | DecidedList, before: Position) -> Position:
+def _position_after(frame: EventFrame | DecidedBatch, before: Position) -> Position:
     """Return the position that a frame names. It stays if time alone caused the last event."""
-    source = frame.transfers if isinstance(frame, DecidedList) else frame.sources[-1]
+    source = frame.transfers if isinstance(frame, DecidedBatch) else frame.sources[-1]
     if not source.sender_id:
         return before
     return Position(frame.command_sequence, source.sender_id, source.first_number)

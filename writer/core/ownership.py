@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from msgspec import msgpack
 
-from contracts.identifiers import Name
+from contracts.identifiers import IdempotencyKey
 
 _Handover = tuple[int, str]
 """(sequence of a change of owner, the owner before it)."""
@@ -20,20 +20,22 @@ class FormerOwners:
     def __init__(self) -> None:
         self._handovers: dict[str, list[_Handover]] = {}
         """By account id, the oldest first."""
-        self._starters: dict[Name, str] = {}
+        self._starters: dict[IdempotencyKey, str] = {}
         """The owner at the start of each transfer that was unfinished during a handover."""
 
     def __contains__(self, account_id: str) -> bool:
         return account_id in self._handovers
 
-    def add(self, account_id: str, owner: str, sequence: int, unfinished: Iterable[Name]) -> None:
+    def add(
+        self, account_id: str, owner: str, sequence: int, unfinished: Iterable[IdempotencyKey]
+    ) -> None:
         """Record that an owner lost an account, given the partition's unfinished transfers."""
         self._handovers.setdefault(account_id, []).append((sequence, owner))
         for name in unfinished:
             if name[0] == account_id:
                 self._starters.setdefault(name, owner)
 
-    def owner_at_start(self, name: Name, outcome_sequence: int | None) -> str | None:
+    def owner_at_start(self, name: IdempotencyKey, outcome_sequence: int | None) -> str | None:
         """Return the former owner under whom a transfer was made, None if there is none.
 
         outcome_sequence is None for a transfer that has no outcome.
@@ -43,13 +45,13 @@ class FormerOwners:
         handovers = self._handovers.get(name[0], ())
         return next((owner for until, owner in handovers if outcome_sequence < until), None)
 
-    def freeze(self) -> bytes:
+    def dump_state(self) -> bytes:
         """Return the chunk of a snapshot."""
         return msgpack.encode((self._handovers, [*self._starters.items()]))
 
-    def thaw(self, chunk: bytes) -> None:
+    def load_state(self, chunk: bytes) -> None:
         """Restore a frozen state."""
         self._handovers, starters = msgpack.decode(
-            chunk, type=tuple[dict[str, list[_Handover]], list[tuple[Name, str]]]
+            chunk, type=tuple[dict[str, list[_Handover]], list[tuple[IdempotencyKey, str]]]
         )
         self._starters = dict(starters)

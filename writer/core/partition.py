@@ -1,6 +1,6 @@
 """One partition's rules: which event a message causes (decide), and its effect (evolve).
 
-`decide` only reads, and `evolve` never refuses. Order, time and identity are settled before a
+`decide` only reads, and `evolve` never rejects. Order, time and identity are settled before a
 message gets here, so the same events and the same message always give the same answer. The
 coordinator (`coordinator.py`) has the same methods.
 """
@@ -15,52 +15,52 @@ from contracts.coordination import COORDINATED
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
-    ClosePast,
+    CloseTimestamp,
     OpenAccount,
     Transfer,
 )
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
+    AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
-    AccountOpenRepeated,
     CoordinationBegun,
     CoordinationTimedOut,
     EpochOpened,
     Event,
-    PastClosed,
-    StepAnswerRecorded,
-    StepRefused,
+    StepRejected,
+    StepResponseRecorded,
     StepTaken,
+    TimestampClosed,
     TransferAwaited,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferForbidden,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
-from contracts.messages.steps import Coordinate, StepAnswered, TakeStep, Tick
-from contracts.parties import COORDINATOR
-from contracts.partitioning import SlotMap
-from contracts.protocols import WAYS
-from contracts.protocols.lifecycle import SideState
+from contracts.messages.steps import Coordinate, StepResponse, TakeStep, Tick
+from contracts.partitions import COORDINATOR
+from contracts.protocols import PROTOCOLS
+from contracts.protocols.lifecycle import LegState
 from contracts.rejections import NOT_REMEMBERED, Rejection
-from history.fingerprint_numbers import FingerprintNumbers
-from writer.core.idempotency import KnownOutcomes
+from contracts.slot_map import SlotMap
+from infra.storage.fingerprint_table import FingerprintTable
+from writer.core.idempotency import IdempotencyStore
+from writer.core.legs import (
+    LANE_TRANSFERS_MAX,
+    Lane,
+    Leg,
+    Legs,
+    content_of,
+    count_tick,
+    key_of,
+)
 from writer.core.ownership import FormerOwners
 from writer.core.rejections import rejection_of_move, rejection_within
 from writer.core.rules import Blocked, Message, Outgoing
-from writer.core.sides import (
-    LANE_TRANSFERS_MAX,
-    Lane,
-    Side,
-    Sides,
-    content_of,
-    count_tick,
-    name_of,
-)
 
 
 class Partition:
@@ -70,27 +70,27 @@ class Partition:
         self._number = number
         self._slots = slots
         self.accounts = Accounts()
-        self.quick_numbers = FingerprintNumbers()
+        self.quick_numbers = FingerprintTable()
         """Finds the account numbers for a batch. It may lack the newest accounts."""
-        self.outcomes = KnownOutcomes()
+        self.outcomes = IdempotencyStore()
         """Outcomes of transfers whose payer is here, and of credits to payees here. Their names
         always differ."""
         self._former_owners = FormerOwners()
-        self.sides = Sides(self.accounts, self.outcomes)
-        self.released = self.sides.released
+        self.legs = Legs(self.accounts, self.outcomes)
+        self.released = self.legs.released
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
         self._lanes = Counter[Lane]()
         """The unfinished transfers that were started here, counted by destination."""
 
     @property
     def unfinished_count(self) -> int:
-        """Number of transfers that wait for another party. While there are any, ticks are sent."""
-        return len(self.sides.payers)
+        """Number of transfers that wait for another partition. While there are any, ticks are sent."""
+        return len(self.legs.payers)
 
     @property
     def oldest_started_at_ms(self) -> int:
         """When the oldest unfinished transfer was started, Unix ms; 0 if there is none."""
-        oldest = next(iter(self.sides.payers.values()), None)
+        oldest = next(iter(self.legs.payers.values()), None)
         return 0 if oldest is None else oldest.started_at_ms
 
     @property
@@ -103,7 +103,7 @@ class Partition:
 
         Evolve them before the next call.
         """
-        return self.sides.expired(at_ms)
+        return self.legs.expired(at_ms)
 
     def decide(self, message: Message) -> Event | Blocked | None:
         """Return the event that a message causes, or the locked account that it must wait for.
@@ -114,15 +114,15 @@ class Partition:
             case Transfer():
                 return self._decide_transfer(message)
             case TakeStep():
-                return self.sides.decide(message)
-            case StepAnswered():
-                return self.sides.decide_answer(message)
+                return self.legs.decide(message)
+            case StepResponse():
+                return self.legs.decide_response(message)
             case OpenAccount():
                 return self._decide_opening(message)
             case ChangeAccount():
                 return self._decide_change(message)
-            case ClosePast():
-                return PastClosed()
+            case CloseTimestamp():
+                return TimestampClosed()
             case Tick() | Coordinate():
                 return None
             case _:
@@ -140,7 +140,7 @@ class Partition:
         return True
 
     def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901  # a case per kind
-        """Apply an event to the state. This never refuses."""
+        """Apply an event to the state. This never rejects."""
         match event:
             case TransferCompleted():
                 numbers = self.accounts.numbers
@@ -148,14 +148,14 @@ class Partition:
                 self.accounts.post_transfer(payer, payee, event.amount_minor)
                 self.outcomes.remember(event, sequence, None)
             case StepTaken():
-                self.sides.apply_step(event, sequence, at_ms)
+                self.legs.apply_step(event, sequence, at_ms)
             case TransferStarted():
-                self.sides.start(event, at_ms)
+                self.legs.start(event, at_ms)
                 self._lanes[self._lane(event)] += 1
             case TransferFinished():
-                side = self.sides.finish(event, sequence)
-                self._lanes[self._lane(side)] -= 1
-            case TransferRejected() | StepRefused():
+                leg = self.legs.finish(event, sequence)
+                self._lanes[self._lane(leg)] -= 1
+            case TransferRejected() | StepRejected():
                 if event.reason not in NOT_REMEMBERED:
                     self.outcomes.remember(event, sequence, event.reason)
             case AccountOpened():
@@ -165,16 +165,16 @@ class Partition:
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
             case (
-                TransferRepeated()
+                TransferDeduplicated()
                 | TransferAwaited()
                 | TransferForbidden()
-                | AccountOpenRepeated()
+                | AccountOpenDeduplicated()
                 | AccountOpenRejected()
                 | AccountChangeRejected()
-                | PastClosed()
+                | TimestampClosed()
             ):
                 pass
-            case CoordinationBegun() | StepAnswerRecorded() | CoordinationTimedOut():
+            case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
                 raise AssertionError("an event of a coordinator's journal")
             case _:
                 assert_never(event)
@@ -185,53 +185,53 @@ class Partition:
         Without a message, time caused the event. Without an event, the message changed nothing.
         """
         if isinstance(event, TransferStarted):
-            return self._asked_for([self.sides.payers[name_of(event)]])
+            return self._asked_for([self.legs.payers[key_of(event)]])
         if isinstance(message, TakeStep):
-            answer = self.sides.answer(message, event)
-            return () if answer is None else (Outgoing(message.reply_to, answer),)
+            response = self.legs.respond(message, event)
+            return () if response is None else (Outgoing(message.reply_to, response),)
         if isinstance(message, Tick):
-            overdue = [side for side in self.sides.payers.values() if count_tick(side)]
+            overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
             return self._asked_for(overdue)
         return ()
 
     def unanswered(self) -> Iterable[Outgoing]:
-        """Return a request for every answer that other parties still owe. Changes no state."""
-        return self._asked_for(self.sides.payers.values())
+        """Return a request for every answer that other partitions still owe. Changes no state."""
+        return self._asked_for(self.legs.payers.values())
 
     def check(self) -> None:
         """Assert that posted balances and the amounts sent to other partitions sum to 0."""
         self.accounts.check()
 
-    def freeze(self) -> Iterator[bytes]:
+    def dump_state(self) -> Iterator[bytes]:
         """Check the present state, and return it as chunks, which are made while they are read.
 
         The call itself copies only what can change: 20 ms for a million accounts. Another thread
         may read the chunks, and later changes don't show in them. Equal states give equal chunks.
         """
         self.check()
-        small = [self.outcomes.freeze(), self._former_owners.freeze()]
-        return chain(small, self.sides.freeze(), self.accounts.freeze())
+        small = [self.outcomes.dump_state(), self._former_owners.dump_state()]
+        return chain(small, self.legs.dump_state(), self.accounts.dump_state())
 
-    def thaw(self, chunks: Iterator[bytes]) -> None:
+    def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore a frozen state into a fresh partition. It must not be used if this fails."""
-        self.outcomes.thaw(next(chunks))
-        self._former_owners.thaw(next(chunks))
-        self.sides.thaw(next(chunks))
-        self.accounts.thaw(chunks)
-        for side in self.sides.payers.values():
-            self._lanes[self._lane(side)] += 1
+        self.outcomes.load_state(next(chunks))
+        self._former_owners.load_state(next(chunks))
+        self.legs.load_state(next(chunks))
+        self.accounts.load_state(chunks)
+        for leg in self.legs.payers.values():
+            self._lanes[self._lane(leg)] += 1
 
-    def _asked_for(self, sides: Iterable[Side]) -> list[Outgoing]:
-        """Return the requests that payers' sides have for other parties in their present states."""
+    def _asked_for(self, legs: Iterable[Leg]) -> list[Outgoing]:
+        """Return the requests that payers' sides have for other partitions in their present states."""
         asked = []
-        for side in sides:
-            step = WAYS[side.coordination].asks.get(side.state)
+        for leg in legs:
+            step = PROTOCOLS[leg.coordination].asks.get(leg.state)
             if step is not None:
-                payee = self._slots.partition_of(side.to_account_id)
-                request = TakeStep(step, *content_of(side), self._number, reference=side.reference)
+                payee = self._slots.partition_of(leg.to_account_id)
+                request = TakeStep(step, *content_of(leg), self._number, reference=leg.reference)
                 asked.append(Outgoing(payee, request))
-            elif side.state is SideState.STARTED:
-                message = Coordinate(*content_of(side), side.coordination, side.reference)
+            elif leg.state is LegState.STARTED:
+                message = Coordinate(*content_of(leg), leg.coordination, leg.reference)
                 asked.append(Outgoing(COORDINATOR, message))
         return asked
 
@@ -251,7 +251,7 @@ class Partition:
             accounts.overdraft_limit_minor[number],
             accounts.owner[number],
         ):
-            return AccountOpenRepeated(command.account_id, accounts.opened_sequence[number])
+            return AccountOpenDeduplicated(command.account_id, accounts.opened_sequence[number])
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
 
     def _decide_change(self, command: ChangeAccount) -> Event | Blocked:
@@ -263,13 +263,13 @@ class Partition:
         number = self.accounts.numbers.get(command.account_id)
         if number is None:
             return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_CHANGED)
-        blocked = self.sides.blocked(command.account_id)
+        blocked = self.legs.blocked(command.account_id)
         if blocked is not None:
             return blocked
-        terms = self.accounts.terms(number)
-        present = (terms.owner, terms.overdraft_limit_minor, terms.status)
+        settings = self.accounts.settings(number)
+        present = (settings.owner, settings.overdraft_limit_minor, settings.status)
         owner, limit_minor, status = wanted = command.applied_to(*present)
-        if command.known_sequence != terms.sequence and wanted != present:
+        if command.known_sequence != settings.sequence and wanted != present:
             return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_CHANGED)
         if not self.accounts.fits(number, limit_minor, status):
             return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_IN_USE)
@@ -279,7 +279,7 @@ class Partition:
         number = self.accounts.numbers[event.account_id]
         owner = self.accounts.present_owner(number)
         if owner != event.owner:
-            self._former_owners.add(event.account_id, owner, sequence, self.sides.payers)
+            self._former_owners.add(event.account_id, owner, sequence, self.legs.payers)
         self.accounts.change(event, sequence)
 
     # --- moving money ---
@@ -303,7 +303,7 @@ class Partition:
 
     def _decide_here(self, command: Transfer) -> Event | Blocked:
         """Decide a new transfer between two accounts of this partition."""
-        blocked = self.sides.blocked(command.from_account_id, command.to_account_id)
+        blocked = self.legs.blocked(command.from_account_id, command.to_account_id)
         if blocked is not None:
             return blocked
         reason = rejection_within(self.accounts, command)
@@ -322,13 +322,13 @@ class Partition:
         """Decide whether to start a new transfer to another partition. None: there is no room."""
         if self._lanes[self._lane(command)] >= LANE_TRANSFERS_MAX:
             return None
-        start = WAYS[command.coordination].start
-        if start.may_be_refused:
-            blocked = self.sides.blocked(command.from_account_id)
+        start = PROTOCOLS[command.coordination].start
+        if start.may_be_rejected:
+            blocked = self.legs.blocked(command.from_account_id)
             if blocked is not None:
                 return blocked
         # The payer's funds are checked even if the start moves no money. Otherwise a client could
-        # try amounts that it does not have, and learn from the refusals how much the payee has.
+        # try amounts that it does not have, and learn from the rejections how much the payee has.
         reason = rejection_of_move(
             self.accounts, command.from_account_id, start, command.amount_minor, command.currency
         )
@@ -338,11 +338,11 @@ class Partition:
 
     def _decide_again(self, command: Transfer) -> Event | None:
         """Return the event for a transaction id that was used before, None if it is free."""
-        name = name_of(command)
-        side = self.sides.payers.get(name)
-        if side is not None:
-            is_same = content_of(side) == content_of(command)
-            if not is_same or side.reference != command.reference:
+        name = key_of(command)
+        leg = self.legs.payers.get(name)
+        if leg is not None:
+            is_same = content_of(leg) == content_of(command)
+            if not is_same or leg.reference != command.reference:
                 return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
             return TransferAwaited(*name)
         outcome = self.outcomes.find(*name)
@@ -350,13 +350,13 @@ class Partition:
             return None
         if outcome.content != self.outcomes.content(command):
             return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-        return TransferRepeated(*name, outcome.first_sequence)
+        return TransferDeduplicated(*name, outcome.first_sequence)
 
     def _has_made(self, caller: Caller, command: Transfer) -> bool:
         """Return whether a transaction id was used while the caller owned the payer's account."""
         if command.from_account_id not in self._former_owners:
             return False
-        name = name_of(command)
+        name = key_of(command)
         outcome = self.outcomes.find(*name)
         sequence = None if outcome is None else outcome.first_sequence
         return self._former_owners.owner_at_start(name, sequence) == caller.name
@@ -368,7 +368,7 @@ class Partition:
         number = self.accounts.numbers.get(account_id)
         return number is not None and self.accounts.present_owner(number) == caller.name
 
-    def _lane(self, transfer: Transfer | TransferStarted | Side) -> Lane:
+    def _lane(self, transfer: Transfer | TransferStarted | Leg) -> Lane:
         payee = self._slots.partition_of(transfer.to_account_id)
         return payee, transfer.coordination in COORDINATED
 

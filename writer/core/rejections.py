@@ -1,4 +1,4 @@
-"""Why a transfer is refused: checks of its accounts, such as for enough funds. Pure.
+"""Why a transfer is rejected: checks of its accounts, such as for enough funds. Pure.
 
 The checks run in the order of the Rejection enum, and the first one that fails counts.
 """
@@ -15,7 +15,7 @@ _CLOSED: Final = AccountStatus.CLOSED
 
 
 def rejection_within(accounts: Accounts, transfer: Transfer) -> Rejection | None:
-    """Return why a transfer between two accounts of this partition is refused, None if it isn't."""
+    """Return why a transfer between two accounts of this partition is rejected, None if it isn't."""
     if transfer.from_account_id == transfer.to_account_id:
         return Rejection.SAME_ACCOUNT
     payer = accounts.numbers.get(transfer.from_account_id)
@@ -33,7 +33,7 @@ def rejection_within(accounts: Accounts, transfer: Transfer) -> Rejection | None
         return Rejection.CURRENCY_MISMATCH
     if transfer.amount_minor > accounts.available_minor(payer):
         return Rejection.INSUFFICIENT_FUNDS
-    if transfer.amount_minor > accounts.room_minor(payee):
+    if transfer.amount_minor > accounts.headroom_minor(payee):
         return Rejection.BALANCE_LIMIT_EXCEEDED
     return None
 
@@ -41,7 +41,7 @@ def rejection_within(accounts: Accounts, transfer: Transfer) -> Rejection | None
 def rejection_of_move(
     accounts: Accounts, account_id: str, move: Move, amount_minor: int, currency: str
 ) -> Rejection | None:
-    """Return why one side of a transfer between partitions is refused, None if it isn't."""
+    """Return why one side of a transfer between partitions is rejected, None if it isn't."""
     number = accounts.numbers.get(account_id)
     if number is None:
         if move.receives:
@@ -55,7 +55,7 @@ def rejection_of_move(
         return Rejection.CURRENCY_MISMATCH
     if not move.receives and amount_minor > accounts.available_minor(number):
         return Rejection.INSUFFICIENT_FUNDS
-    if move.receives and amount_minor > accounts.room_minor(number):
+    if move.receives and amount_minor > accounts.headroom_minor(number):
         return Rejection.BALANCE_LIMIT_EXCEEDED
     if not accounts.has_columns_for(number, amount_minor, held=move.held, incoming=move.incoming):
         return Rejection.BALANCE_LIMIT_EXCEEDED

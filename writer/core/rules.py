@@ -9,9 +9,9 @@ Message = Command | StepMessage
 
 
 class Outgoing(Struct, frozen=True):
-    """A message to another party. It is sent when the events before it are durable."""
+    """A message to another partition. It is sent when the events before it are durable."""
 
-    party: int
+    partition: int
     message: StepMessage
 
 

@@ -1,1 +1,1 @@
-"""Decides which writer leads which party, and tells this process when to lead."""
+"""Decides which writer leads which partition, and tells this process when to lead."""

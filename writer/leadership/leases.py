@@ -1,9 +1,9 @@
-"""Which writer leads which party: leases, and how parties are distributed to the live writers.
+"""Which writer leads which partition: leases, and how partitions are distributed to the live writers.
 
-Leadership is for liveness only. Two writers may both believe for a moment that they lead a party.
+Leadership is for liveness only. Two writers may both believe for a moment that they lead a partition.
 Money is safe then because of the journal's chain (contracts.chain), not because of a lease.
 
-All writers hear the same renewals in the same order, and distribute parties by the same rule. So
+All writers hear the same renewals in the same order, and distribute partitions by the same rule. So
 they agree without talking. Each uses its own monotonic clock, in ms; clocks are never compared.
 
 A writer that does not hear its own renewals may be cut off. Then the silence of others proves
@@ -25,7 +25,7 @@ _DEAF_MS: Final = 2 * LEASE_RENEWED_MS
 has ended by then: its last renewal is at most one interval older."""
 
 _WORTH_A_MOVE: Final = 2
-"""A party moves if one writer leads this many more than another. With a difference of one, the two
+"""A partition moves if one writer leads this many more than another. With a difference of one, the two
 would only change roles."""
 
 
@@ -33,9 +33,9 @@ class Renewal(Struct, frozen=True):
     """The state of a writer, which it tells all others with each renewal."""
 
     ready: frozenset[int]
-    """Parties that it could lead at once."""
+    """Partitions that it could lead at once."""
     leads: dict[int, int]
-    """Party → epoch, for those that it leads or still has a frame in flight for. The epoch is 0
+    """Partition → epoch, for those that it leads or still has a frame in flight for. The epoch is 0
     until it has been opened."""
     is_new: bool = False
     """Whether it reads a journal, or has just done so. Others are then preferred."""
@@ -57,7 +57,7 @@ class Leases:
         """Note a writer's renewal."""
         if writer_id not in {*self.live, self._own_id}:
             # NATS keeps a dead writer's last renewal for a minute, and may deliver it again. So the
-            # first renewal gets its writer no party, and any other leader counts before it.
+            # first renewal gets its writer no partition, and any other leader counts before it.
             renewal = Renewal(frozenset(), dict.fromkeys(renewal.leads, -1))
         self.live[writer_id], self._ends_ms[writer_id] = renewal, now_ms + LEASE_MS
         if writer_id == self._own_id:
@@ -87,16 +87,16 @@ class Leases:
 
     @property
     def leaders(self) -> dict[int, str]:
-        """Party → the live writer that leads it. Of two, the one of the later epoch counts."""
+        """Partition → the live writer that leads it. Of two, the one of the later epoch counts."""
         claims = sorted(
-            (epoch, writer_id, party)
+            (epoch, writer_id, partition)
             for writer_id, renewal in self.live.items()
-            for party, epoch in renewal.leads.items()
+            for partition, epoch in renewal.leads.items()
         )
-        return {party: writer_id for _, writer_id, party in claims}
+        return {partition: writer_id for _, writer_id, partition in claims}
 
     def assigned(self) -> dict[int, str]:
-        """Return party → the writer that should lead it."""
+        """Return partition → the writer that should lead it."""
         ready = {writer_id: renewal.ready for writer_id, renewal in self.live.items()}
         new = {writer_id for writer_id, renewal in self.live.items() if renewal.is_new}
         return assign(ready, self.leaders, new)
@@ -105,42 +105,46 @@ class Leases:
 def assign(
     ready: Mapping[str, Collection[int]], leaders: Mapping[int, str], new: Collection[str] = ()
 ) -> dict[int, str]:
-    """Return party → writer, so that live writers lead equally many, with as few moves as possible.
+    """Return partition → writer, so that live writers lead equally many, with as few moves as possible.
 
-    `ready` has each live writer and the parties that it could lead, `leaders` the present leaders.
-    A party moves only if its leader has two parties more than a writer that is ready for it. A
-    party is left out if it has no leader and no writer is ready. New writers only get parties that
+    `ready` has each live writer and the partitions that it could lead, `leaders` the present leaders.
+    A partition moves only if its leader has two partitions more than a writer that is ready for it. A
+    partition is left out if it has no leader and no writer is ready. New writers only get partitions that
     have no leader and no other ready writer.
     """
     load = dict.fromkeys(sorted(ready), 0)
     assigned: dict[int, str] = {}
-    for party, leader in sorted(leaders.items()):
+    for partition, leader in sorted(leaders.items()):
         if leader in load:
-            assigned[party] = leader
+            assigned[partition] = leader
             load[leader] += 1
-    for party in sorted(set().union(*ready.values()) - assigned.keys()):
-        able = [writer_id for writer_id in load if party in ready[writer_id]]
+    for partition in sorted(set().union(*ready.values()) - assigned.keys()):
+        able = [writer_id for writer_id in load if partition in ready[writer_id]]
         takers = [writer_id for writer_id in able if writer_id not in new] or able
-        assigned[party] = taker = min(takers, key=load.__getitem__)
+        assigned[partition] = taker = min(takers, key=load.__getitem__)
         load[taker] += 1
     settled = {writer_id: ready[writer_id] for writer_id in ready if writer_id not in new}
     while (move := _balancing_move(settled, load, assigned)) is not None:
-        party, taker = move
-        load[assigned[party]] -= 1
+        partition, taker = move
+        load[assigned[partition]] -= 1
         load[taker] += 1
-        assigned[party] = taker
+        assigned[partition] = taker
     return assigned
 
 
 def _balancing_move(
     ready: Mapping[str, Collection[int]], load: Mapping[str, int], assigned: Mapping[int, str]
 ) -> tuple[int, str] | None:
-    """Return a party and its new writer, to balance the load; None if that is not possible."""
+    """Return a partition and its new writer, to balance the load; None if that is not possible."""
     if max(load.values(), default=0) - min(load.values(), default=0) < _WORTH_A_MOVE:
         return None
     for taker in sorted(ready, key=load.__getitem__):
-        movable = [(-load[assigned[party]], party) for party in ready[taker] if party in assigned]
-        most, party = min(movable, default=(0, -1))
+        movable = [
+            (-load[assigned[partition]], partition)
+            for partition in ready[taker]
+            if partition in assigned
+        ]
+        most, partition = min(movable, default=(0, -1))
         if -most - load[taker] >= _WORTH_A_MOVE:
-            return party, taker
+            return partition, taker
     return None

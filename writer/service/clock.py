@@ -27,7 +27,7 @@ def _stopwatch_ns() -> int:
 
 
 class Clock:
-    """Tells all parties of a writer process the time of new events."""
+    """Tells all partitions of a writer process the time of new events."""
 
     def __init__(
         self,
@@ -64,9 +64,9 @@ class Clock:
         if abs(off_ms) <= _OFF_MS_MAX:
             return ""
         wall = datetime.fromtimestamp(wall_ms / 1_000, UTC).isoformat(timespec="seconds")
-        side, cure = ("ahead of", "wait") if off_ms > 0 else ("behind", "restart the writer")
+        leg, cure = ("ahead of", "wait") if off_ms > 0 else ("behind", "restart the writer")
         return (
-            f"New events are dated {abs(off_ms) / 1_000:.1f} s {side} the clock of their writer's"
+            f"New events are dated {abs(off_ms) / 1_000:.1f} s {leg} the clock of their writer's"
             f" machine, which says {wall}. Check that clock. If it is right, {cure}."
         )
 

@@ -1,25 +1,25 @@
-"""Reads a party's queue: frames of commands and of steps, in groups."""
+"""Reads a partition's queue: frames of commands and of steps, in groups."""
 
 import logging
 from collections import deque
 from collections.abc import Iterator
 
-from broker.port import StoredMessage
 from contracts.identifiers import has_id_characters
 from contracts.limits import (
+    BATCH_FRAME_BYTES_MAX,
     COMMAND_BYTES_MAX,
     COMMAND_FRAME_COMMANDS_MAX,
     GROUP_COMMANDS_MAX,
     ID_LENGTH_MAX,
-    LIST_BYTES_MAX,
 )
+from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
 from contracts.messages.commands import ClientCommand, Command, OpenAccount, Transfer
-from contracts.messages.frames import STEP_FRAME, CommandFrame, Undecodable, decode_commands
-from contracts.messages.lists import NotAList, TransferList, columns_of, transfers_of
+from contracts.messages.frames import STEP_FRAME, CommandFrame, FrameDecodeError, decode_commands
 from contracts.money import DECIMALS
-from contracts.parties import party_name
+from contracts.partitions import partition_name
 from contracts.subjects import step_subject
-from writer.core.machine import QueuedFrame, QueuedList
+from infra.broker.port import StoredMessage
+from writer.core.machine import QueuedBatch, QueuedFrame
 
 _log = logging.getLogger(__name__)
 
@@ -40,50 +40,52 @@ class OncePerSecond(logging.Filter):
 _log.addFilter(OncePerSecond())
 
 
-Queued = QueuedFrame | QueuedList
+Queued = QueuedFrame | QueuedBatch
 
 
 def queued_frames(
-    party: int, messages: list[StoredMessage], *, needs_callers: bool = False
+    partition: int, messages: list[StoredMessage], *, needs_callers: bool = False
 ) -> Iterator[Queued]:
     """Yield the frames in the messages; drop every other message, and log some of them.
 
     With needs_callers, drop frames with a client's command that doesn't name the caller.
     """
     for message in messages:
-        queued = queued_frame(party, message)
+        queued = queued_frame(partition, message)
         if queued is None:
             _log.error(
                 "%s: queued message %s was dropped: only commands and steps belong there. Find out"
                 " which program sends other messages",
-                party_name(party),
+                partition_name(partition),
                 message.sequence,
             )
         elif needs_callers and _lacks_callers(queued):
             _log.error(
                 "%s: commands of %s were dropped, because they name no caller. Set"
                 " EWALLET_AUTH=1 for that proxy too",
-                party_name(party),
+                partition_name(partition),
                 queued.frame.sender_id,
             )
         else:
             yield queued
 
 
-def queued_frame(party: int, message: StoredMessage) -> Queued | None:
+def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     """Return the frame in a message, None if no proxy or writer sends such a message.
 
     Steps count only on their own subject, where the broker lets only writers publish.
     """
     try:
-        if message.subject == step_subject(party):
+        if message.subject == step_subject(partition):
             return QueuedFrame(message.sequence, STEP_FRAME.decode(message.data))
         frame = decode_commands(message.data)
-        if isinstance(frame, TransferList):
-            queued = QueuedList(message.sequence, frame, columns_of(frame))
-            is_valid = has_id_characters(frame.sender_id) and len(message.data) <= LIST_BYTES_MAX
+        if isinstance(frame, TransferBatch):
+            queued = QueuedBatch(message.sequence, frame, columns_of(frame))
+            is_valid = (
+                has_id_characters(frame.sender_id) and len(message.data) <= BATCH_FRAME_BYTES_MAX
+            )
             return queued if is_valid else None
-    except (Undecodable, NotAList):
+    except (FrameDecodeError, InvalidBatchError):
         return None
     # Other characters could give two transfers one fingerprint, and lose or make money.
     if not has_id_characters("".join(_ids_in(frame))):
@@ -112,17 +114,17 @@ def _ids_in(frame: CommandFrame) -> list[str]:
 
 def _lacks_callers(queued: Queued) -> bool:
     frame = queued.frame
-    if isinstance(frame, TransferList):
+    if isinstance(frame, TransferBatch):
         return frame.caller is None
     return isinstance(frame, CommandFrame) and any(
         isinstance(command, ClientCommand) and command.caller is None for command in frame.commands
     )
 
 
-def next_group(frames: deque[Queued]) -> list[QueuedFrame] | QueuedList:
+def next_group(frames: deque[Queued]) -> list[QueuedFrame] | QueuedBatch:
     """Remove and return a list, or the first frames with GROUP_COMMANDS_MAX messages at most."""
     first = frames.popleft()
-    if isinstance(first, QueuedList):
+    if isinstance(first, QueuedBatch):
         return first
     group, count = [first], len(first.messages)
     while frames and isinstance(frame := frames[0], QueuedFrame):
@@ -134,7 +136,7 @@ def next_group(frames: deque[Queued]) -> list[QueuedFrame] | QueuedList:
     return group
 
 
-def parts_of(queued: QueuedList) -> list[QueuedFrame]:
+def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:
     """Return the transfers of a list in ordinary frames."""
     sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
     commands: list[Command] = [*transfers_of(queued.frame)]

@@ -1,6 +1,6 @@
-"""A party's snapshots and old transaction ids, which each writer keeps on its own disk.
+"""A partition's snapshots and old transaction ids, which each writer keeps on its own disk.
 
-`history.snapshotter` writes and restores them. Only a durable state is frozen, so a snapshot never
+`infra.storage.snapshotter` writes and restores them. Only a durable state is frozen, so a snapshot never
 runs ahead of its journal. Leader and standby do it alike.
 """
 
@@ -10,16 +10,16 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from broker.port import Broker, StoredMessage
-from broker.witness import Witnessed
 from contracts.limits import GROUP_COMMANDS_MAX
-from contracts.parties import COORDINATOR, party_title
-from history.ids import Names
-from history.party import PartyHistory
-from history.snapshotter import Snapshotter, restored
-from runtime.journal_check import check_journal
+from contracts.partitions import COORDINATOR, partition_title
+from infra.broker.high_water_mark import HighWaterMark
+from infra.broker.port import Broker, StoredMessage
+from infra.runtime.journal_check import check_journal
+from infra.storage.ids import Names
+from infra.storage.partition_store import PartitionStore
+from infra.storage.snapshotter import Snapshotter, restored
 from writer.core.machine import Machine
-from writer.core.snapshot import Head, freeze, thaw
+from writer.core.snapshot import Head, dump_state, load_state
 
 _log = logging.getLogger(__name__)
 
@@ -30,24 +30,24 @@ _LISTED: Final = 8
 
 
 class Snapshots:
-    """The snapshots and old ids of one party."""
+    """The snapshots and old ids of one partition."""
 
     def __init__(
         self,
         broker: Broker,
-        party: int,
-        history: PartyHistory,
+        partition: int,
+        history: PartitionStore,
         *,
         due_events: int,
         reading: asyncio.Lock,
     ) -> None:
         """Take a snapshot after `due_events`, or later if there are many accounts.
 
-        `reading` is held while a party of the process reads its files.
+        `reading` is held while a partition of the process reads its files.
         """
         self._broker = broker
-        self._party = party
-        self._name = party_title(party)
+        self._partition = partition
+        self._name = partition_title(partition)
         self._history = history
         self._reading = reading
         self._snapshotter = Snapshotter(
@@ -71,7 +71,7 @@ class Snapshots:
         """Restore the snapshot. If it can't be used, return a fresh machine.
 
         Return also the journal's last message that the machine includes, None for a fresh one.
-        Raise JournalInDoubt if the journal lacks the snapshot's frame, because clients know of it.
+        Raise JournalMismatchError if the journal lacks the snapshot's frame, because clients know of it.
         """
         await self._snapshotter.interrupt()
         machine, last = fresh(), None
@@ -81,9 +81,9 @@ class Snapshots:
         if head is None:
             machine = fresh()  # the first one may be restored in part
         else:
-            stored = Witnessed(machine.tip.sequence, machine.tip.hash, head.stream_sequence)
+            stored = HighWaterMark(machine.tip.sequence, machine.tip.hash, head.stream_sequence)
             what = f"its history in {self._history.folder}"
-            last = await check_journal(self._broker, self._party, stored, what)
+            last = await check_journal(self._broker, self._partition, stored, what)
             _log.info("%s: snapshot at sequence %s restored", self._name, machine.tip.sequence)
         self._sequence = self.restored_sequence = machine.tip.sequence
         self._stream_sequence, self._new_events = last.sequence if last else 0, 0
@@ -109,11 +109,11 @@ class Snapshots:
         self._sequence, self._stream_sequence = sequence, stream_sequence
         listed = max(events - GROUP_COMMANDS_MAX, 0)  # only a list has more
         self._new_events += events - listed + listed // _LISTED + _FRAME_EVENTS * frames
-        accounts = 0 if self._party == COORDINATOR else len(machine.partition.accounts)
+        accounts = 0 if self._partition == COORDINATOR else len(machine.partition.accounts)
         snapshotter = self._snapshotter
         if snapshotter.is_due(self._new_events, accounts) and not snapshotter.is_writing:
             outcomes = machine.rules.outcomes
-            records, chunks = outcomes.begin_writing(), freeze(machine, stream_sequence)
+            records, chunks = outcomes.begin_writing(), dump_state(machine, stream_sequence)
             snapshotter.write(sequence, outcomes, partial(self._history.store, records, chunks))
             self._new_events = 0
 
@@ -123,6 +123,6 @@ class Snapshots:
 
 
 def _thawed(machine: Machine, chunks: Iterator[bytes]) -> Head:
-    head = thaw(machine, chunks)
+    head = load_state(machine, chunks)
     machine.rules.check()
     return head

@@ -1,6 +1,6 @@
-"""Sends steps to other parties, for all parties of one process together.
+"""Sends steps to other partitions, for all partitions of one process together.
 
-A party that this process leads too gets its steps at once. For another party, all steps of one turn
+A partition that this process leads too gets its steps at once. For another partition, all steps of one turn
 of the event loop share a frame.
 """
 
@@ -8,13 +8,13 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
-from broker.port import Broker, Disconnected
 from contracts.limits import STEP_FRAME_STEPS_MAX
 from contracts.messages.frames import STEP_FRAME, StepFrame
 from contracts.messages.steps import StepMessage
-from contracts.parties import party_title
+from contracts.partitions import partition_title
 from contracts.subjects import step_subject
-from runtime.outbox import Outbox
+from infra.broker.port import Broker, DisconnectedError
+from infra.runtime.outbox import Outbox
 from writer.core.rules import Outgoing
 
 _log = logging.getLogger(__name__)
@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 class StepSender:
     """Numbers step frames and sends them.
 
-    Steps may get lost. The party that waits for an answer asks again after a second.
+    Steps may get lost. The partition that waits for an answer asks again after a second.
     """
 
     def __init__(self, broker: Broker, sender_id: str) -> None:
@@ -34,35 +34,37 @@ class StepSender:
         """Next step number for each destination, so that its steps are numbered without a gap."""
         self._outbox: Outbox[int, StepMessage] = Outbox()
         self.local: dict[int, Callable[[StepFrame], None]] = {}
-        """Party → its handler for steps, while this process leads it."""
+        """Partition → its handler for steps, while this process leads it."""
 
     def send(self, outgoing: Iterable[Outgoing]) -> None:
         """Send steps in their order."""
-        by_party: dict[int, list[StepMessage]] = {}
+        by_partition: dict[int, list[StepMessage]] = {}
         for each in outgoing:
-            by_party.setdefault(each.party, []).append(each.message)
-        for party, steps in by_party.items():
-            arrive = self.local.get(party)
+            by_partition.setdefault(each.partition, []).append(each.message)
+        for partition, steps in by_partition.items():
+            arrive = self.local.get(partition)
             if arrive is None:
-                self._outbox.add(party, steps)
+                self._outbox.add(partition, steps)
             else:
-                for frame in self._frames(party, steps):
+                for frame in self._frames(partition, steps):
                     arrive(frame)
 
     async def run(self) -> None:
         """Send until cancelled."""
         await self._outbox.run(self._publish)
 
-    def _frames(self, party: int, steps: list[StepMessage]) -> Iterator[StepFrame]:
+    def _frames(self, partition: int, steps: list[StepMessage]) -> Iterator[StepFrame]:
         rest = iter(steps)
         while some := list(islice(rest, STEP_FRAME_STEPS_MAX)):
-            first = self._next_numbers.get(party, 1)
-            self._next_numbers[party] = first + len(some)
+            first = self._next_numbers.get(partition, 1)
+            self._next_numbers[partition] = first + len(some)
             yield StepFrame(self._sender_id, first, some)
 
-    async def _publish(self, party: int, steps: list[StepMessage]) -> None:
-        for frame in self._frames(party, steps):
+    async def _publish(self, partition: int, steps: list[StepMessage]) -> None:
+        for frame in self._frames(partition, steps):
             try:
-                await self._broker.publish(step_subject(party), STEP_FRAME.encode(frame))
-            except Disconnected as fault:
-                _log.warning("%s: steps not sent now, but later: %s", party_title(party), fault)
+                await self._broker.publish(step_subject(partition), STEP_FRAME.encode(frame))
+            except DisconnectedError as fault:
+                _log.warning(
+                    "%s: steps not sent now, but later: %s", partition_title(partition), fault
+                )

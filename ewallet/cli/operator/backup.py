@@ -11,16 +11,16 @@ from typing import Any, BinaryIO, Final
 
 import click
 
-from broker.slot_map import read_slot_map
-from contracts.chain import MadeByAnotherVersion
+from contracts.chain import UnsupportedFormatError
+from ewallet.backup.backup import take_backup
 from ewallet.backup.embedded import server_on
-from ewallet.backup.file import Backup, BackupWriter, End, Header, NotABackup
-from ewallet.backup.restoring import APPEND_TIMEOUT_S, restore_into
-from ewallet.backup.taking import take_backup
-from ewallet.cli.operator.connecting import connected, marks_folder, names_servers, refuse, run_work
+from ewallet.backup.file import Backup, BackupWriter, End, Header, InvalidBackupError
+from ewallet.backup.restore import APPEND_TIMEOUT_S, restore_into
+from ewallet.cli.operator.connection import connected, marks_folder, names_servers, reject, run_work
 from ewallet.cli.options import setting
 from ewallet.embedded.data_folder import new_private_file
-from runtime.process import Unfit
+from infra.broker.slot_map import read_slot_map
+from infra.runtime.process import FatalError
 from writer.config import REPLICAS_MAX
 
 _MIB: Final = 1_024 * 1_024
@@ -96,9 +96,9 @@ def _place_of(target: Path) -> Path:
     name = f"ewallet-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.backup"
     path = target / name if target.is_dir() else target
     if path.exists():
-        raise Unfit(f"{path} exists already: a backup replaces nothing. Name another file.")
+        raise FatalError(f"{path} exists already: a backup replaces nothing. Name another file.")
     if not path.parent.is_dir():
-        raise Unfit(f"There is no folder {path.parent}.")
+        raise FatalError(f"There is no folder {path.parent}.")
     return path
 
 
@@ -136,10 +136,10 @@ def _checked(file: Path) -> Backup:
     try:
         found = Backup(file)
         found.verify()
-    except MadeByAnotherVersion as why:
-        refuse(f"{file} can't be restored. {why}")
-    except NotABackup as why:
-        refuse(f"{file} can't be restored: {why}. Nothing was changed. Take another backup.")
+    except UnsupportedFormatError as why:
+        reject(f"{file} can't be restored. {why}")
+    except InvalidBackupError as why:
+        reject(f"{file} can't be restored: {why}. Nothing was changed. Take another backup.")
     click.echo(
         f"checked: backup of {found.header.begun_at}, {found.header.partitions} partitions,"
         f" {time.monotonic() - started_s:.1f} s"

@@ -68,7 +68,7 @@ def cluster_config(
             store,
             partitions,
             _tls(**tls_files),
-            may_shorten=bool(archive),
+            may_truncate=bool(archive),
         )
     except OSError as fault:
         raise click.ClickException(
@@ -94,7 +94,7 @@ def write_files(
     partitions: int,
     tls: Mapping[str, str] = MappingProxyType({}),
     *,
-    may_shorten: bool = False,
+    may_truncate: bool = False,
 ) -> None:
     """Write all files, which only their owner can read. Raise OSError."""
     text = render_cluster(
@@ -102,7 +102,7 @@ def write_files(
         store,
         {role: _password(directory / role.value / "nats-password") for role in Role},
         _password(directory / "nats" / "route-password"),
-        permissions=permissions_of_roles(partitions, may_shorten=may_shorten),
+        permissions=permissions_of_roles(partitions, may_truncate=may_truncate),
         tls_files=tls,
     )
     write_private(directory / "nats" / "nats-server.conf", text)

@@ -8,9 +8,8 @@ from typing import Any, BinaryIO, Final
 import click
 import msgspec
 
-from broker.port import Broker
 from ewallet.cli.escaping import escape_json
-from ewallet.cli.operator.connecting import (
+from ewallet.cli.operator.connection import (
     marks_folder,
     names_servers,
     read_as_reader,
@@ -18,8 +17,9 @@ from ewallet.cli.operator.connecting import (
     run_work,
 )
 from ewallet.cli.options import setting
-from ewallet.feed.reading import Cursor, HistoryReplacedError, write_lines
-from runtime.process import Unfit
+from ewallet.feed.consumer import Cursor, HistoryReplacedError, write_lines
+from infra.broker.port import Broker
+from infra.runtime.process import FatalError
 
 _STDOUT: Final = 1
 _CURSOR: Final = msgspec.json.Decoder(Cursor)
@@ -67,7 +67,7 @@ def follow(
                 data_dir=marks_folder(servers),
             )
         except HistoryReplacedError as fault:
-            raise Unfit(
+            raise FatalError(
                 f"{fault} Discard what you built from the earlier lines, and use --from-start."
             ) from fault
 

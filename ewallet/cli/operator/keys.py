@@ -10,10 +10,10 @@ from typing import Any, Final
 
 import click
 
-from broker.slot_map import read_slot_map
-from ewallet.cli.operator.connecting import connected, names_servers, run_work
+from ewallet.cli.operator.connection import connected, names_servers, run_work
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.tables import render_table
+from infra.broker.slot_map import read_slot_map
 from proxy.access.authentication import REFRESH_S
 from proxy.access.identity import Scope
 from proxy.access.keys import KEYS_MAX, ApiKey, change_keys, make_key, read_keys

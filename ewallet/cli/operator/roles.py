@@ -10,7 +10,7 @@ from typing import NoReturn
 
 import click
 
-from ewallet.cli.operator.connecting import environment_of
+from ewallet.cli.operator.connection import environment_of
 from ewallet.nats.permissions import Role
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from contracts.money import DECIMALS
 from ewallet.cli.escaping import csv_cell, escape_text, json_line
-from ewallet.cli.operator.connecting import (
+from ewallet.cli.operator.connection import (
     marks_folder,
     names_servers,
     read_as_reader,
@@ -87,8 +87,8 @@ def sql(
                 )
             )
             with _opened(output) as stream:
-                show(copy.answer(path, query), stream, as_csv=as_csv, as_json=as_json)
-    except copy.DatabaseFault as fault:
+                show(copy.respond(path, query), stream, as_csv=as_csv, as_json=as_json)
+    except copy.DatabaseError as fault:
         raise click.ClickException(escape_text(str(fault))) from fault  # it may quote values
 
 

@@ -8,7 +8,7 @@ const OLD_MS = 10_000;
 const STOPPING = {
   no_writer: ["no writer", "Check that a writer runs."],
   no_reader: ["no reader", "Check that a reader runs."],
-  refused: ["a damaged journal", "The writers' logs say what to do."],
+  rejected: ["a damaged journal", "The writers' logs say what to do."],
 };
 
 /** Return the faults in a report, each with the time when it was first seen. That is null for faults in the

@@ -9,7 +9,7 @@ const HELD = ".list:is(:hover, :focus-within)";
 
 export class PagedList {
   items = null; // null until the first page has come
-  problem = null; // the document of a refusal
+  problem = null; // the document of a rejection
   next = null; // token of the next page
   #path;
   #name;

@@ -1,5 +1,5 @@
-// Finds the entries of a statement that belong to refused transfers: the payer paid, the payee's
-// partition refused, and the payer got the amount back.
+// Finds the entries of a statement that belong to rejected transfers: the payer paid, the payee's
+// partition rejected, and the payer got the amount back.
 
 import { ask, transferPath, Unreachable } from "../api.js";
 
@@ -13,7 +13,7 @@ export class Refunds {
     this.#onChange = onChange;
   }
 
-  /** Return why the transfer of an entry was refused, or null. */
+  /** Return why the transfer of an entry was rejected, or null. */
   codeOf({ transaction_id: id }) {
     return this.#codes.get(id) ?? null;
   }

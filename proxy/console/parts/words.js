@@ -3,8 +3,8 @@
 const unknown = (accountId) =>
   `There is no account ${accountId}. Check the id, or open the account under Accounts.`;
 
-/** Why a transfer was refused: the reason in a few words, and what to do. */
-const REFUSALS = {
+/** Why a transfer was rejected: the reason in a few words, and what to do. */
+const REJECTIONS = {
   insufficient_funds: ["Not enough money",
     ({ from_account_id: payer }) => `Send less, or send money to ${payer} first. Money enters the `
       + "wallet through an account that may go below zero, such as a bank's. Operators allow that "
@@ -30,10 +30,10 @@ const REFUSALS = {
     `Only the owner of ${payer} can look up its transfers. Payments to you are in your statement.`],
 };
 
-export const reason = (code) => REFUSALS[code]?.[0] ?? code.replaceAll("_", " ");
+export const reason = (code) => REJECTIONS[code]?.[0] ?? code.replaceAll("_", " ");
 
-/** Return what to do about a refusal, or an empty text. */
-export const advice = (code, transfer) => REFUSALS[code]?.[1](transfer) ?? "";
+/** Return what to do about a rejection, or an empty text. */
+export const advice = (code, transfer) => REJECTIONS[code]?.[1](transfer) ?? "";
 
 /** How partitions are kept in step, as far as people may choose. */
 export const CHOICES = {
@@ -56,12 +56,12 @@ const STEPS = {
   abort_debit: "Payer unlocked", abort_credit: "Payee unlocked",
 };
 
-/** The steps that a partition may refuse. Others undo what was done before a refusal. */
+/** The steps that a partition may reject. Others undo what was done before a rejection. */
 const REFUSABLE = new Set([
   "debit", "credit", "try_debit", "try_credit", "prepare_debit", "prepare_credit"]);
 
 export function stepWords({ name, code }, way) {
-  if (code && REFUSABLE.has(name)) return `Refused: ${reason(code).toLowerCase()}`;
+  if (code && REFUSABLE.has(name)) return `Rejected: ${reason(code).toLowerCase()}`;
   const words = name === "start" && way === "choreography" ? "Taken from payer" : STEPS[name] ?? name;
   return code ? `${words}: ${reason(code).toLowerCase()}` : words;
 }

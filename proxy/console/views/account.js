@@ -141,7 +141,7 @@ export class AccountView {
       const { balance, currency, sequence, code } = answer.body;
       if (answer.ok) this.#past = html`<b>${money(balance, currency)}</b> after event ${sequence}`;
       else if (at > new Date()) this.#past = "This moment is in the future.";
-      else this.#past = code === "before_opening" ? "Not open yet." : problemText(answer.body);
+      else this.#past = code === "account_not_yet_open" ? "Not open yet." : problemText(answer.body);
     } catch (fault) {
       if (!(fault instanceof Unreachable)) throw fault;
       this.#past = `${fault.message} Choose the moment again.`;
@@ -163,9 +163,9 @@ export class AccountView {
   #entry(entry) {
     const { transaction_id: id, direction, counterparty_id: other } = entry;
     const isDebit = direction === "debit";
-    const refusal = this.#refunds.codeOf(entry);
-    const payer = isDebit || refusal ? this.#id : other;
-    const refused = isDebit ? "Refused, see its return" : `Returned: ${reason(refusal ?? "")}`;
+    const rejection = this.#refunds.codeOf(entry);
+    const payer = isDebit || rejection ? this.#id : other;
+    const rejected = isDebit ? "Rejected, see its return" : `Returned: ${reason(rejection ?? "")}`;
     // A payee may not be allowed to read the payer's record, so the link also names its own entry.
     const own = payer === this.#id || this.#app.session.may("every-account")
       ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
@@ -173,7 +173,7 @@ export class AccountView {
       <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
         ${moment(entry.at)}</a></td>
       <td class="with">${other}</td>
-      ${refusal ? html`<td class="refund"><span class="tag warn">${refused}</span></td>`
+      ${rejection ? html`<td class="refund"><span class="tag warn">${rejected}</span></td>`
         : html`<td class="wide">${entry.reference}</td>`}
       <td class="widest id">${id}</td>
       <td class="num ${direction}">${change(entry)}</td>

@@ -9,7 +9,7 @@ import { forget, send } from "../sending.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const ACCOUNTS = { bank: "1000.00", alice: "0", bob: "0" }; // and how far each may go below zero
-const READ_MAX = 500; // with more refusals, this first step would not help
+const READ_MAX = 500; // with more rejections, this first step would not help
 
 export const isCompleted = (transfer) => transfer.status === "completed";
 
@@ -48,7 +48,7 @@ export class FirstSteps {
       ids.push(body.account_id);
     }
     this.#tell("Sending 10 USD …");
-    location.hash = transferAddress(await this.#pay(...ids)); // a refusal is explained there too
+    location.hash = transferAddress(await this.#pay(...ids)); // a rejection is explained there too
   }
 
   /** Open an account, with a number after its name if that is taken. Return the answer. */
@@ -63,7 +63,7 @@ export class FirstSteps {
     }
   }
 
-  /** Send 10 USD with the first id that was not refused earlier. Return the transfer. */
+  /** Send 10 USD with the first id that was not rejected earlier. Return the transfer. */
   async #pay(payer, payee) {
     for (let number = 1; ; number += 1) {
       const transfer = {
@@ -71,7 +71,7 @@ export class FirstSteps {
         transaction_id: `first-to-${payee}-${number}`, reference: "The first money",
       };
       const { ok, headers } = await send(transfer, { onDelay: (text) => this.#tell(text) });
-      forget(transfer); // it is shown next, or was refused earlier
+      forget(transfer); // it is shown next, or was rejected earlier
       if (ok || !headers.has("Idempotent-Replayed")) return transfer;
     }
   }

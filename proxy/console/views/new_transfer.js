@@ -19,7 +19,7 @@ export class NewTransferView {
   #payer = null; // the payer's account, as soon as it is known
   #isSending = false; // stays true after a success, so that a double click sends nothing more
   #isOpen = true;
-  #says = null; // why the transfer is late, or was refused
+  #says = null; // why the transfer is late, or was rejected
 
   constructor({ update }, payer = "", payee = "", amount = "", currency = "USD") {
     showUnseen();
@@ -97,10 +97,10 @@ export class NewTransferView {
     if (!this.#isOpen) return; // the person has opened another view meanwhile
     forget(transfer);
     if (answer.ok) location.replace(transferAddress(transfer));
-    else this.#refuse(answer.body, transfer);
+    else this.#reject(answer.body, transfer);
   };
 
-  #refuse(problem, transfer) {
+  #reject(problem, transfer) {
     const help = advice(problem.code, transfer);
     this.#isSending = false;
     this.#tell(help

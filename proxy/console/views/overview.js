@@ -1,4 +1,4 @@
-// The wallet in one look: its health, its pace, its partitions and what happened last.
+// The wallet in one look: its health, its metrics, its partitions and what happened last.
 
 import { clock, count, duration, rate } from "../parts/format.js";
 import { healthLine } from "../parts/health.js";
@@ -58,19 +58,19 @@ export class OverviewView {
     return html`<div class="view ${isLive || report === null ? "" : "stale"}">
       ${healthLine(this.#status)}
       ${isNew ? this.#firstSteps.template() : html`
-        <section class="two" aria-label="Pace">${this.#pace()}${this.#latency()}</section>
+        <section class="two" aria-label="Metrics">${this.#metrics()}${this.#latency()}</section>
         ${report ? partitionTiles(report.partitions) : nothing}`}
       ${list && (!isNew || list.items?.length) ? recentTransfers(list) : nothing}</div>`;
   }
 
-  #pace() {
-    const now = this.#status.report?.pace;
-    const share = now && now.refused_per_s > 0
-      ? `${(100 * now.refused_per_s / (now.completed_per_s + now.refused_per_s)).toFixed(1)} %` : "";
+  #metrics() {
+    const now = this.#status.report?.metrics;
+    const share = now && now.rejected_per_s > 0
+      ? `${(100 * now.rejected_per_s / (now.completed_per_s + now.rejected_per_s)).toFixed(1)} %` : "";
     return html`<div class="card">
       <div class="figures">
         ${figure("accent", "Transfers a second", now && rate(now.completed_per_s))}
-        ${figure("red", "Refused a second", now && rate(now.refused_per_s), share)}
+        ${figure("red", "Rejected a second", now && rate(now.rejected_per_s), share)}
       </div>
       <time-chart .content=${this.#charts[0]}></time-chart></div>`;
   }
@@ -92,12 +92,12 @@ export class OverviewView {
 const hasNoAccounts = (report) => report !== null
   && report.partitions.every((each) => each.writer?.accounts === 0);
 
-function paceChart([times, completed, refused]) {
+function paceChart([times, completed, rejected]) {
   return {
-    name: "Transfers a second", ...scaled(times, [completed, refused], rate),
+    name: "Transfers a second", ...scaled(times, [completed, rejected], rate),
     series: [{ color: "--accent", isFilled: true }, { color: "--bad" }],
     describe: (index) => told(times[index], completed[index] === null ? "not seen"
-      : `${rate(completed[index])} done, ${rate(refused[index])} refused`),
+      : `${rate(completed[index])} done, ${rate(rejected[index])} rejected`),
   };
 }
 

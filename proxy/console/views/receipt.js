@@ -12,7 +12,7 @@ const PAUSE_MS = 1000;
 
 /** Sentences about transfers that took only one event, by status. */
 const EVENTS = {
-  completed: "One event changed both balances.", rejected: "The payer's partition refused it at once.",
+  completed: "One event changed both balances.", rejected: "The payer's partition rejected it at once.",
 };
 
 export class ReceiptView {
@@ -51,8 +51,8 @@ export class ReceiptView {
       if (answer.ok) {
         this.#transfer = answer.body;
         forget(named);
-      } else if (sent && !sent.ok) { // refused for what was typed, so the wallet keeps no record
-        this.#says = `Refused: ${problemText(sent.body)}`;
+      } else if (sent && !sent.ok) { // rejected for what was typed, so the wallet keeps no record
+        this.#says = `Rejected: ${problemText(sent.body)}`;
         forget(named);
       } else this.#says = advice(answer.body.code, named) || problemText(answer.body);
       this.#update();

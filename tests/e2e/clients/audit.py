@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import aiohttp
 
-from tests.e2e.clients.costs import Name
+from tests.e2e.clients.costs import IdempotencyKey
 from tests.e2e.clients.history import Line, Statement, Told, Transfer
 from tests.e2e.clients.load import CLIENTS, PacedBank
 from tests.e2e.clients.order import violations
@@ -57,15 +57,15 @@ async def check_order(session: aiohttp.ClientSession, bank: PacedBank) -> None:
 
 async def find_out(session: aiohttp.ClientSession, bank: PacedBank, transfer: Transfer) -> None:
     """Repeat a transfer that its client gave up, until it has an outcome."""
-    body, way = bank.sent[transfer.name]
+    body, protocol = bank.sent[transfer.name]
     async with asyncio.timeout(RECORD_S_MAX):
-        outcome = await bank.repeat(session, body, way)
+        outcome = await bank.repeat(session, body, protocol)
     bank.note(transfer, outcome)
     bank.told[transfer.name] = outcome
 
 
 async def find_record(
-    session: aiohttp.ClientSession, bank: PacedBank, name: Name
+    session: aiohttp.ClientSession, bank: PacedBank, name: IdempotencyKey
 ) -> dict[str, Any] | None:
     """Return a transfer's record, or None. Ask again while no reader answers."""
     path, clock = f"/wallet/accounts/{name[0]}/transfers/{name[1]}", asyncio.get_running_loop().time
@@ -93,7 +93,9 @@ def told_by(record: dict[str, Any]) -> Told:
     )
 
 
-async def check_recorded(session: aiohttp.ClientSession, bank: PacedBank, name: Name) -> None:
+async def check_recorded(
+    session: aiohttp.ClientSession, bank: PacedBank, name: IdempotencyKey
+) -> None:
     """Check that the record of a transfer equals the answer to its client."""
     told = bank.told[name]
     recorded = await find_record(session, bank, name) or {}
@@ -111,16 +113,18 @@ async def check_recorded(session: aiohttp.ClientSession, bank: PacedBank, name: 
         bank.errors[f"lost {name}: told {told}, recorded {recorded}"] += 1
 
 
-async def check_repeat(session: aiohttp.ClientSession, bank: PacedBank, name: Name) -> None:
+async def check_repeat(
+    session: aiohttp.ClientSession, bank: PacedBank, name: IdempotencyKey
+) -> None:
     """Check that a repeated transfer gets the first answer again.
 
     `to_sequence` may be null in one of them, if the payee's reader was late.
     """
-    body, way = bank.sent[name]
-    answers = [bank.told[name], await bank.repeat(session, body, way)]
-    if None in [each.get("to_sequence") for each in answers]:
-        answers = [each | {"to_sequence": None} for each in answers]
-    first, again = answers
+    body, protocol = bank.sent[name]
+    responses = [bank.told[name], await bank.repeat(session, body, protocol)]
+    if None in [each.get("to_sequence") for each in responses]:
+        responses = [each | {"to_sequence": None} for each in responses]
+    first, again = responses
     assert again == first, (first, again)
 
 
@@ -152,14 +156,14 @@ async def statement(
 ) -> list[dict[str, Any]]:
     """Return all entries of an account, newest first."""
     lines: list[dict[str, Any]] = []
-    following = ""
+    consumer = ""
     path = f"/wallet/accounts/{account}/entries?limit={PAGE}&min_sequence={min_sequence}"
     while True:
-        page = await get(session, f"{url}{path}{following}")
+        page = await get(session, f"{url}{path}{consumer}")
         lines += page["entries"]
         if page["next_page_token"] is None:
             return lines
-        following = f"&page_token={page['next_page_token']}"
+        consumer = f"&page_token={page['next_page_token']}"
 
 
 async def get(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:

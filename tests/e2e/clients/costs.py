@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-Name = tuple[str, str]
+IdempotencyKey = tuple[str, str]
 """Payer and transaction id."""
 
 HEADINGS = (
@@ -24,8 +24,8 @@ class Cost:
 
     requests: int = 0
     failed: int = 0
-    """Requests that certainly did nothing: refused with 503, not connected, or timed out."""
-    unsure: set[Name] = field(default_factory=set)
+    """Requests that certainly did nothing: rejected with 503, not connected, or timed out."""
+    unsure: set[IdempotencyKey] = field(default_factory=set)
     """Transfers of which at least one request ended without saying what became of it."""
     resolved: int = 0
     """Transfers without an answer, which were sent again and have the right record."""

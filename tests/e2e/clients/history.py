@@ -29,7 +29,7 @@ class Told:
 
     is_accepted: bool
     partition: int = -1
-    """The payer's partition. With the sequence unknown (-1) until a refusal's record was read."""
+    """The payer's partition. With the sequence unknown (-1) until a rejection's record was read."""
     sequence: int = -1
     balance_minor: int = 0
     """The payer's balance just after an accepted transfer."""

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import aiohttp
 
-from tests.e2e.clients.costs import Cost, Name
+from tests.e2e.clients.costs import Cost, IdempotencyKey
 from tests.e2e.clients.history import History, Interval, Read, Told, Transfer
 from tests.system.bank import ACCOUNTS, RETRY_S, Bank, minor
 
@@ -18,12 +18,12 @@ CLIENTS: Final = 8
 READING_CLIENTS: Final = 2
 PAUSE_S: Final = 0.1
 """Between a client's transfers: the load is there to be disturbed, not to fill the machine."""
-WAYS: Final = ("choreography", "orchestration", "tcc", "2pc")
+PROTOCOLS: Final = ("choreography", "orchestration", "tcc", "2pc")
 REQUEST_S_MAX: Final = 30.0
 LEAVING: Final = 0.25
 """The chance that a client does not repeat a transfer whose outcome it was not told."""
 UNDONE: Final = frozenset({"hold_expired", "coordination_timed_out", "cancelled"})
-"""Refusals because of a fault, not because of the request."""
+"""Rejections because of a fault, not because of the request."""
 NOT_SENT: Final = frozenset({"503", "ClientConnectorError"})
 """How a request ends that certainly did nothing."""
 LATENCY: Final = frozenset[str]()
@@ -46,14 +46,14 @@ UNREACHABLE: Final = BROKEN | {"ClientConnectorError", "503"}
 _now_s = time.monotonic
 
 
-class Moment(NamedTuple):
+class Timestamp(NamedTuple):
     """A moment by two clocks, in seconds."""
 
     unix_s: float
     monotonic_s: float
 
     @classmethod
-    def now(cls) -> "Moment":
+    def now(cls) -> "Timestamp":
         return cls(time.time(), _now_s())
 
 
@@ -61,12 +61,12 @@ class Moment(NamedTuple):
 class PacedBank(Bank):
     """The clients of all tests of a cluster, and every outcome that they got."""
 
-    ways: tuple[str, ...] = WAYS
+    protocols: tuple[str, ...] = PROTOCOLS
     pause_s: float = PAUSE_S
-    sent: dict[Name, tuple[dict[str, Any], str]] = field(default_factory=dict)
+    sent: dict[IdempotencyKey, tuple[dict[str, Any], str]] = field(default_factory=dict)
     """Each transfer as it was sent: its body and its way."""
     loads: int = 0
-    began: Moment = field(default_factory=Moment.now)
+    began: Timestamp = field(default_factory=Timestamp.now)
     """The beginning of the present load."""
     history: History = field(default_factory=History)
     costs: list[tuple[str, Cost]] = field(default_factory=list)
@@ -77,7 +77,7 @@ class PacedBank(Bank):
     """For each client of the present load, how often it got an answer or left."""
     left: list[Transfer] = field(default_factory=list)
     """Transfers of the present load whose clients went away without knowing the outcome."""
-    verified: set[Name] = field(default_factory=set)
+    verified: set[IdempotencyKey] = field(default_factory=set)
     """Transfers whose record was seen to say what their client was told."""
     partitions: dict[str, int] = field(default_factory=dict)
     """The partition of each account that was ever read."""
@@ -87,7 +87,7 @@ class PacedBank(Bank):
     def begin(self, fault: str = "nothing") -> None:
         """Begin another load, and count what its first fault costs."""
         self.loads += 1
-        self.began = Moment.now()
+        self.began = Timestamp.now()
         self.prefix = f"load{self.loads}"
         self.count(fault)
         self.answered = [0] * (CLIENTS + READING_CLIENTS)
@@ -102,37 +102,41 @@ class PacedBank(Bank):
         self.costs.append((fault, self.cost))
         return self.cost
 
-    def told_in_this_load(self) -> set[Name]:
+    def told_in_this_load(self) -> set[IdempotencyKey]:
         """Return the payers and transaction ids whose outcome is known."""
         return {name for name in self.told if name[1].startswith(f"{self.prefix}-")}
 
     async def run_client(self, session: aiohttp.ClientSession, number: int) -> None:
         """Make transfers one by one. Some clients give up transfers without an outcome."""
-        chance = random.Random(f"{self.prefix}-{number}")
+        rng = random.Random(f"{self.prefix}-{number}")
         count = 0
         while not self.is_over:
             count += 1
-            payer, payee = chance.sample(ACCOUNTS, 2)
+            payer, payee = rng.sample(ACCOUNTS, 2)
             body = {
                 "from_account_id": payer,
                 "to_account_id": payee,
-                "amount": f"{chance.randint(1, 9)}.00",
+                "amount": f"{rng.randint(1, 9)}.00",
                 "currency": "USD",
                 "transaction_id": f"{self.prefix}-{number}-{count}",
             }
-            way = self.ways[count % len(self.ways)]
+            protocol = self.protocols[count % len(self.protocols)]
             await asyncio.sleep(self.pause_s)
-            outcome = await self._transfer(session, body, way, chance)
+            outcome = await self._transfer(session, body, protocol, rng)
             if outcome is not None:
                 self.told[payer, body["transaction_id"]] = outcome
-            self._note_answer(number)
+            self._note_response(number)
 
-    def _note_answer(self, client: int) -> None:
+    def _note_response(self, client: int) -> None:
         self.answered[client] += 1
         self.more.set()
 
     async def _transfer(
-        self, session: aiohttp.ClientSession, body: dict[str, Any], way: str, chance: random.Random
+        self,
+        session: aiohttp.ClientSession,
+        body: dict[str, Any],
+        protocol: str,
+        rng: random.Random,
     ) -> dict[str, Any] | None:
         """Repeat a transfer until the outcome is known, or the client gives up."""
         transfer = Transfer(
@@ -143,9 +147,9 @@ class PacedBank(Bank):
             at=Interval(_now_s()),
         )
         self.history.transfers[transfer.name] = transfer
-        self.sent[transfer.name] = body, way
+        self.sent[transfer.name] = body, protocol
         while True:
-            outcome = await self._attempt(session, body, way)
+            outcome = await self._attempt(session, body, protocol)
             if isinstance(outcome, dict):
                 break
             self.errors[outcome] += 1
@@ -153,7 +157,7 @@ class PacedBank(Bank):
                 self.cost.failed += 1
             else:
                 self.cost.unsure.add(transfer.name)
-            if transfer.name in self.cost.unsure and chance.random() < LEAVING:
+            if transfer.name in self.cost.unsure and rng.random() < LEAVING:
                 self.left.append(transfer)
                 self._note_wait(_now_s() - transfer.at.asked_s)
                 return None
@@ -169,19 +173,19 @@ class PacedBank(Bank):
         self.cost.longest_s = max(self.cost.longest_s, waited_s)
 
     async def _attempt(
-        self, session: aiohttp.ClientSession, body: dict[str, Any], way: str
+        self, session: aiohttp.ClientSession, body: dict[str, Any], protocol: str
     ) -> dict[str, Any] | str:
         """Send a request. Return the outcome, or how the request ended without one."""
         self.cost.requests += 1
-        headers = {"Wallet-Coordination": way}
+        headers = {"Wallet-Coordination": protocol}
         try:
             async with session.post(
                 f"{self.url}/wallet/transfer", json=body, headers=headers
             ) as response:
                 if response.status not in (201, 422):
                     return str(response.status)
-                answer: dict[str, Any] = await response.json(content_type=None)
-                return answer | {"http": response.status}
+                reply: dict[str, Any] = await response.json(content_type=None)
+                return reply | {"http": response.status}
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:
             return type(error).__name__
 
@@ -200,23 +204,23 @@ class PacedBank(Bank):
             transfer.told = Told(is_accepted=False, reason=outcome["code"])
 
     async def repeat(
-        self, session: aiohttp.ClientSession, body: dict[str, Any], way: str
+        self, session: aiohttp.ClientSession, body: dict[str, Any], protocol: str
     ) -> dict[str, Any]:
         """Send a finished transfer again until it gets an answer."""
-        return await super().transfer(session, body, way)
+        return await super().transfer(session, body, protocol)
 
     # --- reading ---
 
     async def run_reader(self, session: aiohttp.ClientSession, number: int) -> None:
         """Read accounts, every second time as new as the newest answer that any client got."""
-        chance, is_demanding = random.Random(f"{self.prefix}-reader-{number}"), False
+        rng, is_demanding = random.Random(f"{self.prefix}-reader-{number}"), False
         while not self.is_over:
             await asyncio.sleep(self.pause_s)
-            account = chance.choice(ACCOUNTS)
+            account = rng.choice(ACCOUNTS)
             is_demanding = not is_demanding and account in self.partitions
             demanded = self.known.get(self.partitions[account], 0) if is_demanding else None
             await self._read(session, account, demanded)
-            self._note_answer(number)
+            self._note_response(number)
 
     async def _read(
         self, session: aiohttp.ClientSession, account: str, demanded: int | None

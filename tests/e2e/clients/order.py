@@ -4,13 +4,13 @@ The wallet itself claims an order, because every answer and entry names its part
 So this module need not search for an order. It checks the claimed one:
 
 - it is an order: no sequence comes twice;
-- it explains every answer: balances are the sums of the entries up to their sequence;
+- it explains every respond: balances are the sums of the entries up to their sequence;
 - it agrees with real time: an answer that came before another request began has the lower sequence.
 
 The time for a partition grows only as fast as that of a sort.
 
 A read shows the state at the sequence that it names. A plain read may show an older state, because
-each reader follows at its own pace. A read with `min_sequence` must be at least that new. The
+each reader follows at its own metrics. A read with `min_sequence` must be at least that new. The
 clients ask for the newest sequence that any of them has got. This makes their reads
 linearizable.
 """
@@ -30,12 +30,12 @@ def violations(history: History) -> list[str]:
     return [
         *(text for name, each in history.statements.items() for text in _sums(name, each)),
         *_movements(history),
-        *(text for transfer in history.transfers.values() for text in _answer(history, transfer)),
+        *(text for transfer in history.transfers.values() for text in _respond(history, transfer)),
         *(text for read in history.reads for text in _shown(history, read)),
         *(text for events in _events(history).values() for text in _real_time(events)),
         *_fresh_reads(history),
         *_no_foresight(history),
-        *_refusals(history),
+        *_rejections(history),
     ]
 
 
@@ -98,7 +98,7 @@ def _sequence(line: Line) -> int:
     return line.sequence
 
 
-def _answer(history: History, transfer: Transfer) -> Iterator[str]:
+def _respond(history: History, transfer: Transfer) -> Iterator[str]:
     """Check that the payer's balance in an answer is that of the statement at this sequence."""
     told = transfer.told
     if told is None or not told.is_accepted:
@@ -194,7 +194,7 @@ def _no_foresight(history: History) -> Iterator[str]:
 def _newest_told(history: History) -> dict[int, list[Step]]:
     """Return the newest sequence that clients knew in each partition, and until when.
 
-    The answer to a refused transfer names no sequence. Its record does, but clients read it later.
+    The answer to a rejected transfer names no sequence. Its record does, but clients read it later.
     """
     told: dict[int, list[Step]] = defaultdict(list)
     for transfer in history.transfers.values():
@@ -218,11 +218,11 @@ def _up_to(steps: list[Step], first: float) -> float:
     return steps[at - 1][1] if at else 0
 
 
-# --- refusals ---
+# --- rejections ---
 
 
-def _refusals(history: History) -> Iterator[str]:
-    """Check that payers really lacked money when a transfer was refused for that."""
+def _rejections(history: History) -> Iterator[str]:
+    """Check that payers really lacked money when a transfer was rejected for that."""
     newest = _newest_told(history)
     by_payer: dict[str, list[Transfer]] = defaultdict(list)
     for transfer in history.transfers.values():
@@ -236,23 +236,23 @@ def _refusals(history: History) -> Iterator[str]:
             known = _up_to(newest.get(told.partition, []), transfer.at.asked_s)
             had_minor = _least(statement, int(known), told.sequence) + statement.overdraft_minor
             if had_minor - _held_at_most(transfers, transfer) >= transfer.amount_minor:
-                yield f"{transfer.name}: refused at {told.sequence}, where {had_minor} was there"
+                yield f"{transfer.name}: rejected at {told.sequence}, where {had_minor} was there"
 
 
 def _least(statement: Statement, first: int, last: int) -> int:
-    """Return the smallest balance between two sequences, in which a step may have been refused."""
+    """Return the smallest balance between two sequences, in which a step may have been rejected."""
     start = bisect_right(statement.lines, first, key=_sequence)
     end = bisect_right(statement.lines, last, key=_sequence)
     within = [line.balance_minor for line in statement.lines[start:end]]
     return min([_balance_at(statement, first), *within])
 
 
-def _held_at_most(transfers: list[Transfer], refused: Transfer) -> int:
+def _held_at_most(transfers: list[Transfer], rejected: Transfer) -> int:
     """Return how much the payer's other transfers may have held at the same time."""
     return sum(
         other.amount_minor
         for other in transfers
-        if other is not refused
-        and other.at.asked_s <= refused.at.told_s
-        and other.at.told_s >= refused.at.asked_s
+        if other is not rejected
+        and other.at.asked_s <= rejected.at.told_s
+        and other.at.told_s >= rejected.at.asked_s
     )

@@ -6,24 +6,24 @@ from dataclasses import dataclass, field
 from io import BytesIO
 from random import Random
 
-from broker.port import StoredMessage
 from contracts.chain import Chained, follow, genesis
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
     Event,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferRepeated,
 )
 from contracts.messages.frames import decode_event_frame
-from contracts.parties import parties, party_name
-from contracts.protocols import WAYS
+from contracts.partitions import all_partitions, partition_name
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import NOT_REMEMBERED
+from ewallet.backup.backup import merge
 from ewallet.backup.cut import Cut
 from ewallet.backup.file import BackupWriter, End, Header, Reached
-from ewallet.backup.reading import JournalReading
-from ewallet.backup.taking import merge
+from ewallet.backup.journal_reader import JournalReading
+from infra.broker.port import StoredMessage
 from tests.writer.world import World, shake, transfer
 from writer.core.machine import Decision
 
@@ -42,62 +42,66 @@ class History(World):
     written: Frames = field(default_factory=list)
     transfers: list[Transfer] = field(default_factory=list)
 
-    def _written(self, party: int, decision: Decision) -> None:
-        super()._written(party, decision)
+    def _written(self, partition: int, decision: Decision) -> None:
+        super()._written(partition, decision)
         if decision.data is not None:
-            self.written.append((party, decision.data))
+            self.written.append((partition, decision.data))
 
 
 def history(seed: int, transfers: int = 40) -> History:
     """Make transfers between all partitions in all ways, with crashes, losses and timeouts."""
-    chance = Random(seed)
+    rng = Random(seed)
     world = History(PARTITIONS)
     ids = [world.account(f"a{n}-", n % PARTITIONS) for n in range(2 * PARTITIONS)]
     for account_id in ids:
         world.command(OpenAccount(account_id, "USD", 100))
-    ids.append(world.account("nobody-", chance.randrange(PARTITIONS)))
+    ids.append(world.account("nobody-", rng.randrange(PARTITIONS)))
     for number in range(transfers):
-        payer, payee = chance.sample(ids, 2)
-        way = chance.choice(list(WAYS))
-        command = transfer(payer, payee, chance.randint(1, 80), f"t{number}", way)
+        payer, payee = rng.sample(ids, 2)
+        protocol = rng.choice(list(PROTOCOLS))
+        command = transfer(payer, payee, rng.randint(1, 80), f"t{number}", protocol)
         world.transfers.append(command)
         world.command(command)
-        shake(world, chance, chance.randint(0, 12))
+        shake(world, rng, rng.randint(0, 12))
     return world
 
 
 def tips(
-    written: Frames, chance: Random, since: int, partitions: int = PARTITIONS
+    written: Frames, rng: Random, since: int, partitions: int = PARTITIONS
 ) -> tuple[Journals, int]:
     """Return all journals as a backup sees them, one after the other, and the time of the last."""
     at, journals = since, Journals()
-    order = parties(partitions)
-    chance.shuffle(order)
-    for party in order:
-        at = min(len(written), at + chance.choice([0, 0, 1, 3, 10]))
-        journals[party] = [data for of, data in written[:at] if of == party]
+    order = all_partitions(partitions)
+    rng.shuffle(order)
+    for partition in order:
+        at = min(len(written), at + rng.choice([0, 0, 1, 3, 10]))
+        journals[partition] = [data for of, data in written[:at] if of == partition]
     return journals, at
 
 
 async def cut_of(journals: Journals) -> Frames:
     """Return the frames of the largest consistent cut in some prefixes of the journals."""
     readings = [
-        JournalReading(party, len(frames), _messages(frames)) for party, frames in journals.items()
+        JournalReading(partition, len(frames), _messages(frames))
+        for partition, frames in journals.items()
     ]
-    return [(party, link.message.data) async for party, link in merge(readings, Cut())]
+    return [(partition, link.message.data) async for partition, link in merge(readings, Cut())]
 
 
 async def _messages(frames: list[bytes]) -> AsyncIterator[list[StoredMessage]]:
     yield [StoredMessage(number, 0, "", data) for number, data in enumerate(frames, 1)]
 
 
-def by_party(frames: Frames, partitions: int = PARTITIONS) -> Journals:
-    return {party: [data for of, data in frames if of == party] for party in parties(partitions)}
+def by_partition(frames: Frames, partitions: int = PARTITIONS) -> Journals:
+    return {
+        partition: [data for of, data in frames if of == partition]
+        for partition in all_partitions(partitions)
+    }
 
 
-def chained(party: int, frames: list[bytes]) -> list[bytes]:
+def chained(partition: int, frames: list[bytes]) -> list[bytes]:
     """Return the frames that form the hash chain."""
-    tip, counting = genesis(party), []
+    tip, counting = genesis(partition), []
     for data in frames:
         link = follow(tip, data)
         if isinstance(link, Chained):
@@ -111,9 +115,9 @@ def restored(journals: Journals) -> World:
     world = World(len(journals) - 1)
     world.lose_all()
     world.now_ms = 2_000_000_000_000
-    world.journals = {party: list(frames) for party, frames in journals.items()}
-    for party in journals:
-        world.restart(party)
+    world.journals = {partition: list(frames) for partition, frames in journals.items()}
+    for partition in journals:
+        world.restart(partition)
     return world
 
 
@@ -128,7 +132,7 @@ def check_goes_on(world: World, transfers: list[Transfer]) -> None:
     for command in transfers:
         name = command.from_account_id, command.transaction_id
         if name in after:
-            assert world.command(command) == [TransferRepeated(*name, after[name][0])]
+            assert world.command(command) == [TransferDeduplicated(*name, after[name][0])]
     for command in transfers:
         world.command(command)
     world.settle()
@@ -150,8 +154,8 @@ def _posted(world: World) -> Counter[str]:
 def _outcomes(world: World) -> dict[tuple[str, str], tuple[int, object]]:
     """Return (sequence, reason) of each transfer's outcome."""
     found: dict[tuple[str, str], tuple[int, object]] = {}
-    for party in range(world.partition_count):
-        for sequence, event in enumerate(world.events(party), 1):
+    for partition in range(world.partition_count):
+        for sequence, event in enumerate(world.events(partition), 1):
             if _is_outcome(event):
                 assert isinstance(event, TransferCompleted | TransferFinished | TransferRejected)
                 name = event.from_account_id, event.transaction_id
@@ -172,12 +176,12 @@ def _is_outcome(event: Event) -> bool:
 def end_of(frames: Frames, unfinished: int = 1) -> End:
     """Return the end record for a backup of these frames."""
     journals = {}
-    for party, journal in by_party(frames).items():
-        tip = genesis(party)
+    for partition, journal in by_partition(frames).items():
+        tip = genesis(partition)
         for data in journal:
             link = follow(tip, data)
             tip = link.tip if isinstance(link, Chained) else tip
-        journals[party_name(party)] = Reached.of(tip, len(journal))
+        journals[partition_name(partition)] = Reached.of(tip, len(journal))
     return End(journals, unfinished)
 
 
@@ -185,8 +189,8 @@ def sealed(frames: Frames, end: End | None = None, header: Header = HEADER) -> b
     """Return the bytes of a backup file."""
     file = BytesIO()
     writer = BackupWriter(file, header)
-    for party, data in frames:
-        writer.add(party, data)
+    for partition, data in frames:
+        writer.add(partition, data)
     writer.end(end_of(frames) if end is None else end)
     assert writer.byte_count == len(file.getvalue())
     return file.getvalue()
@@ -194,7 +198,7 @@ def sealed(frames: Frames, end: End | None = None, header: Header = HEADER) -> b
 
 async def backup_of(written: Frames) -> bytes:
     """Return the bytes of a backup with the largest consistent cut in some frames."""
-    frames, cut = await cut_of(by_party(written)), Cut()
+    frames, cut = await cut_of(by_partition(written)), Cut()
     for _, data in frames:
         cut.add(decode_event_frame(data))
     return sealed(frames, end_of(frames, cut.unfinished_count))

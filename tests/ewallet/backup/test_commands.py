@@ -1,4 +1,4 @@
-"""`ewallet backup` and `ewallet restore` refuse before they write anything."""
+"""`ewallet backup` and `ewallet restore` reject before they write anything."""
 
 import os
 from pathlib import Path
@@ -41,7 +41,10 @@ def test_a_damaged_file_is_refused_and_nothing_is_written(file: Path, tmp_path: 
 @pytest.mark.parametrize("place", [1, -1], ids=["an early frame", "the last frame"])
 def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_refused(file: Path, place: int) -> None:
     frames = list(Backup(file).frames())
-    end, at = end_of(frames), [at for at, (party, _) in enumerate(frames) if party == 1][place]
+    end, at = (
+        end_of(frames),
+        [at for at, (partition, _) in enumerate(frames) if partition == 1][place],
+    )
     frame = decode_event_frame(frames[at][1])
     frames[at] = 1, EVENT_FRAME.encode(structs.replace(frame, command_sequence=12_345))
     file.write_bytes(sealed(frames, end))

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from ewallet.backup.file import Backup, NotABackup
+from ewallet.backup.file import Backup, InvalidBackupError
 from tests.ewallet.backup.backup_world import (
     HEADER,
     PARTITIONS,
     Frames,
     History,
-    by_party,
+    by_partition,
     cut_of,
     end_of,
     sealed,
@@ -27,7 +27,7 @@ async def frames() -> Frames:
     world.command(transfer(ids["alice"], ids["bob"], 30, "t1"))
     world.settle()
     world.command(transfer(ids["bob"], ids["alice"], 10, "t2"))
-    return await cut_of(by_party(world.written))
+    return await cut_of(by_partition(world.written))
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def why(tmp_path: Path) -> Callable[[bytes], str | None]:
         path.write_bytes(data)
         try:
             Backup(path)
-        except NotABackup as reason:
+        except InvalidBackupError as reason:
             return str(reason)
         return None
 

@@ -9,46 +9,46 @@ from random import Random
 
 import pytest
 
-from broker.memory.broker import MemoryBroker
-from broker.nats.broker import NatsBroker
-from broker.port import Broker, BrokerFault, BrokerUnfit, Disconnected
-from broker.slot_map import provide_slot_map, read_slot_map
-from broker.witness import Witness, witness_path
 from contracts.chain import tip_after
-from contracts.parties import COORDINATOR, parties
-from contracts.partitioning import SlotMap
+from contracts.partitions import COORDINATOR, all_partitions
+from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
+from ewallet.backup.backup import take_backup
 from ewallet.backup.file import Backup, BackupWriter
-from ewallet.backup.restoring import restore_into
-from ewallet.backup.taking import take_backup
-from runtime.process import Unfit
-from tests.broker.implementations import Connect, in_memory, over_nats
+from ewallet.backup.restore import restore_into
+from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
+from infra.broker.memory.broker import MemoryBroker
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import Broker, BrokerError, DisconnectedError, FatalBrokerError
+from infra.broker.slot_map import provide_slot_map, read_slot_map
+from infra.runtime.process import FatalError
 from tests.connecting import connected
 from tests.ewallet.backup.backup_world import (
     HEADER,
     PARTITIONS,
     Frames,
     backup_of,
-    by_party,
+    by_partition,
     check_goes_on,
     history,
     restored,
 )
+from tests.infra.broker.implementations import Connect, in_memory, over_nats
 
 SLOTS = SlotMap(PARTITIONS)
 
 
 async def _store(broker: Broker, written: Frames) -> None:
     """Append frames to the journals, and now and then one that does not chain."""
-    chance = Random(1)
+    rng = Random(1)
     await broker.provide_streams(PARTITIONS)
     await provide_slot_map(broker, SLOTS)
-    lengths = dict.fromkeys(parties(PARTITIONS), 0)
-    for party, data in written:
-        for each in (data, data) if chance.random() < 0.1 else (data,):
-            subject, last = journal_subject(party), lengths[party]
+    lengths = dict.fromkeys(all_partitions(PARTITIONS), 0)
+    for partition, data in written:
+        for each in (data, data) if rng.random() < 0.1 else (data,):
+            subject, last = journal_subject(partition), lengths[partition]
             await (await broker.append(subject, each, expected_last_sequence=last))
-            lengths[party] += 1
+            lengths[partition] += 1
 
 
 async def _taken(broker: Broker, path: Path) -> Backup:
@@ -84,7 +84,7 @@ async def test_a_backup_has_all_chained_frames_and_no_others(
     broker = await memory()
     await _store(broker, world.written)
     backup = await _taken(broker, tmp_path / "a.backup")
-    assert by_party(list(backup.frames())) == by_party(world.written)
+    assert by_partition(list(backup.frames())) == by_partition(world.written)
 
 
 async def test_events_during_a_backup_are_in_it_if_their_causes_are(
@@ -95,17 +95,19 @@ async def test_events_during_a_backup_are_in_it_if_their_causes_are(
     await _store(reader, world.written[:half])
 
     async def go_on() -> None:
-        for party, data in world.written[half:]:
-            last = await writer.last_sequence(journal_stream(party))
-            future = await writer.append(journal_subject(party), data, expected_last_sequence=last)
+        for partition, data in world.written[half:]:
+            last = await writer.last_sequence(journal_stream(partition))
+            future = await writer.append(
+                journal_subject(partition), data, expected_last_sequence=last
+            )
             await future
 
     going_on = asyncio.create_task(go_on())
     backup = await _taken(reader, tmp_path / "a.backup")
     await going_on
-    kept, before = by_party(list(backup.frames())), by_party(world.written[:half])
-    for party in parties(PARTITIONS):
-        assert kept[party][: len(before[party])] == before[party]
+    kept, before = by_partition(list(backup.frames())), by_partition(world.written[:half])
+    for partition in all_partitions(PARTITIONS):
+        assert kept[partition][: len(before[partition])] == before[partition]
     check_goes_on(restored(kept), world.transfers)
 
 
@@ -117,7 +119,7 @@ async def test_journals_that_contradict_each_other_give_no_backup(
     lost = [frame for frame in world.written if frame[0] == COORDINATOR][5:]
     broker = await memory()
     await _store(broker, [frame for frame in world.written if frame not in lost])
-    with pytest.raises(Unfit, match="contradict each other"):
+    with pytest.raises(FatalError, match="contradict each other"):
         await _taken(broker, tmp_path / "a.backup")
 
 
@@ -126,11 +128,13 @@ async def test_a_journal_that_ends_before_the_high_water_mark_gives_no_backup(
 ) -> None:
     written, broker = history(9).written, await memory()
     await _store(broker, written[:-1])
-    party, lost = written[-1]
-    tip, end = tip_after(lost), await broker.last_sequence(journal_stream(party))
-    with closing(Witness(witness_path(tmp_path, party, "writer-2"))) as witness:
-        witness.record(tip.sequence, tip.hash, end + 1)
-    with pytest.raises(Unfit, match=f"held events up to sequence {tip.sequence}"):
+    partition, lost = written[-1]
+    tip, end = tip_after(lost), await broker.last_sequence(journal_stream(partition))
+    with closing(
+        HighWaterMarkFile(high_water_mark_path(tmp_path, partition, "writer-2"))
+    ) as high_water_mark:
+        high_water_mark.record(tip.sequence, tip.hash, end + 1)
+    with pytest.raises(FatalError, match=f"held events up to sequence {tip.sequence}"):
         await _taken(broker, tmp_path / "a.backup")
 
 
@@ -152,7 +156,7 @@ async def test_a_journal_that_gets_shorter_while_its_end_is_asked_for_is_never_b
         return last
 
     monkeypatch.setattr(broker, "last_sequence", answered)
-    with pytest.raises(Unfit, match=f"artition {PARTITIONS - 1} reached stream sequence"):
+    with pytest.raises(FatalError, match=f"artition {PARTITIONS - 1} reached stream sequence"):
         await _taken(broker, tmp_path / "a.backup")
 
 
@@ -181,20 +185,20 @@ async def test_an_interrupted_restore_keeps_writers_out_and_can_be_continued(
     other = tmp_path / "b.backup"
     other.write_bytes(await backup_of(world.written[:100]))
     breaking = await _BreaksOff.connect(server(), name="test", role="test")
-    with pytest.raises((Disconnected, BrokerFault)):
+    with pytest.raises((DisconnectedError, BrokerError)):
         await restore_into(breaking, backup)
     async with connected(server()) as broker:
-        with pytest.raises(BrokerUnfit, match="being restored"):
+        with pytest.raises(FatalBrokerError, match="being restored"):
             await provide_slot_map(broker, SLOTS)
-        with pytest.raises(BrokerUnfit, match="being restored"):
+        with pytest.raises(FatalBrokerError, match="being restored"):
             await read_slot_map(broker)
-        with pytest.raises(Unfit, match="part of another backup"):
+        with pytest.raises(FatalError, match="part of another backup"):
             await restore_into(broker, Backup(other))
         await restore_into(broker, backup)
         assert await read_slot_map(broker) == SLOTS
         again = await _taken(broker, tmp_path / "c.backup")
-        assert by_party(list(again.frames())) == by_party(world.written)
-        with pytest.raises(Unfit, match="There is a wallet already"):
+        assert by_partition(list(again.frames())) == by_partition(world.written)
+        with pytest.raises(FatalError, match="There is a wallet already"):
             await restore_into(broker, backup)
 
 
@@ -208,7 +212,7 @@ async def test_servers_with_journals_are_not_changed_by_a_restore(
         await (await broker.append(journal_subject(1), b"?", expected_last_sequence=0))
         path = tmp_path / "a.backup"
         path.write_bytes(await backup_of(world.written))
-        with pytest.raises(Unfit, match="There is a wallet already"):
+        with pytest.raises(FatalError, match="There is a wallet already"):
             await restore_into(broker, Backup(path))
-        with pytest.raises(BrokerFault, match="no slot map yet"):
+        with pytest.raises(BrokerError, match="no slot map yet"):
             await read_slot_map(broker)

@@ -1,4 +1,4 @@
-"""The nats-server that is found, and the versions that are refused."""
+"""The nats-server that is found, and the versions that are rejected."""
 
 import sys
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ewallet.nats.binary import check_version, find_nats_server
-from runtime.process import Unfit
+from infra.runtime.process import FatalError
 
 
 def program(folder: Path, says: str) -> Path:
@@ -32,7 +32,7 @@ def test_named_server_wins_then_the_installed_one_then_the_path(
 
 def test_a_missing_named_server_is_refused(tmp_path: Path) -> None:
     """No other one is used instead."""
-    with pytest.raises(Unfit, match=r"EWALLET_NATS_SERVER names .*install nats-server"):
+    with pytest.raises(FatalError, match=r"EWALLET_NATS_SERVER names .*install nats-server"):
         find_nats_server(str(tmp_path / "nats-server"))
 
 
@@ -47,12 +47,12 @@ def test_version_that_is_new_enough_is_accepted(tmp_path: Path, version: str) ->
 @pytest.mark.parametrize("version", ["2.11.9", "1.99.0"])
 def test_version_that_is_too_old_is_refused(tmp_path: Path, version: str) -> None:
     binary = program(tmp_path / "bin", f"nats-server: v{version}")
-    with pytest.raises(Unfit, match=rf"{version}, which is too old: install .* 2\.12"):
+    with pytest.raises(FatalError, match=rf"{version}, which is too old: install .* 2\.12"):
         check_version(binary)
 
 
 @pytest.mark.server
 def test_another_program_is_refused(tmp_path: Path) -> None:
     binary = program(tmp_path / "bin", "hello")
-    with pytest.raises(Unfit, match="does not answer --version"):
+    with pytest.raises(FatalError, match="does not answer --version"):
         check_version(binary)

@@ -38,8 +38,10 @@ def test_a_silent_client_is_dropped_soon() -> None:
 
 def test_the_queues_of_every_number_of_partitions_fit() -> None:
     """Each queue reserves its limit, and nats-server's default is a share of the memory."""
-    parties = PARTITION_COUNT_MAX + 1  # the coordinator's queue too
-    assert configuration()["jetstream"]["max_memory_store"] == parties * COMMAND_QUEUE_BYTES_MAX
+    all_partitions = PARTITION_COUNT_MAX + 1  # the coordinator's queue too
+    assert (
+        configuration()["jetstream"]["max_memory_store"] == all_partitions * COMMAND_QUEUE_BYTES_MAX
+    )
 
 
 def test_frames_fit_and_the_server_does_not_warn() -> None:
@@ -81,9 +83,9 @@ def test_lists_name_the_streams_of_this_wallet_alone(partitions: int) -> None:
         "$JS.API.STREAM.CREATE.KV_WALLET",
         "$JS.API.STREAM.CREATE.KV_LEASES",
         *(
-            f"$JS.API.STREAM.CREATE.{kind}_{party}"
+            f"$JS.API.STREAM.CREATE.{kind}_{partition}"
             for kind in ("EVT", "CMD")
-            for party in (*map(str, range(partitions)), "c0")
+            for partition in (*map(str, range(partitions)), "c0")
         ),
     }
 
@@ -111,7 +113,7 @@ def test_no_list_names_a_way_to_lose_history() -> None:
 
 
 def test_with_an_archive_only_writers_may_shorten_and_only_journals() -> None:
-    short, whole = (permissions_of_roles(1, may_shorten=each) for each in (True, False))
+    short, whole = (permissions_of_roles(1, may_truncate=each) for each in (True, False))
     added = {role: set(short[role].publish) - set(whole[role].publish) for role in Role}
     journals = {"$JS.API.STREAM.PURGE.EVT_0", "$JS.API.STREAM.PURGE.EVT_c0"}
     assert added == {Role.WRITER: journals, Role.READER: set(), Role.PROXY: set()}

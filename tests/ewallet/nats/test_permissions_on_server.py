@@ -14,12 +14,8 @@ import pytest
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
-from broker.nats.broker import NatsBroker
-from broker.nats.readers_consumers import make_consumers_for_readers
-from broker.port import BrokerFault
-from broker.slot_map import provide_slot_map, read_slot_map
-from contracts.parties import parties
-from contracts.partitioning import SlotMap
+from contracts.partitions import all_partitions
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     API_KEYS_SUBJECT,
     inbox_prefix,
@@ -32,11 +28,15 @@ from ewallet.nats.binary import find_nats_server
 from ewallet.nats.configuration import NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
 from ewallet.nats.server import await_server, new_nats_settings
-from runtime.connecting import connect
-from runtime.settings import ServerSettings
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.reader_consumers import make_consumers_for_readers
+from infra.broker.port import BrokerError
+from infra.broker.slot_map import provide_slot_map, read_slot_map
+from infra.runtime.connection import connect
+from infra.runtime.settings import ServerSettings
 from tests import connecting
-from tests.broker.implementations import all_sent
 from tests.connecting import DEADLINE_S
+from tests.infra.broker.implementations import all_sent
 
 pytestmark = pytest.mark.server
 
@@ -51,17 +51,17 @@ class Seat:
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self.refusals: list[str] = []
+        self.rejections: list[str] = []
         self.canaries = 0
         self.heard = asyncio.Event()
 
     async def note(self, fault: Exception) -> None:
         """Record an error from the server."""
-        self.refusals.append(str(fault).lower())
+        self.rejections.append(str(fault).lower())
         self.heard.set()
 
-    async def refusals_so_far(self) -> list[str]:
-        """Return all refusals so far.
+    async def rejections_so_far(self) -> list[str]:
+        """Return all rejections so far.
 
         A last message on a forbidden subject shows that all earlier errors have arrived.
         """
@@ -69,25 +69,27 @@ class Seat:
         canary = f"canary.{self.canaries}"
         await self.client.publish(canary)
         async with asyncio.timeout(60):
-            while not any(canary in refusal for refusal in self.refusals):
+            while not any(canary in rejection for rejection in self.rejections):
                 self.heard.clear()
                 await self.heard.wait()
-        refusals, self.refusals = self.refusals, []
-        return [refusal for refusal in refusals if canary not in refusal]
+        rejections, self.rejections = self.rejections, []
+        return [rejection for rejection in rejections if canary not in rejection]
 
-    async def is_refused(self, subject: str, body: object = None) -> bool:
-        """Return whether the server refuses that this role publishes there."""
+    async def is_rejected(self, subject: str, body: object = None) -> bool:
+        """Return whether the server rejects that this role publishes there."""
         data = b"" if body is None else json.dumps(body).encode()
         await self.client.publish(subject, data)
-        # An account may send a request on under another name, which the refusal tells.
-        return any("violation for publish" in refusal for refusal in await self.refusals_so_far())
+        # An account may send a request on under another name, which the rejection tells.
+        return any(
+            "violation for publish" in rejection for rejection in await self.rejections_so_far()
+        )
 
     async def api(self, verb: str, body: object = None) -> dict[str, object]:
         """Return the answer to a JetStream request."""
         data = b"" if body is None else json.dumps(body).encode()
         reply = await self.client.request(f"$JS.API.{verb}", data, timeout=60)
-        answer: dict[str, object] = json.loads(reply.data)
-        return answer
+        response: dict[str, object] = json.loads(reply.data)
+        return response
 
 
 async def sit_down(settings: NatsSettings, role: Role) -> Seat:
@@ -138,8 +140,8 @@ async def seats(settings: NatsSettings) -> AsyncIterator[dict[Role, Seat]]:
     """A connection for each role, with the streams of partition 0 and the bucket."""
     seats = {role: await sit_down(settings, role) for role in Role}
     for stream in (JOURNAL, QUEUE, BUCKET):
-        answer = await seats[Role.WRITER].api(f"STREAM.CREATE.{stream['name']}", stream)
-        assert "error" not in answer
+        response = await seats[Role.WRITER].api(f"STREAM.CREATE.{stream['name']}", stream)
+        assert "error" not in response
     try:
         yield seats
     finally:
@@ -224,32 +226,32 @@ ALLOWED = [
 
 
 async def test_no_role_may_publish_what_another_does(seats: dict[Role, Seat]) -> None:
-    """The server refuses each forbidden subject for each role."""
+    """The server rejects each forbidden subject for each role."""
     passed = [
         f"{role.value} {subject}"
         for role, subject in FORBIDDEN
-        if not await seats[role].is_refused(subject, {})
+        if not await seats[role].is_rejected(subject, {})
     ]
     assert passed == []
 
 
 async def test_every_role_may_publish_what_its_work_needs(seats: dict[Role, Seat]) -> None:
-    """So the server does not simply refuse everything."""
-    refused = [
+    """So the server does not simply reject everything."""
+    rejected = [
         f"{role.value} {subject}"
         for role, subject in ALLOWED
-        if await seats[role].is_refused(subject)
+        if await seats[role].is_rejected(subject)
     ]
-    assert refused == []
+    assert rejected == []
 
 
 async def test_a_forged_step_reaches_no_queue(seats: dict[Role, Seat]) -> None:
     """All three roles send a step, and only the writer's is stored."""
     for role in Role:
         await seats[role].client.publish("wallet.step.0", role.value.encode())
-        await seats[role].refusals_so_far()
-    answer = await seats[Role.WRITER].api("STREAM.INFO.CMD_0")
-    state = answer["state"]
+        await seats[role].rejections_so_far()
+    response = await seats[Role.WRITER].api("STREAM.INFO.CMD_0")
+    state = response["state"]
     assert isinstance(state, dict)
     assert state["messages"] == 1
     stored = await seats[Role.WRITER].api("STREAM.MSG.GET.CMD_0", {"seq": 1})
@@ -270,14 +272,14 @@ async def test_each_role_connects_makes_and_reads_what_its_work_needs(
         stored = await proxy.value(API_KEYS_SUBJECT)
         assert stored is not None
         assert stored.data == b"keys"
-        for party in parties(PARTITIONS):
-            await writer.publish(step_subject(party), b"step")
-            following = await writer.follow(queue_stream(party), after=None)
+        for partition in all_partitions(PARTITIONS):
+            await writer.publish(step_subject(partition), b"step")
+            consumer = await writer.follow(queue_stream(partition), after=None)
             async with asyncio.timeout(60):
-                messages = await anext(aiter(following))
-            assert [(m.subject, m.data) for m in messages] == [(step_subject(party), b"step")]
+                messages = await anext(aiter(consumer))
+            assert [(m.subject, m.data) for m in messages] == [(step_subject(partition), b"step")]
             appended = await writer.append(
-                journal_subject(party), b"frame", expected_last_sequence=0
+                journal_subject(partition), b"frame", expected_last_sequence=0
             )
             assert await appended == 1
 
@@ -307,7 +309,7 @@ async def test_no_role_may_listen_to_another(
     async def ignore(_: object) -> None: ...
 
     await seat.client.subscribe(subject, cb=ignore)
-    assert any("subscription" in refusal for refusal in await seat.refusals_so_far())
+    assert any("subscription" in rejection for rejection in await seat.rejections_so_far())
 
 
 async def test_a_reader_can_not_guess_where_a_proxy_awaits_its_next_answer(
@@ -316,11 +318,11 @@ async def test_a_reader_can_not_guess_where_a_proxy_awaits_its_next_answer(
     """Otherwise it could answer when the proxy reads the API keys."""
     subjects: list[str] = []
 
-    async def answer(question: Msg) -> None:
-        subjects.append(question.reply.rpartition(".")[2])
-        await question.respond(b"an answer")
+    async def respond(query: Msg) -> None:
+        subjects.append(query.reply.rpartition(".")[2])
+        await query.respond(b"an answer")
 
-    await seats[Role.READER].client.subscribe("wallet.qry.0", cb=answer)
+    await seats[Role.READER].client.subscribe("wallet.qry.0", cb=respond)
     await all_sent(seats[Role.READER].client)
     async with connected(settings, Role.PROXY) as proxy:
         for _ in range(2):
@@ -333,9 +335,9 @@ async def test_journal_survives_every_attempt_to_delete_it(seats: dict[Role, Sea
     await seats[Role.WRITER].client.publish("wallet.evt.0", b"frame")
     for role in Role:
         for verb in ("DELETE", "PURGE", "MSG.DELETE"):
-            assert await seats[role].is_refused(f"$JS.API.STREAM.{verb}.EVT_0", {"seq": 1})
-    answer = await seats[Role.READER].api("STREAM.MSG.GET.EVT_0", {"seq": 1})
-    assert "error" not in answer
+            assert await seats[role].is_rejected(f"$JS.API.STREAM.{verb}.EVT_0", {"seq": 1})
+    response = await seats[Role.READER].api("STREAM.MSG.GET.EVT_0", {"seq": 1})
+    assert "error" not in response
 
 
 FORGED = [
@@ -344,10 +346,10 @@ FORGED = [
 ]
 
 
-def shared_subjects(asker: Role, listener: Role) -> list[str]:
+def shared_subjects(requester: Role, listener: Role) -> list[str]:
     """Return the subjects that one role may publish and the other may subscribe to."""
     allowed = permissions_of_roles(PARTITIONS)
-    said = [subject.replace("*", "?*") for subject in allowed[asker].publish]
+    said = [subject.replace("*", "?*") for subject in allowed[requester].publish]
     heard = [
         subject.replace("*", "any").replace(">", "any") for subject in allowed[listener].subscribe
     ]
@@ -355,7 +357,7 @@ def shared_subjects(asker: Role, listener: Role) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("asker", "listener"),
+    ("requester", "listener"),
     [
         (Role.PROXY, Role.PROXY),
         (Role.PROXY, Role.READER),
@@ -364,7 +366,7 @@ def shared_subjects(asker: Role, listener: Role) -> list[str]:
     ],
 )
 async def test_no_message_lets_its_receiver_write_to_the_reply_subject(
-    seats: dict[Role, Seat], asker: Role, listener: Role
+    seats: dict[Role, Seat], requester: Role, listener: Role
 ) -> None:
     """Proxies and readers get no rights from each other, or from messages to themselves."""
     arrived = asyncio.Event()
@@ -372,17 +374,17 @@ async def test_no_message_lets_its_receiver_write_to_the_reply_subject(
     async def note(_: Msg) -> None:
         arrived.set()
 
-    subjects = shared_subjects(asker, listener)
+    subjects = shared_subjects(requester, listener)
     assert subjects
     for subject in subjects:
         await seats[listener].client.subscribe(subject, cb=note)
         await all_sent(seats[listener].client)
         for reply in FORGED:
             arrived.clear()
-            await seats[asker].client.publish(subject, b"", reply=reply)
+            await seats[requester].client.publish(subject, b"", reply=reply)
             async with asyncio.timeout(60):
                 await arrived.wait()
-            assert await seats[listener].is_refused(reply)
+            assert await seats[listener].is_rejected(reply)
 
 
 @pytest.mark.parametrize("reply", FORGED)
@@ -398,9 +400,9 @@ async def test_no_answer_to_a_proxy_is_stored(seats: dict[Role, Seat], reply: st
     assert "message" in await proxy.api("STREAM.MSG.GET.KV_WALLET", {"seq": 1})
     await proxy.client.request("wallet.cmd.0", b"another", timeout=60)
     for stream, count in stored.items():
-        answer = await writer.api(f"STREAM.INFO.{stream}")
-        assert isinstance(answer["state"], dict)
-        assert answer["state"]["last_seq"] == count, stream
+        response = await writer.api(f"STREAM.INFO.{stream}")
+        assert isinstance(response["state"], dict)
+        assert response["state"]["last_seq"] == count, stream
 
 
 @pytest.mark.parametrize("subject", [*FORGED, "wallet.evt.1", "$KV.LEASES.writer.a"])
@@ -426,11 +428,11 @@ async def test_a_reader_can_not_let_the_server_write_for_it(
             body = f'{{"stream_name": "EVT_0", "action": "create", "config": {whole}}}'
             made = "$JS.API.CONSUMER.CREATE.EVT_0.tap"
             told = await reader.client.request(made, body.encode(), timeout=60)
-            answer = json.loads(told.data)
-            inbox = answer.get("config", {}).get("deliver_subject")
-            assert "error" in answer or inbox == "_INBOX_reader.x"
+            response = json.loads(told.data)
+            inbox = response.get("config", {}).get("deliver_subject")
+            assert "error" in response or inbox == "_INBOX_reader.x"
         for unsafe in ("EVT_0", "EVT_0.tap.wallet.evt.0"):
-            assert await reader.is_refused(f"$JS.API.CONSUMER.CREATE.{unsafe}")
+            assert await reader.is_rejected(f"$JS.API.CONSUMER.CREATE.{unsafe}")
 
         assert [await writer.last_sequence(stream) for stream in streams] == before
         assert await read_slot_map(writer) == SlotMap(PARTITIONS)
@@ -438,7 +440,7 @@ async def test_a_reader_can_not_let_the_server_write_for_it(
 
 
 async def test_a_reader_follows_a_journal_once_a_writer_runs(settings: NatsSettings) -> None:
-    """Without a writer it is refused at once, and may ask again."""
+    """Without a writer it is rejected at once, and may ask again."""
     async with (
         connected(settings, Role.WRITER) as writer,
         connected(settings, Role.READER) as reader,
@@ -448,18 +450,18 @@ async def test_a_reader_follows_a_journal_once_a_writer_runs(settings: NatsSetti
             frame = bytes([at]) * 100_000
             await (await writer.append("wallet.evt.1", frame, expected_last_sequence=at))
         for _ in range(2):  # in the same words, so that they are logged once
-            with pytest.raises(BrokerFault, match=r"^EVT_1 can't be followed: NoRespondersError"):
+            with pytest.raises(BrokerError, match=r"^EVT_1 can't be followed: NoRespondersError"):
                 await reader.follow("EVT_1", after=None)
         await make_consumers_for_readers(writer)
         await writer.last_sequence("EVT_1")  # the server knows of the subscription now
-        following, read = await reader.follow("EVT_1", after=None), list[int]()
+        consumer, read = await reader.follow("EVT_1", after=None), list[int]()
         async with asyncio.timeout(60):
-            async for messages in following:
+            async for messages in consumer:
                 read += [message.sequence for message in messages]
                 if read[-1] == 200:
                     break
         assert read == list(range(1, 201))
-        await following.close()
+        await consumer.close()
 
 
 async def test_a_writer_answers_proxies_and_writes_nowhere_else_for_them(
@@ -469,10 +471,10 @@ async def test_a_writer_answers_proxies_and_writes_nowhere_else_for_them(
     subject = "wallet.status.writer"
     async with connected(settings, Role.WRITER) as writer:
 
-        async def answer(data: bytes) -> bytes:
+        async def respond(data: bytes) -> bytes:
             return b"status for " + data
 
-        await writer.serve(subject, answer)
+        await writer.serve(subject, respond)
         await writer.last_sequence("CMD_0")  # the server knows of the subscription now
         for reply in FORGED:
             await seats[Role.PROXY].client.publish(subject, b"a thief", reply=reply)
@@ -486,7 +488,7 @@ async def test_a_writer_answers_proxies_and_writes_nowhere_else_for_them(
 async def test_wrong_password_and_no_password_are_refused(
     settings: NatsSettings, login: dict[str, str]
 ) -> None:
-    """The test speaks the protocol itself, because the client leaks refused sockets."""
+    """The test speaks the protocol itself, because the client leaks rejected sockets."""
     reader, writer = await asyncio.open_connection("127.0.0.1", settings.port)
     try:
         await reader.readline()  # INFO

@@ -8,14 +8,14 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from broker.memory.broker import MemoryServer
-from broker.slot_map import provide_slot_map
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
+from infra.broker.memory.broker import MemoryServer
+from infra.broker.slot_map import provide_slot_map
 from proxy.access import authentication
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from proxy.access.keys import change_keys
-from proxy.http.calls.table import CALLS, GROUPS
+from proxy.http.endpoints.table import ENDPOINTS, GROUPS
 from proxy.http.openapi import describe
 from proxy.problems import Problem
 from tests.proxy.access.issuer import guarded_wallet, key_for
@@ -27,13 +27,13 @@ from tests.proxy.world import World, running
 async def test_health_checks_pages_and_documents_are_open() -> None:
     async with guarded_wallet(Authenticator()) as wallet:
         for path in ("/healthz", "/readyz", "/console", "/docs", "/openapi.json", "/"):
-            async with wallet.client.get(path) as answer:
-                assert answer.status == 200, path
+            async with wallet.client.get(path) as response:
+                assert response.status == 200, path
 
 
 def test_the_description_names_the_scope_of_each_call() -> None:
     paths = describe(GROUPS)["paths"]
-    for call in CALLS:
+    for call in ENDPOINTS:
         security = paths[call.path][call.method.lower()].get("security", [])
         scopes = [scope for each in security for names in each.values() for scope in names]
         assert set(scopes) == ({call.scope} if call.scope else set()), call.name
@@ -68,8 +68,8 @@ async def test_open_connections_end_when_their_key_is_revoked(
             await change_keys(world.proxy_connection, lambda _: [other])
             async with asyncio.timeout(60):
                 assert (await socket.websocket.receive()).type is aiohttp.WSMsgType.CLOSE
-            async with wallet.client.get("/wallet/accounts/ann") as answer:
-                assert answer.status == 401
+            async with wallet.client.get("/wallet/accounts/ann") as response:
+                assert response.status == 401
             assert (await kept.subscribe("ann"))["type"] == "state"
 
 

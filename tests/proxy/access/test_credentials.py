@@ -95,21 +95,21 @@ async def test_only_valid_keys_and_tokens_are_accepted(tmp_path: Path) -> None:
     credentials = {header: (header, status) for header, status in HEADERS.items()}
     for name, (token, status) in tokens(issuer).items():
         credentials[name] = f"Bearer {token}", status
-    answers = {}
+    responses = {}
     async with guarded_wallet(authenticator) as wallet:
         for name, (header, _) in credentials.items():
             sent = f"GET /wallet/status HTTP/1.1\r\nAuthorization: {header}\r\nHost: a\r\n"
-            answer = await wallet.exchange(f"{sent}Connection: close\r\n\r\n".encode())
-            head, _, body = answer.partition(b"\r\n\r\n")
-            answers[name] = int(head.split()[1])
-            assert (answers[name] == 401) == (b"\r\nWWW-Authenticate: Bearer\r\n" in head), name
+            response = await wallet.exchange(f"{sent}Connection: close\r\n\r\n".encode())
+            head, _, body = response.partition(b"\r\n\r\n")
+            responses[name] = int(head.split()[1])
+            assert (responses[name] == 401) == (b"\r\nWWW-Authenticate: Bearer\r\n" in head), name
             assert VALID.encode() not in body
-    assert answers == {name: status for name, (_, status) in credentials.items()}
+    assert responses == {name: status for name, (_, status) in credentials.items()}
 
 
 async def test_a_request_without_a_credential_is_told_what_to_send(tmp_path: Path) -> None:
     async with guarded_wallet(authenticator_for(Issuer(tmp_path))) as wallet:
-        answer = await wallet.get("/wallet/accounts/ann")
-        assert (answer["status"], answer["body"]["code"]) == (401, "unauthenticated")
-        assert "`Authorization: Bearer …`" in answer["body"]["detail"]
-        assert "ewallet keys create" in answer["body"]["detail"]
+        response = await wallet.get("/wallet/accounts/ann")
+        assert (response["status"], response["body"]["code"]) == (401, "unauthenticated")
+        assert "`Authorization: Bearer …`" in response["body"]["detail"]
+        assert "ewallet keys create" in response["body"]["detail"]

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.messages.commands import AccountStatus, ChangeAccount, OpenAccount
-from contracts.messages.queries import AccountAnswer
+from contracts.messages.queries import AccountResponse
 from proxy.access.identity import ANYBODY, Identity, Scope, identify
 from proxy.access.rights import check_change, check_opening
 from proxy.problems import Problem
@@ -18,8 +18,8 @@ BACK_OFFICE = identify("ann", set(Scope) - {Scope.ISSUE})
 BANK = identify("ann", set(Scope))
 
 
-def account(owner: str, limit_minor: int) -> AccountAnswer:
-    return AccountAnswer(0, 1, 0, "USD", limit_minor, 0, 0, owner, terms_sequence=1)
+def account(owner: str, limit_minor: int) -> AccountResponse:
+    return AccountResponse(0, 1, 0, "USD", limit_minor, 0, 0, owner, settings_sequence=1)
 
 
 @pytest.mark.parametrize(

@@ -31,8 +31,8 @@ async def wallet() -> AsyncIterator[Wallet]:
 
 async def sign_in(wallet: Wallet, key: str = KEY, **headers: str) -> tuple[int, str]:
     """Return the status and the cookie."""
-    async with wallet.client.post("/session", json={"key": key}, headers=headers) as answer:
-        return answer.status, answer.headers.get("Set-Cookie", "")
+    async with wallet.client.post("/session", json={"key": key}, headers=headers) as response:
+        return response.status, response.headers.get("Set-Cookie", "")
 
 
 async def test_a_key_is_exchanged_for_a_cookie_that_no_script_can_read(wallet: Wallet) -> None:
@@ -63,8 +63,8 @@ async def test_over_https_the_cookie_is_secure(tmp_path: Path) -> None:
     authenticator.use_keys([STORED])
     async with guarded_wallet(authenticator, certificate=certificate) as wallet:
         url = f"https://127.0.0.1:{wallet.port}/session"
-        async with wallet.client.post(url, json={"key": KEY}, ssl=pair.trusting()) as answer:
-            assert answer.headers["Set-Cookie"].endswith("; Secure")
+        async with wallet.client.post(url, json={"key": KEY}, ssl=pair.trusting()) as response:
+            assert response.headers["Set-Cookie"].endswith("; Secure")
 
 
 async def test_a_wallet_without_authentication_needs_no_cookie() -> None:
@@ -91,8 +91,8 @@ async def test_only_our_own_pages_change_something_with_the_cookie(
     if origin:
         headers["Origin"] = wallet.url if origin == "own" else origin
     body = {"currency": "USD"} if method == "PUT" else None
-    async with wallet.client.request(method, path, json=body, headers=headers) as answer:
-        assert answer.status == status
+    async with wallet.client.request(method, path, json=body, headers=headers) as response:
+        assert response.status == status
 
 
 async def test_only_our_own_pages_open_a_websocket_with_the_cookie() -> None:
@@ -113,8 +113,8 @@ async def test_a_browser_that_signs_out_loses_its_cookie(wallet: Wallet) -> None
     jar = aiohttp.CookieJar(unsafe=True)  # or it would keep no cookie of an IP address
     async with aiohttp.ClientSession(wallet.url, cookie_jar=jar) as browser:
         await browser.post("/session", json={"key": KEY})
-        async with browser.get("/session") as answer:
-            assert await answer.json() == SESSION
+        async with browser.get("/session") as response:
+            assert await response.json() == SESSION
         await browser.delete("/session")
-        async with browser.get("/session") as answer:
-            assert answer.status == 401
+        async with browser.get("/session") as response:
+            assert response.status == 401

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import pytest
 
 from contracts.messages.status import WriterStatus, encode_status
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
 from proxy.access.authentication import COOKIE
 from proxy.access.identity import Scope
-from proxy.http.calls.table import CALLS
+from proxy.http.endpoints.table import ENDPOINTS
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
 from tests.proxy.access.walk import RULES, Client, ask, prepare, try_calls, with_key
 from tests.proxy.live.live_wallet import LiveWallet, serve_live
@@ -100,7 +100,7 @@ def clients(stage: Stage) -> dict[str, Client]:
 
 
 def test_every_call_has_a_rule() -> None:
-    assert {call.name: call.scope for call in CALLS} == {
+    assert {call.name: call.scope for call in ENDPOINTS} == {
         name: rule.scope for name, rule in RULES.items()
     }
 
@@ -142,7 +142,7 @@ async def test_an_operator_without_issue_manages_accounts_but_gains_no_overdraft
 
 async def test_accounts_of_others_look_like_unknown_ones(stage: Stage) -> None:
     bob = with_key("stranger", BOB)
-    for call in CALLS:
+    for call in ENDPOINTS:
         for query in ("", *VARIANTS.get(call.name, ())):
             if RULES[call.name].stranger == RULES[call.name].bank:
                 continue  # it is about no account
@@ -180,13 +180,13 @@ async def test_transfers_over_websocket_follow_the_same_rules(stage: Stage) -> N
     }
     for key, outcome in (
         (BOB, "not_your_account"),
-        (SINGLE[Scope.READ][0], "not_allowed"),
+        (SINGLE[Scope.READ][0], "insufficient_scope"),
         (ANN, "completed"),
     ):
         async with stage.wallet.socket(headers={"Authorization": f"Bearer {key}"}) as socket:
             await socket.say(**payment)
-            answer = await socket.hear()
-            assert answer.get("code", answer["status"]) == outcome
+            response = await socket.hear()
+            assert response.get("code", response["status"]) == outcome
 
 
 async def test_a_client_that_gives_an_account_away_no_longer_sees_it(stage: Stage) -> None:
@@ -198,8 +198,8 @@ async def test_a_client_that_gives_an_account_away_no_longer_sees_it(stage: Stag
     ):
         assert (await hers.subscribe("ann"))["owner"] == "ann"
         wallet.client.headers.update(bank.headers)
-        async with wallet.client.patch("/wallet/accounts/ann", json={"owner": "bob"}) as answer:
-            assert answer.status == 200, await answer.text()
+        async with wallet.client.patch("/wallet/accounts/ann", json={"owner": "bob"}) as response:
+            assert response.status == 200, await response.text()
         assert (await hers.hear())["code"] == "account_not_found"
         assert (await his.subscribe("ann"))["owner"] == "bob"
 
@@ -241,10 +241,10 @@ async def test_health_checks_do_not_name_the_servers_inside(stage: Stage) -> Non
 
     await stage.wallet.world.server.connect().serve(status_subject("writer"), report)
     await stage.wallet.client.post("/session", json={"key": stage.issuer.token()})  # loads the JWKS
-    async with stage.wallet.client.get("/readyz") as answer:
-        ready = await answer.json()
+    async with stage.wallet.client.get("/readyz") as response:
+        ready = await response.json()
     assert [each["code"] for each in ready["missing"]] == ["server_fault"]
     assert "nats-2" not in str(ready)
     bank = with_key("bank", BANK)
-    async with stage.wallet.client.get("/wallet/status", headers=bank.headers) as answer:
-        assert (await answer.json())["missing"][0]["detail"] == fault
+    async with stage.wallet.client.get("/wallet/status", headers=bank.headers) as response:
+        assert (await response.json())["missing"][0]["detail"] == fault

@@ -12,8 +12,8 @@ from typing import Any, Final, Literal, NamedTuple
 import aiohttp
 
 from proxy.access.identity import Scope
-from proxy.http.calls.call import Call
-from proxy.http.calls.table import CALLS
+from proxy.http.endpoints.endpoint import Endpoint
+from proxy.http.endpoints.table import ENDPOINTS
 from tests.certificates import hang_up
 
 Kind = Literal["ann", "stranger", "bank", "unknown"]
@@ -38,16 +38,16 @@ class Rule(NamedTuple):
 
 RULES: Final = {
     "transfer": Rule(Scope.TRANSFER, 201, "not_your_account", 201),
-    "transfer_many": Rule(Scope.TRANSFER, "completed", "not_your_account", "completed"),
-    "open_account": Rule(Scope.OPEN, 201, "not_allowed", 201),
+    "transfer_batch": Rule(Scope.TRANSFER, "completed", "not_your_account", "completed"),
+    "open_account": Rule(Scope.OPEN, 201, "insufficient_scope", 201),
     "change_account": Rule(Scope.OPERATE, 200, "account_not_found", 200),
     "accounts": Rule(Scope.READ, 200, 200, 200),
     "account": Rule(Scope.READ, 200, "account_not_found", 200),
     "entries": Rule(Scope.READ, 200, "account_not_found", 200),
-    "transfers": Rule(Scope.READ, "not_allowed", "not_allowed", 200),
+    "transfers": Rule(Scope.READ, "insufficient_scope", "insufficient_scope", 200),
     "recorded_transfer": Rule(Scope.READ, 200, "transfer_not_visible", 200),
     "subscribe": Rule(Scope.READ, 101, 101, 101),
-    "unfinished_transfers": Rule(Scope.MONITOR, "not_allowed", "not_allowed", 200),
+    "unfinished_transfers": Rule(Scope.MONITOR, "insufficient_scope", "insufficient_scope", 200),
     "status": Rule(Scope.MONITOR, 200, 200, 200),
     "session": Rule(None, 200, 200, 200),
     "sign_in": Rule(None, 200, 200, 200),
@@ -73,7 +73,7 @@ class Client(NamedTuple):
     def _outcome(self, rule: Rule) -> Outcome:
         outcome: Outcome = getattr(rule, self.kind)
         is_missing = self.kind != "unknown" and rule.scope not in {None, *self.scopes}
-        return "not_allowed" if is_missing else outcome
+        return "insufficient_scope" if is_missing else outcome
 
 
 def with_key(kind: Kind, key: str, *scopes: Scope) -> Client:
@@ -86,29 +86,29 @@ async def prepare(session: aiohttp.ClientSession, bank: Client) -> None:
     for account_id, owner, limit in (("issuer", "bank", "1000.00"), ("ann", "ann", "0.00")):
         form = {"currency": "USD", "owner": owner, "overdraft_limit": limit}
         path = f"/wallet/accounts/{account_id}"
-        async with session.put(path, json=form, headers=bank.headers) as answer:
-            assert answer.status == 201, await answer.text()
+        async with session.put(path, json=form, headers=bank.headers) as response:
+            assert response.status == 201, await response.text()
     funds = _payment("issuer", "ann") | {"amount": "14.62"}
     for form in (funds, _payment("ann", "issuer")):
-        async with session.post("/wallet/transfer", json=form, headers=bank.headers) as answer:
-            assert answer.status == 201, await answer.text()
+        async with session.post("/wallet/transfer", json=form, headers=bank.headers) as response:
+            assert response.status == 201, await response.text()
 
 
 async def try_calls(session: aiohttp.ClientSession, client: Client) -> dict[str, Outcome]:
     """Make every call on Ann's account. Return the outcomes by the names of the calls."""
     outcomes = {}
-    for call in CALLS:
-        answer = await ask(session, client, call)
-        outcomes[call.name] = answer.outcome
+    for call in ENDPOINTS:
+        response = await ask(session, client, call)
+        outcomes[call.name] = response.outcome
         if client.kind in {"stranger", "unknown"}:
-            assert HIDDEN.encode() not in answer.body, call.name
+            assert HIDDEN.encode() not in response.body, call.name
         if call.method == "GET" and call.name != "subscribe":
             head = await ask(session, client, call, method="HEAD")
-            assert (head.status, head.body) == (answer.status, b""), call.name
+            assert (head.status, head.body) == (response.status, b""), call.name
     return outcomes
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """Everything that a client learns from an answer, without the date."""
 
     status: int
@@ -123,22 +123,22 @@ class Answer(NamedTuple):
             return str(outcome.get("code", outcome["status"]))
         return self.status if self.status < 300 else str(json.loads(self.body)["code"])
 
-    def about(self, account_id: str, *, instead_of: str) -> Answer:
+    def about(self, account_id: str, *, instead_of: str) -> Response:
         """Return the same answer about another account."""
         old, new = instead_of.encode(), account_id.encode()
         headers = [(name, value.replace(old, new)) for name, value in self.headers]
-        return Answer(self.status, headers, self.body.replace(old, new))
+        return Response(self.status, headers, self.body.replace(old, new))
 
 
 async def ask(
     session: aiohttp.ClientSession,
     client: Client,
-    call: Call,
+    call: Endpoint,
     account_id: str = "ann",
     *,
     method: str | None = None,
     query: str = "",
-) -> Answer:
+) -> Response:
     """Make a call on an account. Return the answer."""
     path = call.path.format(account_id=account_id, transaction_id="paid") + query
     headers = dict(client.headers)
@@ -150,11 +150,11 @@ async def ask(
             "Sec-WebSocket-Key": "MDEyMzQ1Njc4OWFiY2RlZg==",
         }
     body = _body(call.name, account_id, client.key)
-    async with session.request(method or call.method, path, json=body, headers=headers) as answer:
-        told = [each for each in answer.raw_headers if each[0] != b"Date"]
-        part = b"" if answer.status == 101 else await answer.read()
-        hang_up(answer)
-        return Answer(answer.status, told, part)
+    async with session.request(method or call.method, path, json=body, headers=headers) as response:
+        told = [each for each in response.raw_headers if each[0] != b"Date"]
+        part = b"" if response.status == 101 else await response.read()
+        hang_up(response)
+        return Response(response.status, told, part)
 
 
 def _payment(payer: str, payee: str) -> dict[str, Any]:
@@ -172,7 +172,7 @@ def _body(name: str, account_id: str, key: str) -> dict[str, Any] | list[dict[st
     match name:
         case "transfer":
             return _payment(account_id, "issuer")
-        case "transfer_many":
+        case "transfer_batch":
             return [_payment(account_id, "issuer")]
         case "open_account":
             return {"currency": "USD", "owner": "ann"}

@@ -8,23 +8,23 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from broker.witness import Witness, witness_path
 from contracts.coordination import CREDIT_STEPS, Coordination
 from contracts.limits import RESEND_AFTER_MS
 from contracts.messages.commands import Transfer
 from contracts.messages.frames import HASH_BYTES
 from contracts.messages.queries import (
-    CreditStepsAnswer,
     CreditStepsQuery,
-    TransferAnswer,
+    CreditStepsResponse,
     TransferQuery,
-    UnfinishedAnswer,
+    TransferResponse,
     UnfinishedQuery,
+    UnfinishedResponse,
 )
 from contracts.postings import PAYING_STEPS
 from contracts.rejections import Rejection
+from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from proxy.gateway.gateway import Gateway
-from proxy.problems import NO_ROOM, Problem
+from proxy.problems import OVERLOADED, Problem
 from tests.proxy.world import (
     DEADLINE_S,
     WAIT_MS,
@@ -56,28 +56,28 @@ async def test_a_transfer_between_partitions_is_answered_once_with_its_outcome(
         command = structs.replace(transfer("t1", 7), coordination=coordination)
         first, again = await submit(gateway, command, command)
         too_much = structs.replace(transfer("t2", 1_001), coordination=coordination)
-        refused = (await submit(gateway, too_much))[0]
+        rejected = (await submit(gateway, too_much))[0]
         found = await gateway.ask(TransferQuery("a", "t1"))
         credit = await gateway.ask(CreditStepsQuery("b", "a", "t1"))
-        unfinished = await gateway.ask_everywhere(UnfinishedQuery(limit=9), UnfinishedAnswer)
+        unfinished = await gateway.ask_everywhere(UnfinishedQuery(limit=9), UnfinishedResponse)
     assert first is not None
     assert (first.rejection, first.balance_minor, first.coordination) == (None, -7, coordination)
     assert again is not None
     assert again == structs.replace(
-        first, request_number=again.request_number, repeated=True, to_sequence=0
+        first, request_number=again.request_number, duplicate=True, to_sequence=0
     )
-    assert refused is not None
-    assert refused.rejection is Rejection.INSUFFICIENT_FUNDS
-    assert isinstance(found, TransferAnswer)
+    assert rejected is not None
+    assert rejected.rejection is Rejection.INSUFFICIENT_FUNDS
+    assert isinstance(found, TransferResponse)
     assert (found.is_finished, found.coordination) == (True, coordination)
-    assert isinstance(credit, CreditStepsAnswer)
+    assert isinstance(credit, CreditStepsResponse)
     assert credit.partition == apart.slots.partition_of("b") != found.partition
     paid = [step.sequence for step in credit.steps if step.step in PAYING_STEPS]
     assert paid == [first.to_sequence], "known without a question"
     assert {step.step in CREDIT_STEPS for step in found.steps} == {False}
     assert {step.step in CREDIT_STEPS for step in credit.steps} == {True}
-    assert sorted(answer.partition for answer in unfinished) == [0, 1]
-    assert [answer.count for answer in unfinished] == [0, 0]
+    assert sorted(response.partition for response in unfinished) == [0, 1]
+    assert [response.count for response in unfinished] == [0, 0]
 
 
 async def test_a_transfer_under_way_is_shown_until_it_is_finished(
@@ -90,21 +90,21 @@ async def test_a_transfer_under_way_is_shown_until_it_is_finished(
         async with apart.writer(payee):
             assert await gateway.submit(transfer("t1"), wait_ms=100) is None
             pending = await gateway.ask(TransferQuery("a", "t1"))
-            unfinished = await gateway.ask_everywhere(UnfinishedQuery(limit=9), UnfinishedAnswer)
+            unfinished = await gateway.ask_everywhere(UnfinishedQuery(limit=9), UnfinishedResponse)
         async with apart.writer():
             finished = await finished_transfer(gateway, "t1")
-    assert isinstance(pending, TransferAnswer)
+    assert isinstance(pending, TransferResponse)
     assert not pending.is_finished
-    names = [each.transaction_id for answer in unfinished for each in answer.transfers]
+    names = [each.transaction_id for response in unfinished for each in response.transfers]
     assert names == ["t1"]
     assert finished.rejection is None
 
 
-async def finished_transfer(gateway: Gateway, transaction_id: str) -> TransferAnswer:
+async def finished_transfer(gateway: Gateway, transaction_id: str) -> TransferResponse:
     """Ask for a transfer until it is finished."""
     while True:
         found = await gateway.ask(TransferQuery("a", transaction_id))
-        assert isinstance(found, TransferAnswer)
+        assert isinstance(found, TransferResponse)
         if found.is_finished:
             return found
         await asyncio.sleep(0.01)
@@ -145,7 +145,7 @@ async def test_a_partition_without_a_leader_gets_its_share_and_the_others_go_on(
             sent = [transfer(f"t{number}") for number in range(5)]
             assert await submit(gateway, *sent) == [None] * 5, "it had a leader until then"
             with pytest.raises(Problem, match=f"partition {payer} to partition {dead}"):
-                await gateway.submit(transfer("refused"), wait_ms=WAIT_MS)
+                await gateway.submit(transfer("rejected"), wait_ms=WAIT_MS)
             paid = await gateway.submit(Transfer("a", healthy, 1, "USD", "t9"), wait_ms=WAIT_MS)
             assert paid is not None
             assert paid.rejection is None
@@ -153,9 +153,9 @@ async def test_a_partition_without_a_leader_gets_its_share_and_the_others_go_on(
             for first in sent[:4]:  # its share
                 await finished_transfer(gateway, first.transaction_id)
             await gateway.status()
-            (late,) = await submit(gateway, transfer("refused"))
+            (late,) = await submit(gateway, transfer("rejected"))
     assert late is not None
-    assert (late.rejection, late.repeated) == (None, False), "the transaction id was free"
+    assert (late.rejection, late.duplicate) == (None, False), "the transaction id was free"
 
 
 async def test_requests_that_wait_for_a_dead_partition_leave_room_for_all_others(
@@ -178,7 +178,7 @@ async def test_requests_that_wait_for_a_dead_partition_leave_room_for_all_others
             for tasks, held_count in zip(sent, (6, 3), strict=True):
                 told = await asyncio.gather(*tasks, return_exceptions=True)
                 assert told.count(None) == held_count
-                assert {each.kind for each in told if isinstance(each, Problem)} == {NO_ROOM}
+                assert {each.kind for each in told if isinstance(each, Problem)} == {OVERLOADED}
 
 
 async def test_unfinished_transfers_are_asked_of_every_partition_or_of_none(
@@ -186,23 +186,25 @@ async def test_unfinished_transfers_are_asked_of_every_partition_or_of_none(
 ) -> None:
     async with apart.gateway() as gateway:
         with pytest.raises(Problem):
-            await gateway.ask_everywhere(UnfinishedQuery(limit=9), UnfinishedAnswer)
+            await gateway.ask_everywhere(UnfinishedQuery(limit=9), UnfinishedResponse)
 
 
 async def test_a_refused_partition_gets_nothing_and_the_others_go_on(apart: World) -> None:
-    refused, sound = apart.slots.partition_of("b"), apart.slots.partition_of("a")
-    with closing(Witness(witness_path(apart.settings.data_dir, refused, "writer"))) as witness:
-        witness.record(7, bytes(HASH_BYTES), 3)  # its journal does not have that frame
+    rejected, sound = apart.slots.partition_of("b"), apart.slots.partition_of("a")
+    with closing(
+        HighWaterMarkFile(high_water_mark_path(apart.settings.data_dir, rejected, "writer"))
+    ) as high_water_mark:
+        high_water_mark.record(7, bytes(HASH_BYTES), 3)  # its journal does not have that frame
     neighbour = next(f"a{n}" for n in range(99) if apart.slots.partition_of(f"a{n}") == sound)
     async with apart.gateway() as gateway, apart.reader(), apart.writer():
         await submit(gateway, opening("a"), opening(neighbour))
         unknown = await gateway.submit(opening("b"), wait_ms=WAIT_MS)
         assert unknown is None, "it was sent before anybody knew"
         for command in (opening("b"), transfer("t1")):
-            with pytest.raises(Problem, match=f"Partition {refused} is out of service"):
+            with pytest.raises(Problem, match=f"Partition {rejected} is out of service"):
                 await gateway.submit(command, wait_ms=WAIT_MS)
         paid = await gateway.submit(
             structs.replace(transfer("t1"), to_account_id=neighbour), wait_ms=WAIT_MS
         )
         assert paid is not None
-        assert (paid.rejection, paid.repeated) == (None, False), "the transaction id was free"
+        assert (paid.rejection, paid.duplicate) == (None, False), "the transaction id was free"

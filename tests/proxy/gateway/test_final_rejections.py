@@ -8,21 +8,21 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.limits import RESEND_AFTER_MS
+from contracts.messages.batches import COMPLETED
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount, OpenAccount, Transfer
-from contracts.messages.lists import COMPLETED
 from contracts.messages.queries import (
-    AccountAnswer,
     AccountQuery,
+    AccountResponse,
     Missing,
     NotFound,
-    TransferAnswer,
     TransferQuery,
+    TransferResponse,
 )
 from contracts.rejections import Rejection
-from proxy.answers.outcomes import code_of
+from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
-from proxy.gateway.lists import LIST_TRANSFERS_MIN
 from proxy.requests.columns import columns_of
+from proxy.responses.outcomes import code_of
 from tests.proxy.world import WAIT_MS, World, stored, submit
 
 pytestmark = pytest.mark.virtual_time
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.virtual_time
 ANN, BEN = (Caller(name, may_debit_any=False) for name in ("ann", "ben"))
 OPENINGS = (OpenAccount("a", "USD", 1_000, ANN.name), OpenAccount("b", "USD", 0))
 TO_BEN = ChangeAccount("a", 2, BEN.name, None, None)
-EVERY_FORM = pytest.mark.parametrize("count", [1, 2, LIST_TRANSFERS_MIN])
+EVERY_FORM = pytest.mark.parametrize("count", [1, 2, BATCH_FRAME_TRANSFERS_MIN])
 """A single transfer, a batch that is sent as single commands, and one that is sent as columns."""
 
 
@@ -52,9 +52,9 @@ async def pay(gateway: Gateway, caller: Caller, count: int) -> set[int]:
     return set((await gateway.submit_all(batch, wait_ms=WAIT_MS)).codes.tolist())
 
 
-async def account(gateway: Gateway, account_id: str) -> AccountAnswer:
+async def account(gateway: Gateway, account_id: str) -> AccountResponse:
     found = await gateway.ask(AccountQuery(account_id))
-    assert isinstance(found, AccountAnswer)
+    assert isinstance(found, AccountResponse)
     return found
 
 
@@ -108,7 +108,7 @@ async def test_a_change_that_was_made_and_whose_result_was_lost_is_not_reported_
         await submit(other, Transfer("a", "b", 1, "USD", "after"))
         changed = await account(other, "a")
         assert changed.owner == BEN.name
-        await submit(other, ChangeAccount("a", changed.terms_sequence, "eve", None, None))
+        await submit(other, ChangeAccount("a", changed.settings_sequence, "eve", None, None))
         world.proxy_connection.mend()
         assert await changing == [None]
 
@@ -145,7 +145,7 @@ async def test_a_former_owner_gets_its_first_outcome_again_and_can_read_only_its
     async with world.reader(), world.writer():  # both find the ids in their files
         assert await pay(gateway, ANN, count) == {COMPLETED}
         assert (await account(gateway, "b")).posted_minor == count + 1
-        assert isinstance(first, TransferAnswer)
+        assert isinstance(first, TransferResponse)
         assert await gateway.ask(TransferQuery("a", "t0", owner=ANN.name)) == first
         for name in (
             ("a", "his", "ann"),
@@ -171,7 +171,7 @@ async def test_a_former_owner_can_read_its_transfer_while_it_is_pending_and_afte
             assert await submit(gateway, payment) == [None]
             await submit(gateway, replace(TO_BEN, account_id="bar"))
             assert await submit(gateway, payment) == [None]
-            assert isinstance(await gateway.ask(query), TransferAnswer)
+            assert isinstance(await gateway.ask(query), TransferResponse)
         async with world.writer():
             assert [*map(code_of, await submit(gateway, payment))] == [COMPLETED]
-            assert isinstance(await gateway.ask(query), TransferAnswer)
+            assert isinstance(await gateway.ask(query), TransferResponse)

@@ -7,7 +7,7 @@ from msgspec import structs
 
 from contracts.limits import HELD_REQUESTS_MAX
 from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, ResultFrame
-from contracts.messages.results import repeated_transfer
+from contracts.messages.results import duplicate_transfer
 from contracts.rejections import Rejection
 from contracts.subjects import (
     command_subject,
@@ -40,9 +40,9 @@ async def test_requests_of_one_turn_leave_in_one_frame_and_get_their_own_results
         )
     assert [len(frame.commands) for frame in world.frames()] == [2, 3]
     assert first is not None
-    assert (first.rejection, first.balance_minor, first.repeated) == (None, -1, False)
+    assert (first.rejection, first.balance_minor, first.duplicate) == (None, -1, False)
     assert again is not None
-    assert (again.sequence, again.balance_minor, again.repeated) == (first.sequence, -1, True)
+    assert (again.sequence, again.balance_minor, again.duplicate) == (first.sequence, -1, True)
     assert other is not None
     assert other.rejection is Rejection.IDEMPOTENCY_CONFLICT
 
@@ -60,14 +60,14 @@ async def test_a_repeat_gets_the_first_answer_whatever_happened_since(world: Wor
     for before, after in zip(first, again, strict=True):
         assert before is not None
         assert after is not None
-        assert after == structs.replace(before, request_number=after.request_number, repeated=True)
+        assert after == structs.replace(before, request_number=after.request_number, duplicate=True)
 
 
 async def test_a_repeat_that_no_reader_can_look_up_ends_unknown(world: World) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
-        told = ResultFrame([repeated_transfer(1, 5)], 0, 0)
+        told = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
         await world.server.connect().publish(result_subject("proxy"), RESULT_FRAME.encode(told))
         assert await waiting is None
 
@@ -96,7 +96,7 @@ async def test_a_result_that_got_lost_is_pushed_again(world: World) -> None:
             world.proxy_connection.mend()
             result = await waiting
     assert result is not None
-    assert (result.rejection, result.sequence, result.repeated) == (None, 2, True)
+    assert (result.rejection, result.sequence, result.duplicate) == (None, 2, True)
 
 
 async def test_what_is_submitted_without_a_connection_leaves_after_the_reconnect(
@@ -141,7 +141,7 @@ async def test_a_gateway_that_stops_waiting_ends_a_repeat_that_no_reader_can_loo
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
-        told = ResultFrame([repeated_transfer(1, 5)], 0, 0)
+        told = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
         await world.server.connect().publish(result_subject("proxy"), RESULT_FRAME.encode(told))
         await turns()
         gateway.stop_waiting()
@@ -216,4 +216,4 @@ async def test_results_without_a_request_and_garbage_are_ignored(world: World) -
         await stranger.publish(command_subject(0), COMMAND_FRAME.encode(world.frames()[0]))
         result = (await submit(gateway, opening("a")))[0]
     assert result is not None
-    assert result.repeated
+    assert result.duplicate

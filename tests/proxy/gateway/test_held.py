@@ -10,7 +10,7 @@ from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, RESEND_AFTER_MS
 from contracts.messages.commands import OpenAccount
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
-from proxy.gateway.held import LANDED_AFTER_MS, Held, HeldRequests
+from proxy.gateway.held import ACKNOWLEDGED_AFTER_MS, Held, HeldRequests
 from tests.drawing import examples
 
 WAIT_MS = 10_000
@@ -24,8 +24,8 @@ def add(held: HeldRequests[str], name: str, now_ms: int = 0, wait_ms: int = WAIT
     held.add(OpenAccount(name, "USD", 0), (0, 0, False), name, now_ms=now_ms, wait_ms=wait_ms)
 
 
-def answer(held: HeldRequests[str], number: int) -> Held[str] | None:
-    return held.answered(Result(number, None, 0, number, 0, repeated=False))
+def respond(held: HeldRequests[str], number: int) -> Held[str] | None:
+    return held.answered(Result(number, None, 0, number, 0, duplicate=False))
 
 
 def names(held: HeldRequests[str], now_ms: int = 0) -> tuple[int, list[str]] | None:
@@ -43,7 +43,7 @@ def test_commands_that_arrive_while_a_frame_is_in_flight_leave_together() -> Non
     add(held, "b")
     add(held, "c")
     assert names(held) is None
-    answered = answer(held, 1)
+    answered = respond(held, 1)
     assert answered is not None
     assert answered.waiter == "a"
     assert names(held) == (2, ["b", "c"])
@@ -53,9 +53,9 @@ def test_a_result_settles_its_request_once() -> None:
     held = table()
     add(held, "a")
     names(held)
-    assert answer(held, 1) is not None
-    assert answer(held, 1) is None
-    assert answer(held, 99) is None
+    assert respond(held, 1) is not None
+    assert respond(held, 1) is None
+    assert respond(held, 99) is None
     assert len(held) == 0
 
 
@@ -64,15 +64,15 @@ def test_a_late_frame_is_sent_again_under_new_numbers_and_the_old_ones_still_cou
     add(held, "a")
     add(held, "b")
     names(held)
-    answer(held, 2)
+    respond(held, 2)
     held.keep_time(RESEND_AFTER_MS - 1)
     assert not held.has_work(0)
     held.keep_time(RESEND_AFTER_MS)
     assert names(held, RESEND_AFTER_MS) == (3, ["a"])
-    answered = answer(held, 1)
+    answered = respond(held, 1)
     assert answered is not None
     assert answered.waiter == "a"
-    assert answer(held, 3) is None
+    assert respond(held, 3) is None
     assert len(held) == 0
 
 
@@ -84,9 +84,9 @@ def test_only_what_was_never_sent_is_refused() -> None:
     add(held, "new", RESEND_AFTER_MS)
     sent = held.next_frame(0, RESEND_AFTER_MS)
     assert sent is not None
-    assert sent.is_repeat
+    assert sent.is_resend
     held.not_sent(sent)
-    assert [each.waiter for each in held.refuse_unsent(0)] == ["new"]
+    assert [each.waiter for each in held.reject_unsent(0)] == ["new"]
     assert len(held) == 1
     assert names(held, RESEND_AFTER_MS) == (4, ["sent"])
 
@@ -96,10 +96,10 @@ def test_what_is_late_already_counts_as_sent() -> None:
     add(held, "a")
     sent = held.next_frame(0, 0)
     assert sent is not None
-    assert not sent.is_repeat
+    assert not sent.is_resend
     held.keep_time(RESEND_AFTER_MS)
     held.not_sent(sent)
-    assert held.refuse_unsent(0) == []
+    assert held.reject_unsent(0) == []
     assert names(held, RESEND_AFTER_MS) == (2, ["a"])
 
 
@@ -110,8 +110,8 @@ def test_a_request_is_sent_again_as_often_as_its_frame_is_late() -> None:
     for send in range(5):
         now_ms = send * RESEND_AFTER_MS
         assert names(held, now_ms) == (send + 1, ["a"])
-        assert held.next_deadline_ms() == now_ms + LANDED_AFTER_MS
-        held.keep_time(now_ms + LANDED_AFTER_MS)
+        assert held.next_deadline_ms() == now_ms + ACKNOWLEDGED_AFTER_MS
+        held.keep_time(now_ms + ACKNOWLEDGED_AFTER_MS)
         assert held.next_deadline_ms() == now_ms + RESEND_AFTER_MS
         held.keep_time(now_ms + RESEND_AFTER_MS)
 
@@ -124,13 +124,13 @@ def test_a_frame_that_waits_for_other_partitions_delays_no_other() -> None:
     names(held)
     add(held, "next")
     assert not held.has_work(0)
-    answer(held, 1)
+    respond(held, 1)
     assert names(held) == (3, ["next"])
     add(held, "last")
-    held.keep_time(LANDED_AFTER_MS - 1)
+    held.keep_time(ACKNOWLEDGED_AFTER_MS - 1)
     assert not held.has_work(0)
-    held.keep_time(LANDED_AFTER_MS)
-    assert names(held, LANDED_AFTER_MS) == (4, ["last"])
+    held.keep_time(ACKNOWLEDGED_AFTER_MS)
+    assert names(held, ACKNOWLEDGED_AFTER_MS) == (4, ["last"])
     held.keep_time(RESEND_AFTER_MS)
     again = held.next_frame(0, RESEND_AFTER_MS)
     assert again is not None
@@ -145,9 +145,9 @@ def test_an_answer_to_an_old_frame_does_not_land_the_new_one() -> None:
     held.keep_time(RESEND_AFTER_MS)
     assert names(held, RESEND_AFTER_MS) == (3, ["a", "b"])
     add(held, "c")
-    answer(held, 1)
+    respond(held, 1)
     assert not held.has_work(0)
-    answer(held, 4)
+    respond(held, 4)
     assert held.has_work(0)
 
 
@@ -160,7 +160,7 @@ def test_a_frame_that_never_left_waits_as_before() -> None:
     add(held, "c")
     held.not_sent(sent)
     assert names(held) == (3, ["a", "b", "c"])
-    assert answer(held, 1) is None
+    assert respond(held, 1) is None
     (given_up, *_) = held.give_up(WAIT_MS)
     assert given_up.numbers == [3]
 
@@ -194,7 +194,7 @@ def test_one_long_wait_does_not_keep_the_requests_that_were_answered() -> None:
     for number in range(2, 10_000):
         add(held, "quick")
         names(held)
-        answer(held, number)
+        respond(held, number)
     assert len(held) == 1
     assert len(held._by_wait_ms[WAIT_MS]) == 1  # noqa: SLF001  # nothing may pile up
 
@@ -204,7 +204,7 @@ def test_a_request_is_given_up_at_its_own_deadline() -> None:
     add(held, "patient", wait_ms=2_000)
     add(held, "hasty", wait_ms=500)
     names(held)
-    held.keep_time(LANDED_AFTER_MS)
+    held.keep_time(ACKNOWLEDGED_AFTER_MS)
     assert held.next_deadline_ms() == 500
     assert [request.waiter for request in held.give_up(499)] == []
     assert [request.waiter for request in held.give_up(500)] == ["hasty"]
@@ -219,7 +219,7 @@ def test_a_request_given_up_before_it_was_sent_is_never_sent() -> None:
     add(held, "late", wait_ms=100)
     (given_up,) = held.give_up(100)
     assert given_up.numbers == []
-    answer(held, 1)
+    respond(held, 1)
     assert names(held) is None
 
 
@@ -242,7 +242,7 @@ def frames(held: HeldRequests[str], now_ms: int = 0) -> Iterator[CommandFrame]:
 )
 @examples(200)
 def test_every_request_ends_exactly_once_and_nothing_is_kept(steps: list[str], seed: int) -> None:
-    held, now, chance = table(in_flight_max=2), 0, Random(seed)
+    held, now, rng = table(in_flight_max=2), 0, Random(seed)
     added, ended, sent = 0, [], 0
     for step in [*steps, *["wait"] * 300]:
         match step:
@@ -254,11 +254,11 @@ def test_every_request_ends_exactly_once_and_nothing_is_kept(steps: list[str], s
                 if frame is not None:
                     sent = frame.first_number + len(frame.commands) - 1
             case "answer":
-                number = chance.randint(1, sent + 1)
-                answered = answer(held, number)
+                number = rng.randint(1, sent + 1)
+                answered = respond(held, number)
                 ended += [answered.waiter] if answered else []
             case _:
-                now += chance.choice([LANDED_AFTER_MS, 700])
+                now += rng.choice([ACKNOWLEDGED_AFTER_MS, 700])
                 held.keep_time(now)
                 ended += [request.waiter for request in held.give_up(now)]
     assert sorted(map(int, ended)) == list(range(1, added + 1))

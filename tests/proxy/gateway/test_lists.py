@@ -7,7 +7,12 @@ from pathlib import Path
 import pytest
 
 from contracts.messages.commands import OpenAccount, Transfer
-from contracts.messages.queries import AccountAnswer, AccountsQuery, TransferAnswer, TransfersQuery
+from contracts.messages.queries import (
+    AccountResponse,
+    AccountsQuery,
+    TransferResponse,
+    TransfersQuery,
+)
 from contracts.rejections import Rejection
 from proxy.gateway.gateway import Gateway
 from tests.proxy.world import WAIT_MS, World
@@ -30,8 +35,8 @@ async def wallet(folder: Path) -> AsyncIterator[Gateway]:
         yield gateway
 
 
-async def listed_accounts(gateway: Gateway, owner: str | None = None) -> dict[str, AccountAnswer]:
-    found: dict[str, AccountAnswer] = {}
+async def listed_accounts(gateway: Gateway, owner: str | None = None) -> dict[str, AccountResponse]:
+    found: dict[str, AccountResponse] = {}
     while len(found) % PAGE == 0:
         page = await gateway.accounts(AccountsQuery(PAGE, max(found, default=""), owner))
         if not page:
@@ -40,8 +45,8 @@ async def listed_accounts(gateway: Gateway, owner: str | None = None) -> dict[st
     return found
 
 
-async def listed_transfers(gateway: Gateway) -> list[TransferAnswer]:
-    found: list[TransferAnswer] = []
+async def listed_transfers(gateway: Gateway) -> list[TransferResponse]:
+    found: list[TransferResponse] = []
     while len(found) % PAGE == 0:
         page = await gateway.transfers(TransfersQuery(PAGE, found[-1].rank if found else None))
         if not page:
@@ -72,5 +77,5 @@ async def test_transfers_are_listed_newest_first(tmp_path: Path) -> None:
         assert ranks == sorted(ranks, reverse=True)
         references = {transfer.transaction_id: transfer.reference for transfer in found}
         assert references == {f"t{number}": f"no {number}" for number in range(11)}
-        refused = {each.transaction_id: each.rejection for each in found if each.rejection}
-        assert refused == {"t4": Rejection.INSUFFICIENT_FUNDS}
+        rejected = {each.transaction_id: each.rejection for each in found if each.rejection}
+        assert rejected == {"t4": Rejection.INSUFFICIENT_FUNDS}

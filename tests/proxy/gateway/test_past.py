@@ -4,20 +4,20 @@ import asyncio
 
 import pytest
 
-from contracts.messages.commands import ClosePast
+from contracts.messages.commands import CloseTimestamp
 from contracts.messages.queries import (
-    AccountAnswer,
     AccountQuery,
-    EntriesAnswer,
+    AccountResponse,
     EntriesQuery,
+    EntriesResponse,
     Missing,
     NotFound,
-    TransferAnswer,
     TransferQuery,
+    TransferResponse,
 )
 from contracts.messages.results import Result
+from proxy.gateway.closed_timestamps import ClosedTimestamps
 from proxy.gateway.gateway import Gateway
-from proxy.gateway.past import Past
 from proxy.problems import Problem
 from tests.proxy.world import World, opening, stored, submit, transfer
 
@@ -26,9 +26,9 @@ pytestmark = pytest.mark.virtual_time
 
 async def balance_at(gateway: Gateway, at_ms: int) -> int:
     """Return the balance of account b at a moment, in minor units."""
-    answer = await gateway.ask(AccountQuery("b", at_ms=at_ms))
-    assert isinstance(answer, AccountAnswer), answer
-    return answer.posted_minor
+    response = await gateway.ask(AccountQuery("b", at_ms=at_ms))
+    assert isinstance(response, AccountResponse), response
+    return response.posted_minor
 
 
 async def test_a_transfer_that_its_writer_decides_late_does_not_change_the_past(
@@ -75,7 +75,7 @@ async def test_a_statement_up_to_a_moment_never_changes(world: World) -> None:
         await submit(gateway, opening("a"), opening("b"), transfer("t1"))
         until_now = EntriesQuery("b", 9, at_ms=world.now_ms())
         first = await gateway.ask(until_now)
-        assert isinstance(first, EntriesAnswer), first
+        assert isinstance(first, EntriesResponse), first
         assert [entry.transaction_id for entry in first.entries] == ["t1"]
         await submit(gateway, transfer("t2"))
         assert await gateway.ask(until_now) == first
@@ -89,7 +89,7 @@ async def test_questions_that_come_at_the_same_time_share_one_command(world: Wor
         found = await asyncio.gather(*(balance_at(gateway, now_ms) for _ in range(50)))
         assert found == [1] * 50
     commands = [command for frame in world.frames() for command in frame.commands]
-    assert sum(isinstance(command, ClosePast) for command in commands) == 1
+    assert sum(isinstance(command, CloseTimestamp) for command in commands) == 1
 
 
 async def test_a_moment_is_waited_for_if_the_clients_clock_is_a_bit_fast(world: World) -> None:
@@ -98,9 +98,9 @@ async def test_a_moment_is_waited_for_if_the_clients_clock_is_a_bit_fast(world: 
         soon_ms = world.now_ms() + 500
         assert await balance_at(gateway, soon_ms) == 1
         assert world.now_ms() > soon_ms
-        answer = await gateway.ask(AccountQuery("b", at_ms=world.now_ms() + 60_000))
-        assert isinstance(answer, NotFound)
-        assert answer.missing is Missing.LATER_EVENT
+        response = await gateway.ask(AccountQuery("b", at_ms=world.now_ms() + 60_000))
+        assert isinstance(response, NotFound)
+        assert response.missing is Missing.LATER_EVENT
 
 
 async def test_a_moment_is_not_waited_for_while_time_stands_still(world: World) -> None:
@@ -112,9 +112,9 @@ async def test_a_moment_is_not_waited_for_while_time_stands_still(world: World) 
         world.clock_off_s = 0
         async with world.writer():
             assert last is not None
-            answer = await gateway.ask(AccountQuery("b", at_ms=last.at_ms + 500))
-    assert isinstance(answer, NotFound)
-    assert answer.missing is Missing.LATER_EVENT
+            response = await gateway.ask(AccountQuery("b", at_ms=last.at_ms + 500))
+    assert isinstance(response, NotFound)
+    assert response.missing is Missing.LATER_EVENT
     assert len(world.frames()) < 10
 
 
@@ -129,7 +129,7 @@ async def test_a_transfer_is_denied_for_good_only_by_its_writer(world: World) ->
         with pytest.raises(Problem):
             await gateway.ask(asked)
         async with world.writer():
-            assert isinstance(await gateway.ask(asked), TransferAnswer)
+            assert isinstance(await gateway.ask(asked), TransferResponse)
             never = await gateway.ask(TransferQuery("a", "t2", at_ms=world.now_ms()))
     assert isinstance(never, NotFound)
     assert never.missing is Missing.TRANSFER
@@ -138,18 +138,18 @@ async def test_a_transfer_is_denied_for_good_only_by_its_writer(world: World) ->
 async def test_a_question_that_joins_a_slow_command_gets_an_event_after_its_own_moment() -> None:
     sent: list[asyncio.Future[Result | None]] = []
 
-    def send(_: ClosePast) -> asyncio.Future[Result | None]:
+    def send(_: CloseTimestamp) -> asyncio.Future[Result | None]:
         sent.append(asyncio.get_running_loop().create_future())
         return sent[-1]
 
-    past = Past(send)
+    past = ClosedTimestamps(send)
     early = asyncio.create_task(past.close(0, "a", at_ms=900))
     await asyncio.sleep(0)
     late = asyncio.create_task(past.close(0, "a", at_ms=3_000))
     await asyncio.sleep(0)
-    sent[0].set_result(Result(1, None, 0, 7, 1_000, repeated=False))
+    sent[0].set_result(Result(1, None, 0, 7, 1_000, duplicate=False))
     assert await early == 7
     await asyncio.sleep(0)
-    sent[1].set_result(Result(2, None, 0, 8, 5_000, repeated=False))
+    sent[1].set_result(Result(2, None, 0, 8, 5_000, duplicate=False))
     assert await late == 8
     assert len(sent) == 2

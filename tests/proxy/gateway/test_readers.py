@@ -7,56 +7,56 @@ from pathlib import Path
 
 import pytest
 
-from broker.memory.broker import MemoryBroker
 from contracts.messages.queries import (
-    AccountAnswer,
     AccountQuery,
-    Answer,
+    AccountResponse,
     ChangesQuery,
     CreditStepsQuery,
     EntriesQuery,
     Gap,
     NotFound,
+    Overloaded,
     Query,
-    TooBusy,
+    Response,
     TransferQuery,
-    UnfinishedAnswer,
     UnfinishedQuery,
-    encode_answer,
+    UnfinishedResponse,
+    encode_response,
 )
 from contracts.subjects import READER_QUEUE, query_all_subject, query_subject
+from infra.broker.memory.broker import MemoryBroker
 from proxy.problems import Problem
 from tests.proxy.world import World, opening, submit, transfer, turns
 
 pytestmark = pytest.mark.virtual_time
 
 RETRY_S = 0.6
-FOUND = encode_answer(AccountAnswer(0, 2, 0, "USD", 0, 0, 0))
+FOUND = encode_response(AccountResponse(0, 2, 0, "USD", 0, 0, 0))
 
-Answerer = Callable[[], Awaitable[bytes | None]]
+Responder = Callable[[], Awaitable[bytes | None]]
 
 
 class Asked:
     """A reader that answers the first partition's questions as a test wants it to."""
 
-    def __init__(self, connection: MemoryBroker, answer: Answerer) -> None:
+    def __init__(self, connection: MemoryBroker, response: Responder) -> None:
         self.connection = connection
         self.count = 0
         self.taken = asyncio.Event()
-        self._answer = answer
+        self._response = response
 
-    async def answer(self, _: bytes) -> bytes | None:
+    async def respond(self, _: bytes) -> bytes | None:
         self.count += 1
         self.taken.set()
-        return await self._answer()
+        return await self._response()
 
 
 @asynccontextmanager
-async def asked_reader(world: World, answer: Answerer) -> AsyncIterator[Asked]:
+async def asked_reader(world: World, response: Responder) -> AsyncIterator[Asked]:
     """The broker in memory asks its subscribers in the order in which they subscribed."""
-    asked = Asked(world.server.connect(), answer)
-    await asked.connection.serve(query_subject(0), asked.answer, queue=READER_QUEUE)
-    await asked.connection.serve(query_all_subject(0), asked.answer)
+    asked = Asked(world.server.connect(), response)
+    await asked.connection.serve(query_subject(0), asked.respond, queue=READER_QUEUE)
+    await asked.connection.serve(query_all_subject(0), asked.respond)
     yield asked
     await asked.connection.close()
 
@@ -69,7 +69,7 @@ async def not_able() -> None:
     return None
 
 
-def after(seconds: float) -> Answerer:
+def after(seconds: float) -> Responder:
     async def answered() -> bytes:
         await asyncio.sleep(seconds)
         return FOUND
@@ -77,12 +77,12 @@ def after(seconds: float) -> Answerer:
     return answered
 
 
-async def timed(asking: Awaitable[Answer]) -> tuple[float, Answer]:
+async def timed(asking: Awaitable[Response]) -> tuple[float, Response]:
     """Return the virtual seconds that the answer takes, and the answer."""
     loop = asyncio.get_running_loop()
     begin_s = loop.time()
-    answer = await asking
-    return loop.time() - begin_s, answer
+    response = await asking
+    return loop.time() - begin_s, response
 
 
 async def test_a_question_waits_for_a_reader_that_is_started_again(world: World) -> None:
@@ -91,9 +91,9 @@ async def test_a_question_waits_for_a_reader_that_is_started_again(world: World)
         await turns()
         async with world.reader():
             await submit(gateway, opening("a"))
-            answer = await asked
-            assert isinstance(answer, NotFound | AccountAnswer)
-            assert isinstance(await gateway.ask(AccountQuery("a")), AccountAnswer)
+            response = await asked
+            assert isinstance(response, NotFound | AccountResponse)
+            assert isinstance(await gateway.ask(AccountQuery("a")), AccountResponse)
 
 
 async def test_a_question_that_no_reader_answers_ends(world: World) -> None:
@@ -128,8 +128,8 @@ async def test_another_reader_soon_answers_what_a_dead_one_was_asked(
         asked = asyncio.create_task(timed(gateway.ask_partition(0, query)))
         await dead.taken.wait()
         dead.connection.cut()
-        elapsed_s, answer = await asked
-    assert not isinstance(answer, NotFound)
+        elapsed_s, response = await asked
+    assert not isinstance(response, NotFound)
     assert elapsed_s == pytest.approx(RETRY_S, abs=0.01)
 
 
@@ -152,11 +152,11 @@ async def test_after_a_readers_death_all_its_queries_are_answered_within_a_secon
 async def test_slow_readers_are_not_all_asked_again_if_much_is_open(
     world: World, queries: int, more: int
 ) -> None:
-    answer = after(RETRY_S + 0.1)
+    response = after(RETRY_S + 0.1)
     async with (
         world.gateway() as gateway,
-        asked_reader(world, answer) as one,
-        asked_reader(world, answer) as other,
+        asked_reader(world, response) as one,
+        asked_reader(world, response) as other,
     ):
         await asyncio.gather(*(gateway.ask(AccountQuery("a")) for _ in range(queries)))
     assert one.count + other.count == queries + more
@@ -168,14 +168,14 @@ async def test_a_reader_that_can_not_look_leaves_the_answer_to_another(world: Wo
         asked_reader(world, not_able),
         asked_reader(world, after(0.1)),
     ):
-        elapsed_s, answer = await timed(gateway.ask(AccountQuery("a")))
-    assert isinstance(answer, AccountAnswer)
+        elapsed_s, response = await timed(gateway.ask(AccountQuery("a")))
+    assert isinstance(response, AccountResponse)
     assert elapsed_s == pytest.approx(RETRY_S + 0.1)
 
 
 async def test_a_reader_with_too_much_to_do_refuses_at_once(world: World) -> None:
     async def too_busy() -> bytes:
-        return encode_answer(TooBusy())
+        return encode_response(Overloaded())
 
     async with world.gateway() as gateway, asked_reader(world, too_busy) as busy:
         with pytest.raises(Problem, match="Too many statements and past balances"):
@@ -205,4 +205,4 @@ async def test_a_list_of_all_partitions_has_one_question_open_at_a_time(
     monkeypatch.setattr("proxy.gateway.readers.QUERIES_MAX", 1)
     world = World(tmp_path, 3)
     async with world.gateway() as gateway, world.reader():
-        assert len(await gateway.ask_everywhere(UnfinishedQuery(limit=1), UnfinishedAnswer)) == 3
+        assert len(await gateway.ask_everywhere(UnfinishedQuery(limit=1), UnfinishedResponse)) == 3

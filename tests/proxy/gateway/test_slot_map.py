@@ -5,12 +5,12 @@ from functools import partial
 
 import pytest
 
-from broker.memory.broker import MemoryBroker, MemoryServer
-from broker.port import BrokerFault, BrokerUnfit, StoredMessage
-from broker.slot_map import provide_slot_map, read_slot_map
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
-from runtime.process import until_answered
+from infra.broker.memory.broker import MemoryBroker, MemoryServer
+from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+from infra.broker.slot_map import provide_slot_map, read_slot_map
+from infra.runtime.process import retry_until_success
 
 
 class Looking(MemoryBroker):
@@ -29,7 +29,7 @@ class Looking(MemoryBroker):
 
 async def slot_map(broker: MemoryBroker) -> SlotMap:
     """Ask as a proxy does."""
-    return await until_answered(broker, partial(read_slot_map, broker), "the slot map")
+    return await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ async def test_a_proxy_waits_for_the_writer_to_make_the_slot_map(server: MemoryS
 
 async def test_a_damaged_slot_map_is_not_waited_out(server: MemoryServer) -> None:
     await server.connect().put(SLOT_MAP_SUBJECT, b"{}")
-    with pytest.raises(BrokerUnfit, match="damaged"):
+    with pytest.raises(FatalBrokerError, match="damaged"):
         await asyncio.wait_for(slot_map(server.connect()), 10)
 
 
@@ -59,5 +59,5 @@ async def test_the_wait_ends_with_the_connection(server: MemoryServer) -> None:
     waiting = asyncio.create_task(slot_map(proxy))
     await proxy.looked.wait()
     await proxy.close()
-    with pytest.raises(BrokerFault):
+    with pytest.raises(BrokerError):
         await asyncio.wait_for(waiting, 60)

@@ -14,21 +14,21 @@ pytestmark = pytest.mark.virtual_time
 async def test_simultaneous_status_requests_share_one_answer(
     world: World,
 ) -> None:
-    asked, may_answer = 0, asyncio.Event()
+    asked, may_response = 0, asyncio.Event()
 
-    async def answer(_: bytes) -> bytes:
+    async def respond(_: bytes) -> bytes:
         nonlocal asked
         asked += 1
-        await may_answer.wait()
+        await may_response.wait()
         return encode_status(WriterStatus(id=f"w{asked}", partitions=[], coordinators=[]))
 
     async with world.gateway() as gateway:
-        await world.server.connect().serve(status_subject("writer"), answer)
-        questions = [asyncio.create_task(gateway.status()) for _ in range(5)]
+        await world.server.connect().serve(status_subject("writer"), respond)
+        queries = [asyncio.create_task(gateway.status()) for _ in range(5)]
         await turns()
-        questions.pop(0).cancel()
-        may_answer.set()
-        shared = await asyncio.gather(*questions)
+        queries.pop(0).cancel()
+        may_response.set()
+        shared = await asyncio.gather(*queries)
         assert asked == 1
         assert all(status is shared[0] for status in shared)
         later = await gateway.status()
@@ -40,10 +40,10 @@ async def test_simultaneous_status_requests_share_one_answer(
 async def test_an_unreadable_status_does_not_stop_the_proxy(world: World, report: bytes) -> None:
     """It comes from another version, or from an attacker."""
 
-    async def answer(_: bytes) -> bytes:
+    async def respond(_: bytes) -> bytes:
         return report
 
-    await world.server.connect().serve(status_subject("writer"), answer)
+    await world.server.connect().serve(status_subject("writer"), respond)
     async with world.gateway() as gateway, world.reader():
         status = await gateway.status()
     assert (len(status.writers), len(status.readers)) == (0, 1)

@@ -12,47 +12,47 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
-from contracts.limits import LIST_BYTES_MAX, LIST_TRANSFERS_MAX
+from contracts.limits import BATCH_FRAME_BYTES_MAX, BATCH_FRAME_TRANSFERS_MAX
+from contracts.messages.batches import COMPLETED, TransferBatch, transfers_of
 from contracts.messages.commands import Caller, Transfer
-from contracts.messages.frames import TRANSFER_LIST, Undecodable
-from contracts.messages.lists import COMPLETED, TransferList, transfers_of
-from contracts.messages.results import ListResult, Result
-from contracts.partitioning import SlotMap
+from contracts.messages.frames import TRANSFER_BATCH, FrameDecodeError
+from contracts.messages.results import BatchResult, Result
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from contracts.subjects import queue_stream
-from proxy.answers.outcomes import PENDING
-from proxy.gateway.gateway import Gateway
-from proxy.gateway.lists import (
-    LIST_TRANSFERS_MIN,
-    BulkOutcomes,
+from proxy.gateway.batch_split import (
+    BATCH_FRAME_TRANSFERS_MIN,
+    BatchOutcomes,
+    batch_frame_of,
+    batch_frames_of,
     groups_of,
-    list_of,
-    lists_of,
 )
+from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import Transfers, columns_of
+from proxy.responses.outcomes import PENDING
 from tests.proxy.world import WAIT_MS, World, opening, stored, submit, transfer
 
 SLOTS = SlotMap(3)
 ANN = Caller("ann", may_debit_any=False)
 
 
-def columns(transfers: list[Transfer], way: Coordination = Coordination.TCC) -> Transfers:
-    return columns_of(transfers, [each.amount_minor for each in transfers], way, ANN)
+def columns(transfers: list[Transfer], protocol: Coordination = Coordination.TCC) -> Transfers:
+    return columns_of(transfers, [each.amount_minor for each in transfers], protocol, ANN)
 
 
-def sent_lists(world: World) -> list[TransferList]:
+def sent_batches(world: World) -> list[TransferBatch]:
     found = []
     for message in world.server.streams[queue_stream(0)].messages:
         try:
-            found.append(TRANSFER_LIST.decode(message.data))
-        except Undecodable:
+            found.append(TRANSFER_BATCH.decode(message.data))
+        except FrameDecodeError:
             continue
     return found
 
 
 async def make(gateway: Gateway, *transfers: Transfer, wait_ms: int = WAIT_MS) -> list[int]:
     """Make transfers in a list that is long enough, and return their outcomes."""
-    others = [transfer(f"other-{number}") for number in range(LIST_TRANSFERS_MIN)]
+    others = [transfer(f"other-{number}") for number in range(BATCH_FRAME_TRANSFERS_MIN)]
     together = [*transfers, *others]
     amounts_minor = [each.amount_minor for each in together]
     listed = columns_of(together, amounts_minor, Coordination.TWO_PHASE_COMMIT, None)
@@ -73,71 +73,73 @@ drawn = st.builds(
 )
 
 
-@given(st.lists(drawn, max_size=8), st.integers(1, LIST_TRANSFERS_MIN))
+@given(st.lists(drawn, max_size=8), st.integers(1, BATCH_FRAME_TRANSFERS_MIN))
 def test_each_transfer_is_in_one_group_in_its_order(some: list[Transfer], times: int) -> None:
     transfers = some * times
     listed, seen = columns(transfers), []
-    for partition, places, is_list in groups_of(listed, SLOTS):
+    for partition, places, is_batch in groups_of(listed, SLOTS):
         seen += places.tolist()
         assert places.tolist() == sorted(places)
         payers = {SLOTS.partition_of(transfers[place].from_account_id) for place in places}
         assert payers == {partition}
-        if is_list:
-            made = TRANSFER_LIST.encode(replace(list_of(listed, places, "p"), first_number=1))
+        if is_batch:
+            made = TRANSFER_BATCH.encode(
+                replace(batch_frame_of(listed, places, "p"), first_number=1)
+            )
             chosen = [transfers[place] for place in places]
             expected = [replace(each, coordination=Coordination.CHOREOGRAPHY) for each in chosen]
-            assert transfers_of(TRANSFER_LIST.decode(made)) == expected
+            assert transfers_of(TRANSFER_BATCH.decode(made)) == expected
             accounts = {each.from_account_id for each in chosen}
             accounts |= {each.to_account_id for each in chosen}
             assert set(map(SLOTS.partition_of, accounts)) == {partition}
-            assert len(places) >= LIST_TRANSFERS_MIN
+            assert len(places) >= BATCH_FRAME_TRANSFERS_MIN
     assert sorted(seen) == list(range(len(transfers)))
 
 
 @pytest.mark.parametrize(("length", "reference"), [(8, ""), (64, ""), (64, "\U0001f600" * 140)])
 def test_no_list_is_too_large(length: int, reference: str) -> None:
-    number = 2 * LIST_TRANSFERS_MAX + 1
+    number = 2 * BATCH_FRAME_TRANSFERS_MAX + 1
     transfers = [
         Transfer(f"a{at:0{length - 1}}", f"b{at:0{length - 1}}", 1, "USD", f"{at:0{length}}")
         for at in range(number)
     ]
     listed = columns([replace(each, reference=reference) for each in transfers])
-    parts, lists = zip(*lists_of(listed, np.arange(number), "p" * 64), strict=True)
+    parts, batches = zip(*batch_frames_of(listed, np.arange(number), "p" * 64), strict=True)
     assert np.concatenate(parts).tolist() == list(range(number))
-    assert max(map(len, parts)) <= LIST_TRANSFERS_MAX
-    sizes = [len(TRANSFER_LIST.encode(replace(each, first_number=2**53))) for each in lists]
-    assert max(sizes) <= LIST_BYTES_MAX
-    assert min(sizes[:-1]) > LIST_BYTES_MAX / 3 or len(parts) == 3
+    assert max(map(len, parts)) <= BATCH_FRAME_TRANSFERS_MAX
+    sizes = [len(TRANSFER_BATCH.encode(replace(each, first_number=2**53))) for each in batches]
+    assert max(sizes) <= BATCH_FRAME_BYTES_MAX
+    assert min(sizes[:-1]) > BATCH_FRAME_BYTES_MAX / 3 or len(parts) == 3
 
 
 def test_a_list_may_be_as_large_as_a_writer_takes_but_never_larger() -> None:
     """A writer would drop it, however often it is sent. The number is known only when it is."""
-    number = LIST_BYTES_MAX // 60 - 1
+    number = BATCH_FRAME_BYTES_MAX // 60 - 1
     listed = columns([Transfer("a", "b", 1, "USD", f"{at:040}") for at in range(number)])
     sizes = []
     for length in range(1, 65):
-        _, asked = next(lists_of(listed, np.arange(number), "p" * length))
-        sizes.append(len(TRANSFER_LIST.encode(replace(asked, first_number=2**53))))
-    assert max(sizes) == LIST_BYTES_MAX
+        _, asked = next(batch_frames_of(listed, np.arange(number), "p" * length))
+        sizes.append(len(TRANSFER_BATCH.encode(replace(asked, first_number=2**53))))
+    assert max(sizes) == BATCH_FRAME_BYTES_MAX
 
 
 def test_the_first_answer_of_a_transfer_stays() -> None:
-    outcomes, places = BulkOutcomes(4), np.array([1, 2, 3])
-    outcomes.note(2, Result(8, Rejection.SAME_ACCOUNT, 0, 5, 0, repeated=False))
+    outcomes, places = BatchOutcomes(4), np.array([1, 2, 3])
+    outcomes.note(2, Result(8, Rejection.SAME_ACCOUNT, 0, 5, 0, duplicate=False))
     assert not outcomes.are_known(places)
-    refused = bytes([Rejection.INSUFFICIENT_FUNDS] * 3)
-    outcomes.note_list(places, ListResult(7, refused))
+    rejected = bytes([Rejection.INSUFFICIENT_FUNDS] * 3)
+    outcomes.note_batch(places, BatchResult(7, rejected))
     assert outcomes.are_known(places)
-    outcomes.note_list(places, ListResult(7, b""))
-    outcomes.note(3, Result(9, None, 0, 30, 0, repeated=False))
-    assert outcomes.codes.tolist() == [PENDING, refused[0], Rejection.SAME_ACCOUNT, refused[0]]
+    outcomes.note_batch(places, BatchResult(7, b""))
+    outcomes.note(3, Result(9, None, 0, 30, 0, duplicate=False))
+    assert outcomes.codes.tolist() == [PENDING, rejected[0], Rejection.SAME_ACCOUNT, rejected[0]]
 
 
 @pytest.mark.parametrize("codes", [bytes(1), bytes(3), bytes([COMPLETED, 99])])
 def test_outcomes_that_can_not_be_those_of_a_list_are_ignored(codes: bytes) -> None:
     """Another proxy can forge a list with our id."""
-    outcomes = BulkOutcomes(2)
-    outcomes.note_list(np.arange(2), ListResult(7, codes))
+    outcomes = BatchOutcomes(2)
+    outcomes.note_batch(np.arange(2), BatchResult(7, codes))
     assert outcomes.codes.tolist() == [PENDING] * 2
 
 
@@ -149,7 +151,7 @@ async def test_a_list_without_an_answer_is_sent_again(world: World) -> None:
         async with world.reader(), world.writer():
             await submit(gateway, opening("a"), opening("b"))
             assert await waiting == [Rejection.FROM_ACCOUNT_NOT_FOUND] * 2
-    first, second, *_ = sent_lists(world)
+    first, second, *_ = sent_batches(world)
     assert second == replace(first, first_number=first.first_number + first.count)
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from contracts.messages.queries import Answer, Missing, NotFound
+from contracts.messages.queries import Missing, NotFound, Response
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from tests.proxy.access.issuer import guarded_wallet, key_for
@@ -17,14 +17,14 @@ pytestmark = pytest.mark.server
 
 async def change(wallet: Wallet, account_id: str, **form: str) -> tuple[int, Any]:
     """Change an account. Return status and body."""
-    async with wallet.client.patch(f"/wallet/accounts/{account_id}", json=form) as answer:
-        return answer.status, await answer.json(content_type=None)
+    async with wallet.client.patch(f"/wallet/accounts/{account_id}", json=form) as response:
+        return response.status, await response.json(content_type=None)
 
 
 async def test_a_change_answers_with_the_changed_account(wallet: Wallet) -> None:
     status, changed = await change(wallet, "ann", owner="shop", overdraft_limit="5")
-    terms = (changed["owner"], changed["status"], changed["available"], changed["sequence"])
-    assert (status, terms) == (200, ("shop", "open", "5.00", 5))
+    settings = (changed["owner"], changed["status"], changed["available"], changed["sequence"])
+    assert (status, settings) == (200, ("shop", "open", "5.00", 5))
     _, changed = await change(wallet, "ann", status="frozen")
     assert (changed["owner"], changed["status"]) == ("shop", "frozen")
     assert (await wallet.get("/wallet/accounts/ann"))["body"] == changed
@@ -38,21 +38,21 @@ async def test_a_frozen_account_only_receives_and_a_closed_one_does_neither(wall
     assert (await wallet.transfer("t2", "3"))["status"] == 201
     out = {"from_account_id": "ann", "to_account_id": "bob"}
     assert (await wallet.transfer("t3", "3", **out))["body"]["code"] == "from_account_not_open"
-    status, refused = await change(wallet, "ann", status="closed")
-    assert (status, refused["code"]) == (409, "account_in_use")
+    status, rejected = await change(wallet, "ann", status="closed")
+    assert (status, rejected["code"]) == (409, "account_in_use")
     assert (await change(wallet, "bob", status="closed"))[0] == 200
-    refused = await wallet.transfer("t4", "3", to_account_id="bob")
-    assert refused["body"]["code"] == "to_account_closed"
+    rejected = await wallet.transfer("t4", "3", to_account_id="bob")
+    assert rejected["body"]["code"] == "to_account_closed"
 
 
 async def test_a_change_not_known_in_time_is_202_and_can_be_sent_again(wallet: Wallet) -> None:
     wallet.gateway.pause()
     async with wallet.client.patch(
         "/wallet/accounts/ann", json={"status": "frozen"}, headers={"Prefer": "wait=0"}
-    ) as answer:
-        assert answer.status == 202
-        assert answer.headers["Location"] == "/wallet/accounts/ann"
-        pending = await answer.json()
+    ) as response:
+        assert response.status == 202
+        assert response.headers["Location"] == "/wallet/accounts/ann"
+        pending = await response.json()
     assert (pending["status"], pending["account_id"]) == ("pending", "ann")
     wallet.gateway.resume()
     for _ in range(2):
@@ -64,7 +64,7 @@ async def test_a_change_that_no_reader_shows_in_time_is_202(
 ) -> None:
     ask = wallet.gateway.ask_partition
 
-    async def ask_about_the_past(partition: int, query: Any) -> Answer:
+    async def ask_about_the_past(partition: int, query: Any) -> Response:
         if query.min_sequence:
             return NotFound(partition, 1, Missing.SEQUENCE)
         return await ask(partition, query)
@@ -75,8 +75,8 @@ async def test_a_change_that_no_reader_shows_in_time_is_202(
 
 
 async def test_an_unknown_account_cannot_be_changed(wallet: Wallet) -> None:
-    status, refused = await change(wallet, "nobody", status="frozen")
-    assert (status, refused["code"]) == (404, "account_not_found")
+    status, rejected = await change(wallet, "nobody", status="frozen")
+    assert (status, rejected["code"]) == (404, "account_not_found")
 
 
 async def pages(wallet: Wallet, path: str, kind: str) -> list[list[Any]]:
@@ -132,8 +132,8 @@ async def test_transfers_of_all_partitions_are_listed_newest_first(open_wallet: 
             await wallet.open(name, overdraft="10.00")
         for number in range(5):
             payer, payee = [("issuer", "ann"), ("ann", "bob"), ("bob", "issuer")][number % 3]
-            parties = {"from_account_id": payer, "to_account_id": payee}
-            await wallet.transfer(f"t{number}", "1", reference=f"Order: {number}", **parties)
+            all_partitions = {"from_account_id": payer, "to_account_id": payee}
+            await wallet.transfer(f"t{number}", "1", reference=f"Order: {number}", **all_partitions)
         await wallet.transfer("t5", "99")
         found = await pages(wallet, "/wallet/transfers?limit=4", "transfers")
         assert [[each["transaction_id"] for each in page] for page in found] == [
@@ -156,7 +156,7 @@ async def test_a_statement_between_two_times_has_only_their_entries(wallet: Wall
     found = await pages(wallet, f"/wallet/accounts/ann/entries?{span}&limit=2", "entries")
     assert [[each["transaction_id"] for each in page] for page in found] == [["t3", "t2"], ["t1"]]
     later = await wallet.get("/wallet/accounts/ann/entries?until=2099-01-01T00:00:00Z")
-    assert (later["status"], later["body"]["code"]) == (409, "moment_not_over")
+    assert (later["status"], later["body"]["code"]) == (409, "timestamp_in_future")
 
 
 async def test_without_every_account_a_client_finds_and_changes_only_its_own() -> None:
@@ -177,8 +177,8 @@ async def test_without_every_account_a_client_finds_and_changes_only_its_own() -
             [own] = (await wallet.get(f"/wallet/accounts{query}"))["body"]["accounts"]
             assert own["account_id"] == "a1"
         for path in ("/wallet/accounts?owner=boss", "/wallet/accounts?owner=", "/wallet/transfers"):
-            assert (await wallet.get(path))["body"]["code"] == "not_allowed"
-        assert (await change(wallet, "a1", owner="boss"))[1]["code"] == "not_allowed"
+            assert (await wallet.get(path))["body"]["code"] == "insufficient_scope"
+        assert (await change(wallet, "a1", owner="boss"))[1]["code"] == "insufficient_scope"
         assert (await change(wallet, "a1", status="frozen"))[0] == 200
         for name in ("b1", "nobody"):
             assert (await change(wallet, name, status="frozen"))[1]["code"] == "account_not_found"

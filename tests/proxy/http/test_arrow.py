@@ -49,12 +49,12 @@ async def send(wallet: Wallet, table: pa.Table) -> pa.Table:
 OUTCOMES = [
     (payment("t1"), ("t1", "completed", None)),
     (payment("t1"), ("t1", "completed", None)),
-    (payment("t1", 200), ("t1", "refused", "idempotency_conflict")),
-    (payment("t2", 100_000_000), ("t2", "refused", "insufficient_funds")),
-    (payment("t3", to_account_id="nobody"), ("t3", "refused", "to_account_not_found")),
-    (payment("t 4"), (None, "refused", "invalid_request")),
-    (payment("t5", 0), ("t5", "refused", "invalid_request")),
-    (payment("t6", currency="EUR"), ("t6", "refused", "currency_mismatch")),
+    (payment("t1", 200), ("t1", "rejected", "idempotency_conflict")),
+    (payment("t2", 100_000_000), ("t2", "rejected", "insufficient_funds")),
+    (payment("t3", to_account_id="nobody"), ("t3", "rejected", "to_account_not_found")),
+    (payment("t 4"), (None, "rejected", "invalid_request")),
+    (payment("t5", 0), ("t5", "rejected", "invalid_request")),
+    (payment("t6", currency="EUR"), ("t6", "rejected", "currency_mismatch")),
     (payment("t7", 50, from_account_id="ann", to_account_id="bob"), ("t7", "completed", None)),
 ]
 
@@ -90,14 +90,14 @@ async def test_no_transfers_have_no_outcomes(wallet: Wallet) -> None:
 async def test_another_body_is_refused_with_what_is_expected(wallet: Wallet) -> None:
     status, body = await post(wallet, b"[]")
     problem = json.loads(body)
-    assert (status, problem["code"]) == (400, "not_arrow")
+    assert (status, problem["code"]) == (400, "invalid_arrow")
     assert "from_account_id" in problem["detail"]
 
 
 async def test_a_wallet_without_pyarrow_says_what_to_install(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("proxy.answers.arrow", "proxy.requests.arrow"):
+    for name in ("proxy.responses.arrow", "proxy.requests.arrow"):
         monkeypatch.delitem(sys.modules, name, raising=False)
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     status, body = await post(wallet, b"")

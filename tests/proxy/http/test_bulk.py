@@ -14,13 +14,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from contracts.coordination import Coordination
-from contracts.limits import BULK_TRANSFERS_MAX
-from contracts.parties import COORDINATOR
+from contracts.limits import JSON_BATCH_TRANSFERS_MAX
+from contracts.partitions import COORDINATOR
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.identity import Scope
 from proxy.access.quota import Limits
-from proxy.requests.bulk import parse_transfers
+from proxy.requests.json_batch import parse_transfers
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.conftest import run_wallet
 from tests.proxy.world import turns
@@ -49,9 +49,9 @@ async def post(
 ) -> tuple[int, str]:
     """Send a bulk request, and return status and body of the answer."""
     headers["Content-Type"] = content_type
-    async with wallet.client.post(PATH, data=BytesIO(body), headers=headers) as answer:
-        assert answer.content_type in {content_type, "application/problem+json"}
-        return answer.status, await answer.text()
+    async with wallet.client.post(PATH, data=BytesIO(body), headers=headers) as response:
+        assert response.content_type in {content_type, "application/problem+json"}
+        return response.status, await response.text()
 
 
 async def send(wallet: Wallet, items: object, **headers: str) -> Any:
@@ -62,7 +62,7 @@ async def send(wallet: Wallet, items: object, **headers: str) -> Any:
 
 
 def brief(outcomes: list[dict[str, Any]]) -> list[tuple[str | None, str]]:
-    """Return id and status of each outcome, of a refused one the code."""
+    """Return id and status of each outcome, of a rejected one the code."""
     return [(each["transaction_id"], each.get("code", each["status"])) for each in outcomes]
 
 
@@ -115,15 +115,15 @@ async def test_outcomes_say_which_transfers_are_replays(wallet: Wallet, size: in
 async def test_a_transfer_is_recognised_whichever_way_it_comes(wallet: Wallet) -> None:
     poor = payment("t2", "1000.01")
     single = await wallet.transfer("t1", "1.00")
-    refused = await wallet.transfer("t2", "1000.01")
-    assert (single["status"], refused["status"]) == (201, 422)
+    rejected = await wallet.transfer("t2", "1000.01")
+    assert (single["status"], rejected["status"]) == (201, 422)
     outcomes = await send(wallet, [payment("t1"), poor, payment("t3")])
     assert brief(outcomes) == [
         ("t1", "completed"),
         ("t2", "insufficient_funds"),
         ("t3", "completed"),
     ]
-    assert outcomes[1]["detail"] == refused["body"]["detail"]
+    assert outcomes[1]["detail"] == rejected["body"]["detail"]
     again = await wallet.transfer("t3", "1.00")
     assert again["headers"]["Idempotent-Replayed"] == "true"
     assert await balance(wallet, "issuer") == "-2.00"
@@ -143,8 +143,8 @@ async def test_a_transfer_is_recognised_whichever_way_it_comes(wallet: Wallet) -
             "invalid_request",
             "amount",
         ),
-        ("7", None, "not_json", None),
-        ("null", None, "not_json", None),
+        ("7", None, "invalid_json", None),
+        ("null", None, "invalid_json", None),
     ],
 )
 async def test_a_malformed_transfer_is_refused_alone(
@@ -158,10 +158,10 @@ async def test_a_malformed_transfer_is_refused_alone(
         status, told = await post(wallet, text.encode(), content_type)
         assert status == 200, told
         lines = told.splitlines() if "nd" in content_type else map(json.dumps, json.loads(told))
-        refused, completed = map(json.loads, lines)
-        assert (refused["transaction_id"], refused["status"]) == (transaction_id, "refused")
-        assert refused["code"] == code
-        assert field is None or field in {each["field"] for each in refused["errors"]}
+        rejected, completed = map(json.loads, lines)
+        assert (rejected["transaction_id"], rejected["status"]) == (transaction_id, "rejected")
+        assert rejected["code"] == code
+        assert field is None or field in {each["field"] for each in rejected["errors"]}
         assert brief([completed]) == [("good", "completed")]
 
 
@@ -178,12 +178,12 @@ async def test_the_answer_to_a_list_full_of_errors_is_not_longer_than_others(
 @pytest.mark.parametrize(
     ("body", "content_type", "status", "code"),
     [
-        (b"{}", "application/json", 400, "not_json"),
-        (b"[{}", "application/json", 400, "not_json"),
-        (b'[{"amount":NaN}]', "application/json", 400, "not_json"),
-        (b"[] []", "application/json", 400, "not_json"),
-        (b"\xff", "application/json", 400, "not_json"),
-        (b"", "application/json", 400, "not_json"),
+        (b"{}", "application/json", 400, "invalid_json"),
+        (b"[{}", "application/json", 400, "invalid_json"),
+        (b'[{"amount":NaN}]', "application/json", 400, "invalid_json"),
+        (b"[] []", "application/json", 400, "invalid_json"),
+        (b"\xff", "application/json", 400, "invalid_json"),
+        (b"", "application/json", 400, "invalid_json"),
         (b"[]", "text/plain", 415, "unsupported_media_type"),
         (b"[%b]" % b",".join([b"{}"] * 10_001), "application/json", 413, "body_too_large"),
         (b"{}\n" * 10_001, "application/x-ndjson", 413, "body_too_large"),
@@ -193,8 +193,8 @@ async def test_the_answer_to_a_list_full_of_errors_is_not_longer_than_others(
 async def test_a_body_that_is_no_list_of_transfers_is_refused_as_a_whole(
     wallet: Wallet, body: bytes, content_type: str, status: int, code: str
 ) -> None:
-    refused, problem = await post(wallet, body, content_type)
-    assert (refused, json.loads(problem)["code"]) == (status, code)
+    rejected, problem = await post(wallet, body, content_type)
+    assert (rejected, json.loads(problem)["code"]) == (status, code)
 
 
 async def test_no_transfers_have_no_outcomes(wallet: Wallet) -> None:
@@ -202,7 +202,7 @@ async def test_no_transfers_have_no_outcomes(wallet: Wallet) -> None:
 
 
 async def test_the_largest_request_is_made_in_full(wallet: Wallet) -> None:
-    items = [payment(f"t{number}", "0.01") for number in range(BULK_TRANSFERS_MAX)]
+    items = [payment(f"t{number}", "0.01") for number in range(JSON_BATCH_TRANSFERS_MAX)]
     outcomes = await send(wallet, items)
     assert brief(outcomes) == [(item["transaction_id"], "completed") for item in items]
     assert await balance(wallet, "ann") == "100.00"
@@ -217,9 +217,9 @@ async def test_transfers_between_partitions_wait_for_their_end() -> None:
             await wallet.open(name)
         items = [payment(f"t-{name}", to_account_id=name) for name in names]
         items += [payment("lost", to_account_id="nobody"), payment("gone", to_account_id="no-1")]
-        for way in ("choreography", "tcc"):
-            outcomes = await send(wallet, items, **{"Wallet-Coordination": way})
-            assert [each["status"] for each in outcomes] == ["completed"] * 20 + ["refused"] * 2
+        for protocol in ("choreography", "tcc"):
+            outcomes = await send(wallet, items, **{"Wallet-Coordination": protocol})
+            assert [each["status"] for each in outcomes] == ["completed"] * 20 + ["rejected"] * 2
         assert {await balance(wallet, name) for name in names} == {"1.00"}
 
 
@@ -296,17 +296,17 @@ async def test_one_client_can_not_keep_others_from_sending_lists() -> None:
                 yield b"]"
 
             headers_ = headers["slow"] | {"Content-Type": "application/json"}
-            async with wallet.client.post(PATH, data=body(), headers=headers_) as answer:
-                assert answer.status == 200
+            async with wallet.client.post(PATH, data=body(), headers=headers_) as response:
+                assert response.status == 200
 
         end = asyncio.Event()
         slow = [asyncio.create_task(begin(end)) for _ in range(8)]
         while True:
-            async with wallet.client.post(PATH, json=[], headers=headers["slow"]) as answer:
-                if answer.status == 429:
+            async with wallet.client.post(PATH, json=[], headers=headers["slow"]) as response:
+                if response.status == 429:
                     break
-        async with wallet.client.post(PATH, json=[], headers=headers["other"]) as answer:
-            assert answer.status == 200
+        async with wallet.client.post(PATH, json=[], headers=headers["other"]) as response:
+            assert response.status == 200
         end.set()
         await asyncio.gather(*slow)
 
@@ -330,21 +330,21 @@ drawn = st.lists(
 @settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
 @given(drawn, st.integers(1, 12))
 def test_outcomes_are_the_same_in_bulk_and_one_by_one(items: list[Any], size: int) -> None:
-    async def made(*, in_bulk: bool) -> tuple[object, list[str]]:
+    async def made(*, in_batch: bool) -> tuple[object, list[str]]:
         async with run_wallet() as wallet:
             await wallet.open("issuer", overdraft="1000.00")
             await wallet.open("ann")
             await wallet.open("bob")
             outcomes: list[tuple[str | None, str]] = []
             for at in range(0, len(items), size):
-                if in_bulk:
+                if in_batch:
                     outcomes += brief(await send(wallet, items[at : at + size]))
                     continue
                 for item in items[at : at + size]:
-                    async with wallet.client.post("/wallet/transfer", json=item) as answer:
-                        body = await answer.json(content_type=None)
+                    async with wallet.client.post("/wallet/transfer", json=item) as response:
+                        body = await response.json(content_type=None)
                     code = body.get("code", body.get("status"))
                     outcomes.append((item["transaction_id"], code))
             return outcomes, [await balance(wallet, name) for name in ("issuer", "ann", "bob")]
 
-    assert asyncio.run(made(in_bulk=True)) == asyncio.run(made(in_bulk=False))
+    assert asyncio.run(made(in_batch=True)) == asyncio.run(made(in_batch=False))

@@ -95,11 +95,11 @@ async def test_a_caller_with_too_many_requests_is_told_to_wait_and_others_go_on(
         connection = await connect(wallet)
         first = await ask(connection, ann)
         assert b'RateLimit-Policy: "caller";q=5;w=5\r\nRateLimit: "caller";r=4;t=1\r\n' in first
-        while b"too_many_requests" not in (answer := await ask(connection, ann)):
-            assert re.search(rb'RateLimit: "caller";r=[0-4];t=1\r\n', answer)
-        assert answer.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
-        assert b"Retry-After: 1\r\n" in answer
-        assert b'RateLimit: "caller";r=0;t=1\r\n' in answer
+        while b"too_many_requests" not in (response := await ask(connection, ann)):
+            assert re.search(rb'RateLimit: "caller";r=[0-4];t=1\r\n', response)
+        assert response.startswith(b"HTTP/1.1 429 Too Many Requests\r\n")
+        assert b"Retry-After: 1\r\n" in response
+        assert b'RateLimit: "caller";r=0;t=1\r\n' in response
         assert b"account_not_found" in await ask(connection, bob)
         async with wallet.client.get("/healthz") as health:
             assert health.status == 200
@@ -148,7 +148,7 @@ async def until_submitted(wallet: Wallet, count: int) -> None:
 def test_a_caller_leaves_half_of_the_held_requests_of_any_partition() -> None:
     held, lane = HeldRequests[None]("proxy", 4, 1), (0, 0, False)
     for _ in range(2 * Limits().requests):
-        assert held.has_room(lane)
+        assert held.has_capacity(lane)
         held.add(OpenAccount("a", "USD", 0), lane, None, now_ms=0, wait_ms=1)
 
 
@@ -215,7 +215,7 @@ async def test_without_authentication_no_quota_limits_requests_in_flight(open_wa
 async def test_a_caller_subscribes_no_faster_on_many_websockets_than_on_one(
     keys: tuple[Authenticator, str, str],
 ) -> None:
-    """The first message uses up 200 s of the caller's pace, so the others have to wait."""
+    """The first message uses up 200 s of the caller's metrics, so the others have to wait."""
     authenticator, ann, bob = keys
     callers = Callers(Limits(subscriptions_per_s=1, watches=201))
     async with guarded_wallet(authenticator, callers=callers) as wallet:

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from contracts.parties import COORDINATOR
-from proxy.problems import NO_ANSWER, NO_ROOM, UNAVAILABLE, Problem
+from contracts.partitions import COORDINATOR
+from proxy.problems import OVERLOADED, QUERY_TIMEOUT, UNAVAILABLE, Problem
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import Wallet
@@ -18,13 +18,13 @@ TRANSFER_T1 = "/wallet/accounts/issuer/transfers/t1"
 
 
 async def test_a_transfer_answers_with_the_payers_new_balance(wallet: Wallet) -> None:
-    answer = await wallet.transfer("t1", "10.5")
-    assert answer["status"] == 201
-    assert answer["headers"]["Location"] == TRANSFER_T1
-    assert answer["headers"]["Content-Type"] == "application/json"
-    assert answer["headers"]["Cache-Control"] == "no-store"
-    assert "Idempotent-Replayed" not in answer["headers"]
-    assert answer["body"] == {
+    response = await wallet.transfer("t1", "10.5")
+    assert response["status"] == 201
+    assert response["headers"]["Location"] == TRANSFER_T1
+    assert response["headers"]["Content-Type"] == "application/json"
+    assert response["headers"]["Cache-Control"] == "no-store"
+    assert "Idempotent-Replayed" not in response["headers"]
+    assert response["body"] == {
         "status": "completed",
         "transaction_id": "t1",
         "from_account_id": "issuer",
@@ -73,25 +73,25 @@ async def test_a_repeated_refusal_is_the_first_one_again(wallet: Wallet) -> None
 async def test_a_refused_transfer_is_a_problem_and_moves_nothing(
     wallet: Wallet, other: dict[str, str], status: int, code: str
 ) -> None:
-    answer = await wallet.transfer("t1", "1", **other)
-    assert (answer["status"], answer["body"]["code"]) == (status, code)
-    assert answer["headers"]["Content-Type"] == "application/problem+json"
+    response = await wallet.transfer("t1", "1", **other)
+    assert (response["status"], response["body"]["code"]) == (status, code)
+    assert response["headers"]["Content-Type"] == "application/problem+json"
     for account_id in ("issuer", "ann", "bob"):
         assert (await wallet.get(f"/wallet/accounts/{account_id}"))["body"]["balance"] == "0.00"
 
 
 async def test_other_content_under_a_used_id_is_a_conflict(wallet: Wallet) -> None:
     await wallet.transfer("t1", "1")
-    answer = await wallet.transfer("t1", "2")
-    assert (answer["status"], answer["body"]["code"]) == (422, "idempotency_conflict")
+    response = await wallet.transfer("t1", "2")
+    assert (response["status"], response["body"]["code"]) == (422, "idempotency_conflict")
 
 
 async def test_an_outcome_not_known_in_time_is_202_and_can_be_asked_for(wallet: Wallet) -> None:
     wallet.gateway.pause()
-    answer = await wallet.transfer("t1", "1", headers={"Prefer": "wait=0"})
-    assert answer["status"] == 202
-    assert answer["headers"]["Location"] == f"{TRANSFER_T1}?final_at=2023-11-14T22:16:09.000Z"
-    assert answer["body"] == {
+    response = await wallet.transfer("t1", "1", headers={"Prefer": "wait=0"})
+    assert response["status"] == 202
+    assert response["headers"]["Location"] == f"{TRANSFER_T1}?final_at=2023-11-14T22:16:09.000Z"
+    assert response["body"] == {
         "status": "pending",
         "transaction_id": "t1",
         "from_account_id": "issuer",
@@ -119,20 +119,20 @@ async def test_a_transfer_that_came_to_nothing_is_known_not_to_have_happened(
     assert (await wallet.get(location))["body"]["code"] == "transfer_not_found"
     wallet.time.passed_ms += 2
     denied = await wallet.get(location)
-    assert (denied["status"], denied["body"]["code"]) == (404, "transfer_not_made")
+    assert (denied["status"], denied["body"]["code"]) == (404, "transfer_not_executed")
     wallet.gateway.resume()
     assert (await wallet.transfer("t1", "1"))["status"] == 201
     assert (await wallet.get(location))["body"]["status"] == "completed"
 
 
 async def test_a_recorded_transfer_is_the_same_as_its_answer(wallet: Wallet) -> None:
-    answer = await wallet.transfer("t1", "10.50")
+    response = await wallet.transfer("t1", "10.50")
     recorded = await wallet.get(TRANSFER_T1)
-    assert (recorded["status"], recorded["body"]) == (200, answer["body"] | {"steps": []})
+    assert (recorded["status"], recorded["body"]) == (200, response["body"] | {"steps": []})
 
 
 async def test_a_recorded_refusal_says_why(wallet: Wallet) -> None:
-    answer = await wallet.transfer("t1", "1000.01")
+    response = await wallet.transfer("t1", "1000.01")
     recorded = await wallet.get(TRANSFER_T1)
     assert recorded["status"] == 200
     assert recorded["body"] == {
@@ -144,7 +144,7 @@ async def test_a_recorded_refusal_says_why(wallet: Wallet) -> None:
         "currency": "USD",
         "reference": "",
         "code": "insufficient_funds",
-        "detail": answer["body"]["detail"],
+        "detail": response["body"]["detail"],
         "coordination": "none",
         "partition": 0,
         "sequence": 5,
@@ -180,10 +180,10 @@ async def test_an_opening_not_known_in_time_is_202(wallet: Wallet) -> None:
     wallet.gateway.pause()
     async with wallet.client.put(
         "/wallet/accounts/carl", json={"currency": "USD"}, headers={"Prefer": "wait=0"}
-    ) as answer:
-        assert answer.status == 202
-        assert answer.headers["Location"] == "/wallet/accounts/carl"
-        assert await answer.json() == {
+    ) as response:
+        assert response.status == 202
+        assert response.headers["Location"] == "/wallet/accounts/carl"
+        assert await response.json() == {
             "status": "pending",
             "account_id": "carl",
             "final_at": "2023-11-14T22:16:08.000Z",
@@ -221,9 +221,9 @@ async def test_an_account_shows_its_state_now_and_then(wallet: Wallet) -> None:
         ("/wallet/accounts/nobody", 404, "account_not_found"),
         ("/wallet/accounts/nobody/entries", 404, "account_not_found"),
         ("/wallet/accounts/ann/transfers/t9", 404, "transfer_not_found"),
-        ("/wallet/accounts/bob?sequence=1", 404, "before_opening"),
-        ("/wallet/accounts/bob?at=1970-01-01T00:00:00Z", 404, "before_opening"),
-        ("/wallet/accounts/bob?at=2099-01-01T00:00:00Z", 409, "moment_not_over"),
+        ("/wallet/accounts/bob?sequence=1", 404, "account_not_yet_open"),
+        ("/wallet/accounts/bob?at=1970-01-01T00:00:00Z", 404, "account_not_yet_open"),
+        ("/wallet/accounts/bob?at=2099-01-01T00:00:00Z", 409, "timestamp_in_future"),
         ("/wallet/accounts/bob?min_sequence=99", 409, "sequence_not_reached"),
         ("/wallet/accounts/bob?sequence=99", 409, "sequence_not_reached"),
     ],
@@ -231,10 +231,10 @@ async def test_an_account_shows_its_state_now_and_then(wallet: Wallet) -> None:
 async def test_what_is_not_there_is_told_apart(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch, path: str, status: int, code: str
 ) -> None:
-    monkeypatch.setattr("reader.queries.answering.QUERY_WAIT_S", 0.01)
-    answer = await wallet.get(path)
-    assert (answer["status"], answer["body"]["code"]) == (status, code)
-    assert "Partition 0 is at sequence " in answer["body"]["detail"]
+    monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
+    response = await wallet.get(path)
+    assert (response["status"], response["body"]["code"]) == (status, code)
+    assert "Partition 0 is at sequence " in response["body"]["detail"]
 
 
 async def test_a_statement_is_paged_without_gaps_or_repeats(wallet: Wallet) -> None:
@@ -281,21 +281,21 @@ async def test_the_wallet_is_ready_only_with_all_its_parts(open_wallet: Any) -> 
     async with open_wallet() as wallet:
         assert (await wallet.get("/readyz"))["body"] == {"status": "ready", "missing": []}
         wallet.world.proxy_connection.cut()
-        answer = await wallet.get("/readyz")
-        assert [error["code"] for error in answer["body"]["errors"]] == ["not_connected"]
+        response = await wallet.get("/readyz")
+        assert [error["code"] for error in response["body"]["errors"]] == ["not_connected"]
         assert (await wallet.get("/healthz"))["body"] == {"status": "ok"}
         wallet.world.proxy_connection.mend()
     async with open_wallet(partition_count=2, absent=[1]) as wallet:
-        answer = await wallet.get("/readyz")
-        assert answer["status"] == 503
-        assert answer["headers"]["Retry-After"] == "1"
-        assert [(e["field"], e["code"]) for e in answer["body"]["errors"]] == [
+        response = await wallet.get("/readyz")
+        assert response["status"] == 503
+        assert response["headers"]["Retry-After"] == "1"
+        assert [(e["field"], e["code"]) for e in response["body"]["errors"]] == [
             ("partition.1", "no_writer")
         ]
     async with open_wallet(absent=[COORDINATOR]) as wallet:
-        answer = await wallet.get("/readyz")
-        assert (answer["status"], answer["body"]["status"]) == (200, "degraded")
-        assert [each["field"] for each in answer["body"]["missing"]] == ["coordinator"]
+        response = await wallet.get("/readyz")
+        assert (response["status"], response["body"]["status"]) == (200, "degraded")
+        assert [each["field"] for each in response["body"]["missing"]] == ["coordinator"]
         assert (await wallet.get("/wallet/status"))["body"]["coordinators"] == []
 
 
@@ -310,9 +310,9 @@ async def test_the_status_shows_who_leads_and_who_follows(wallet: Wallet) -> Non
 
 
 FAULTS = [
-    (Problem(NO_ROOM, "There is no room."), "no_room"),
+    (Problem(OVERLOADED, "There is no room."), "overloaded"),
     (Problem(UNAVAILABLE, "There is no writer."), "unavailable"),
-    (Problem(NO_ANSWER), "no_answer"),
+    (Problem(QUERY_TIMEOUT), "query_timeout"),
 ]
 
 
@@ -321,32 +321,32 @@ async def test_a_fault_behind_the_gateway_is_a_503_that_says_when_to_try_again(
     wallet: Wallet, fault: Exception, code: str
 ) -> None:
     wallet.gateway.raises = fault
-    answers = [
+    responses = [
         await wallet.transfer("t1", "1"),
         await wallet.get("/wallet/accounts/ann"),
         await wallet.get("/wallet/transfers/unfinished"),
     ]
-    for answer in answers:
-        assert (answer["status"], answer["body"]["code"]) == (503, code)
-        assert answer["body"]["detail"].startswith(str(fault))
-        assert answer["headers"]["Retry-After"] == "1"
-        assert "Connection" not in answer["headers"]
+    for response in responses:
+        assert (response["status"], response["body"]["code"]) == (503, code)
+        assert response["body"]["detail"].startswith(str(fault))
+        assert response["headers"]["Retry-After"] == "1"
+        assert "Connection" not in response["headers"]
 
 
 async def test_a_bug_is_a_500_that_tells_nothing_and_is_logged(
     wallet: Wallet, caplog: pytest.LogCaptureFixture
 ) -> None:
     wallet.gateway.raises = RuntimeError("secret")
-    answer = await wallet.transfer("t1", "1")
-    assert (answer["status"], answer["body"]["code"]) == (500, "internal_error")
-    assert "secret" not in str(answer["body"])
+    response = await wallet.transfer("t1", "1")
+    assert (response["status"], response["body"]["code"]) == (500, "internal_error")
+    assert "secret" not in str(response["body"])
     assert "secret" in caplog.text
 
 
 async def test_the_documents_are_served(wallet: Wallet) -> None:
     assert (await wallet.get("/openapi.json"))["body"]["openapi"] == "3.1.0"
-    refused = await wallet.transfer("t1", "0")
-    for address in ("/docs", refused["body"]["type"]):
+    rejected = await wallet.transfer("t1", "0")
+    for address in ("/docs", rejected["body"]["type"]):
         async with wallet.client.get(address) as page:
             assert page.headers["Content-Type"] == "text/html; charset=utf-8"
             assert page.headers["Content-Security-Policy"].startswith("default-src 'none';")
@@ -356,6 +356,6 @@ async def test_the_documents_are_served(wallet: Wallet) -> None:
 
 
 async def test_no_answer_names_the_server_or_allows_other_origins(wallet: Wallet) -> None:
-    async with wallet.client.get("/healthz", headers={"Origin": "https://example.org"}) as answer:
-        names = {name.lower() for name in answer.headers}
+    async with wallet.client.get("/healthz", headers={"Origin": "https://example.org"}) as response:
+        names = {name.lower() for name in response.headers}
     assert not {name for name in names if name == "server" or name.startswith("access-control")}

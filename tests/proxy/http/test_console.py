@@ -28,11 +28,11 @@ def console_file(name: str) -> bytes:
 
 async def test_every_file_is_served_under_a_strict_policy(wallet: Wallet) -> None:
     for path, file in FILES.items():
-        async with wallet.client.get(path) as answer:
-            assert answer.status == 200
-            assert answer.headers["Content-Type"] == file.content_type
-            assert answer.headers["Content-Security-Policy"] == file.policy
-            assert await answer.read() == file.body
+        async with wallet.client.get(path) as response:
+            assert response.status == 200
+            assert response.headers["Content-Type"] == file.content_type
+            assert response.headers["Content-Security-Policy"] == file.policy
+            assert await response.read() == file.body
 
 
 def test_the_policy_allows_this_host_alone() -> None:
@@ -74,8 +74,8 @@ def test_no_amount_goes_through_a_float() -> None:
 
 @pytest.mark.parametrize("path", ["/console/none.js", "/console/..%2fconfig.py", "/console/"])
 async def test_nothing_else_is_served(wallet: Wallet, path: str) -> None:
-    async with wallet.client.get(path) as answer:
-        assert answer.status == 404
+    async with wallet.client.get(path) as response:
+        assert response.status == 404
 
 
 @pytest.mark.parametrize(
@@ -90,10 +90,10 @@ async def test_the_root_leads_a_browser_to_the_console_and_a_program_to_the_docu
     wallet: Wallet, accept: str, address: str
 ) -> None:
     headers = {"Accept": accept}
-    async with wallet.client.get("/", headers=headers, allow_redirects=False) as answer:
-        assert (answer.status, answer.headers["Location"]) == (302, address)
-    async with wallet.client.get("/", headers=headers) as answer:
-        assert (answer.status, answer.url.path) == (200, address)
+    async with wallet.client.get("/", headers=headers, allow_redirects=False) as response:
+        assert (response.status, response.headers["Location"]) == (302, address)
+    async with wallet.client.get("/", headers=headers) as response:
+        assert (response.status, response.url.path) == (200, address)
 
 
 def test_the_vendored_libraries_say_where_they_are_from() -> None:
@@ -116,7 +116,7 @@ async def test_files_are_kept_by_browsers_and_pages_are_not(wallet: Wallet) -> N
     for path, file in FILES.items():
         is_kept = path.startswith("/console/")
         assert ("immutable" in file.cache_control) == is_kept, path
-        async with wallet.client.get(path, headers={"Accept-Encoding": "identity"}) as answer:
-            assert answer.headers["Cache-Control"] == file.cache_control
-            assert "Content-Encoding" not in answer.headers
-            assert await answer.read() == file.body
+        async with wallet.client.get(path, headers={"Accept-Encoding": "identity"}) as response:
+            assert response.headers["Cache-Control"] == file.cache_control
+            assert "Content-Encoding" not in response.headers
+            assert await response.read() == file.body

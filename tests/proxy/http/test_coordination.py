@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from contracts.coordination import Coordination
-from contracts.parties import COORDINATOR
+from contracts.partitions import COORDINATOR
 from tests.proxy.conftest import Wallet, run_wallet
 
 pytestmark = pytest.mark.server
 
-WAYS = {
+PROTOCOLS = {
     "choreography": {"start", "credit", "complete"},
     "orchestration": {"start", "debit", "credit", "complete"},
     "tcc": {"start", "try_debit", "try_credit", "confirm_debit", "confirm_credit", "complete"},
@@ -51,10 +51,10 @@ async def unfinished() -> AsyncIterator[Wallet]:
 async def start(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
     """Start a transfer that needs the coordinator. Return its answer."""
     headers = {"Prefer": "wait=0", "Wallet-Coordination": "tcc"}
-    answer = await wallet.transfer(transaction_id, "1", headers=headers)
+    response = await wallet.transfer(transaction_id, "1", headers=headers)
     while (await wallet.get(recorded(transaction_id)))["status"] == 404:
         pass
-    return answer
+    return response
 
 
 async def when_finished(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
@@ -70,18 +70,22 @@ def recorded(transaction_id: str) -> str:
     return f"/wallet/accounts/issuer/transfers/{transaction_id}"
 
 
-@pytest.mark.parametrize("way", WAYS)
-async def test_the_chosen_way_is_used_and_told(apart: Wallet, way: str) -> None:
-    answer = await apart.transfer("t1", "10.50", headers={"Wallet-Coordination": way.upper()})
-    assert answer["status"] == 201
-    assert answer["body"]["coordination"] == answer["headers"]["Wallet-Coordination"] == way
-    assert answer["body"]["balance"] == "-10.50"
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_the_chosen_way_is_used_and_told(apart: Wallet, protocol: str) -> None:
+    response = await apart.transfer(
+        "t1", "10.50", headers={"Wallet-Coordination": protocol.upper()}
+    )
+    assert response["status"] == 201
+    assert (
+        response["body"]["coordination"] == response["headers"]["Wallet-Coordination"] == protocol
+    )
+    assert response["body"]["balance"] == "-10.50"
     found = (await apart.get(recorded("t1")))["body"]
     steps = found.pop("steps")
-    assert found == answer["body"]
+    assert found == response["body"]
     assert steps[0]["name"] == "start"
-    assert {step["name"] for step in steps} == WAYS[way]
-    payer = answer["body"]["partition"]
+    assert {step["name"] for step in steps} == PROTOCOLS[protocol]
+    payer = response["body"]["partition"]
     assert [step["partition"] for step in steps] == [
         1 - payer if step["name"].endswith("credit") else payer for step in steps
     ]
@@ -90,16 +94,16 @@ async def test_the_chosen_way_is_used_and_told(apart: Wallet, way: str) -> None:
 
 
 async def test_without_a_choice_the_wallets_own_is_used(apart: Wallet) -> None:
-    answer = await apart.transfer("t1", "1")
-    assert answer["headers"]["Wallet-Coordination"] == "choreography"
+    response = await apart.transfer("t1", "1")
+    assert response["headers"]["Wallet-Coordination"] == "choreography"
 
 
 async def test_within_one_partition_no_way_is_needed(apart: Wallet) -> None:
-    answer = await apart.transfer(
+    response = await apart.transfer(
         "t1", "1", to_account_id="bob", headers={"Wallet-Coordination": "2pc"}
     )
-    assert answer["status"] == 201
-    assert answer["body"]["coordination"] == answer["headers"]["Wallet-Coordination"] == "none"
+    assert response["status"] == 201
+    assert response["body"]["coordination"] == response["headers"]["Wallet-Coordination"] == "none"
 
 
 async def test_a_repeat_with_another_choice_gets_the_first_answer(apart: Wallet) -> None:
@@ -114,9 +118,9 @@ async def test_an_unknown_choice_is_a_problem_of_the_header_and_sends_nothing(
     apart: Wallet,
 ) -> None:
     sent = apart.gateway.submitted
-    answer = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "none"})
-    assert (answer["status"], answer["body"]["code"]) == (400, "invalid_request")
-    assert answer["body"]["errors"] == [
+    response = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "none"})
+    assert (response["status"], response["body"]["code"]) == (400, "invalid_request")
+    assert response["body"]["errors"] == [
         {
             "field": "Wallet-Coordination",
             "code": "unknown_coordination",
@@ -128,28 +132,28 @@ async def test_an_unknown_choice_is_a_problem_of_the_header_and_sends_nothing(
 
 async def test_by_default_no_client_can_lock_the_account_of_a_payee(open_wallet: Any) -> None:
     async with open_wallet(partition_count=2) as wallet:
-        answer = await wallet.transfer("t1", "1", headers={"Wallet-Coordination": "2pc"})
-        assert (answer["status"], answer["body"]["code"]) == (400, "invalid_request")
-        assert "orchestration, tcc, and only" in answer["body"]["errors"][0]["detail"]
+        response = await wallet.transfer("t1", "1", headers={"Wallet-Coordination": "2pc"})
+        assert (response["status"], response["body"]["code"]) == (400, "invalid_request")
+        assert "orchestration, tcc, and only" in response["body"]["errors"][0]["detail"]
         assert wallet.gateway.submitted == 0
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_a_refusal_by_the_payee_is_undone_and_says_so_step_by_step(
-    apart: Wallet, way: str
+    apart: Wallet, protocol: str
 ) -> None:
     stranger = next(f"s{n}" for n in range(99) if lives_with_ann(apart, f"s{n}"))
-    answer = await apart.transfer(
-        "t1", "1", to_account_id=stranger, headers={"Wallet-Coordination": way}
+    response = await apart.transfer(
+        "t1", "1", to_account_id=stranger, headers={"Wallet-Coordination": protocol}
     )
-    assert (answer["status"], answer["body"]["code"]) == (404, "to_account_not_found")
-    assert answer["headers"]["Wallet-Coordination"] == way
+    assert (response["status"], response["body"]["code"]) == (404, "to_account_not_found")
+    assert response["headers"]["Wallet-Coordination"] == protocol
     found = (await apart.get(recorded("t1")))["body"]
-    assert (found["status"], found["coordination"]) == ("rejected", way)
-    refused = [step["name"] for step in found["steps"] if step.get("code")]
+    assert (found["status"], found["coordination"]) == ("rejected", protocol)
+    rejected = [step["name"] for step in found["steps"] if step.get("code")]
     assert found["steps"][0]["name"] == "start"
-    assert refused[0] in {"credit", "try_credit", "prepare_credit"}
-    assert refused[1] in {"refund", "cancel_debit", "abort_debit"}
+    assert rejected[0] in {"credit", "try_credit", "prepare_credit"}
+    assert rejected[1] in {"refund", "cancel_debit", "abort_debit"}
     assert (await apart.get("/wallet/accounts/issuer"))["body"]["balance"] == "0.00"
 
 
@@ -159,16 +163,16 @@ def lives_with_ann(wallet: Wallet, account_id: str) -> bool:
 
 
 async def test_a_refusal_before_the_start_used_no_way(apart: Wallet) -> None:
-    answer = await apart.transfer("t1", "1000.01", headers={"Wallet-Coordination": "tcc"})
-    assert (answer["status"], answer["body"]["code"]) == (422, "insufficient_funds")
-    assert answer["headers"]["Wallet-Coordination"] == "none"
+    response = await apart.transfer("t1", "1000.01", headers={"Wallet-Coordination": "tcc"})
+    assert (response["status"], response["body"]["code"]) == (422, "insufficient_funds")
+    assert response["headers"]["Wallet-Coordination"] == "none"
 
 
 async def test_a_transfer_under_way_is_pending_until_it_is_finished(unfinished: Wallet) -> None:
-    answer = await start(unfinished, "t1")
-    assert answer["status"] == 202
-    assert "Wallet-Coordination" not in answer["headers"]
-    assert "coordination" not in answer["body"]
+    response = await start(unfinished, "t1")
+    assert response["status"] == 202
+    assert "Wallet-Coordination" not in response["headers"]
+    assert "coordination" not in response["body"]
     pending = await unfinished.get(recorded("t1"))
     assert (pending["status"], pending["body"]["status"]) == (200, "pending")
     assert [step["name"] for step in pending["body"]["steps"]] == ["start"]
@@ -182,8 +186,8 @@ async def test_without_the_payees_reader_there_is_no_half_an_answer(apart: Walle
     await apart.transfer("t2", "1", to_account_id="bob")
     apart.gateway.missing_readers = {apart.gateway.slots.partition_of("ann")}
     for path in (recorded("t1"), "/wallet/transfers/unfinished"):
-        answer = await apart.get(path)
-        assert (answer["status"], answer["body"]["code"]) == (503, "no_answer")
+        response = await apart.get(path)
+        assert (response["status"], response["body"]["code"]) == (503, "query_timeout")
     assert (await apart.get(recorded("t2")))["status"] == 200
 
 

@@ -46,9 +46,9 @@ def chunked(*chunks: bytes) -> bytes:
     return head + b"\r\n" + b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks)
 
 
-def read(answer: bytes) -> tuple[int, dict[str, str], bytes]:
+def read(response: bytes) -> tuple[int, dict[str, str], bytes]:
     """Return status, headers and body of a raw answer, whose length must be right."""
-    head, _, body = answer.partition(b"\r\n\r\n")
+    head, _, body = response.partition(b"\r\n\r\n")
     line, *lines = head.decode("ascii").split("\r\n")
     headers = dict(name.split(": ", 1) for name in lines)
     assert len(headers) == len(lines), "a header came twice"
@@ -64,9 +64,9 @@ async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], di
 @pytest.mark.parametrize(
     ("sent", "status", "code"),
     [
-        (post(b"nope"), 400, "not_json"),
-        (post(b""), 400, "not_json"),
-        (post(b'{"a":"\xff"}'), 400, "not_json"),
+        (post(b"nope"), 400, "invalid_json"),
+        (post(b""), 400, "invalid_json"),
+        (post(b'{"a":"\xff"}'), 400, "invalid_json"),
         (post(BODY.replace(b'"1.00"', b"1.00")), 400, "invalid_request"),
         (post(BODY[:-1] + b',"amount":"2.00"}'), 400, "invalid_request"),
         (post(BODY.replace(b"issuer", b"iss.uer")), 400, "invalid_request"),
@@ -133,8 +133,8 @@ async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], di
         (get(b"/wallet/accounts/" + b"a" * 65), 400, "invalid_request"),
         (get(b"/wallet/accounts/ann?sequence=1&sequence=2"), 400, "invalid_request"),
         (get(b"/wallet/accounts/ann/transfers/t.1"), 400, "invalid_request"),
-        (get(b"/" + b"a" * 9_000), 431, "head_too_large"),
-        (get(b"/", CLOSE + b"X: " + b"a" * 17_000 + b"\r\n"), 431, "head_too_large"),
+        (get(b"/" + b"a" * 9_000), 431, "headers_too_large"),
+        (get(b"/", CLOSE + b"X: " + b"a" * 17_000 + b"\r\n"), 431, "headers_too_large"),
         (get(b"/", CLOSE + b"X: a\r\n" * 70), 400, "malformed_http"),
         (get(b"/", CLOSE + b"X: a\x00b\r\n"), 400, "malformed_http"),
         (get(b"/", CLOSE, method=b"FROB"), 400, "malformed_http"),
@@ -176,14 +176,14 @@ async def test_bad_input_is_a_precise_problem_and_moves_nothing(
 async def test_a_wrong_method_is_405_and_says_which_are_right(
     wallet: Wallet, path: str, allowed: str, method: str
 ) -> None:
-    async with wallet.client.request(method, path) as answer:
+    async with wallet.client.request(method, path) as response:
         if method in allowed.split(", "):
-            assert answer.status != 405
+            assert response.status != 405
             return
-        assert answer.status == 405
-        assert answer.headers["Allow"] == allowed
+        assert response.status == 405
+        assert response.headers["Allow"] == allowed
         if method != "HEAD":
-            assert (await answer.json(content_type=None))["code"] == "method_not_allowed"
+            assert (await response.json(content_type=None))["code"] == "method_not_allowed"
 
 
 @pytest.mark.parametrize(
@@ -222,8 +222,8 @@ async def test_a_body_on_a_get_is_ignored(wallet: Wallet) -> None:
     sent = (
         get(b"/healthz", b"Host: localhost\r\nContent-Length: 5\r\n") + b"12345" + get(b"/healthz")
     )
-    answers = await wallet.exchange(sent)
-    assert answers.count(b"HTTP/1.1 200 OK\r\n") == 2
+    responses = await wallet.exchange(sent)
+    assert responses.count(b"HTTP/1.1 200 OK\r\n") == 2
 
 
 async def test_one_connection_carries_many_requests_in_order(wallet: Wallet) -> None:
@@ -232,8 +232,8 @@ async def test_one_connection_carries_many_requests_in_order(wallet: Wallet) -> 
         + get(b"/nowhere", b"Host: localhost\r\n")
         + post(BODY)
     )
-    answers = await wallet.exchange(sent)
-    assert [part[:3] for part in answers.split(b"HTTP/1.1 ")[1:]] == [b"200", b"404", b"201"]
+    responses = await wallet.exchange(sent)
+    assert [part[:3] for part in responses.split(b"HTTP/1.1 ")[1:]] == [b"200", b"404", b"201"]
 
 
 async def test_head_is_get_without_the_body(wallet: Wallet) -> None:
@@ -248,9 +248,9 @@ async def test_an_http_1_0_client_is_served_and_may_keep_its_connection(wallet: 
     status, headers, _ = read(await wallet.exchange(b"GET /healthz HTTP/1.0\r\n\r\n"))
     assert (status, headers["Connection"]) == (200, "close")
     kept = b"GET /healthz HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"
-    answers = await wallet.exchange(kept + b"GET /healthz HTTP/1.0\r\n\r\n")
-    assert answers.count(b"200 OK") == 2
-    assert answers.count(b"Connection: keep-alive\r\n") == 1
+    responses = await wallet.exchange(kept + b"GET /healthz HTTP/1.0\r\n\r\n")
+    assert responses.count(b"200 OK") == 2
+    assert responses.count(b"Connection: keep-alive\r\n") == 1
 
 
 async def test_every_answer_is_dated(wallet: Wallet) -> None:
@@ -326,8 +326,8 @@ async def test_a_head_that_trickles_is_cut_off(open_wallet: Any) -> None:
 
 async def test_an_idle_connection_is_closed(open_wallet: Any) -> None:
     async with open_wallet(**SHORT) as wallet:
-        answer = await wallet.exchange(get(b"/healthz", b"Host: localhost\r\n"))
-        assert read(answer)[0] == 200
+        response = await wallet.exchange(get(b"/healthz", b"Host: localhost\r\n"))
+        assert read(response)[0] == 200
 
 
 async def test_a_held_request_is_not_idle(open_wallet: Any) -> None:

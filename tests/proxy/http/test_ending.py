@@ -78,9 +78,9 @@ async def test_a_transfer_without_a_result_is_answered_with_202(wallet: Wallet) 
         while wallet.gateway.submitted == submitted:
             await asyncio.wait([held], timeout=0.01)
     await wallet.open_port.close()
-    answer = await held
-    assert answer.startswith(b"HTTP/1.1 202 Accepted\r\n")
-    assert b"Location: /wallet/accounts/issuer/transfers/t1?final_at=" in answer
+    response = await held
+    assert response.startswith(b"HTTP/1.1 202 Accepted\r\n")
+    assert b"Location: /wallet/accounts/issuer/transfers/t1?final_at=" in response
 
 
 async def test_a_list_without_outcomes_is_answered_even_if_the_proxy_is_busy(

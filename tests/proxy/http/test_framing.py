@@ -64,11 +64,11 @@ def post(headers: bytes, body: bytes, version: bytes = b"1.1") -> bytes:
 async def test_a_request_whose_end_is_doubtful_is_refused_with_all_that_follows(
     wallet: Wallet, doubtful: bytes
 ) -> None:
-    answers = (await wallet.exchange(doubtful + SECOND)).split(b"HTTP/1.1 ")[1:]
-    assert len(answers) == 1
-    assert answers[0].startswith(b"400 ")
-    assert b'"malformed_http"' in answers[0]
-    assert b"Connection: close\r\n" in answers[0]
+    responses = (await wallet.exchange(doubtful + SECOND)).split(b"HTTP/1.1 ")[1:]
+    assert len(responses) == 1
+    assert responses[0].startswith(b"400 ")
+    assert b'"malformed_http"' in responses[0]
+    assert b"Connection: close\r\n" in responses[0]
 
 
 @pytest.mark.parametrize(
@@ -84,5 +84,5 @@ async def test_a_request_whose_end_is_doubtful_is_refused_with_all_that_follows(
 async def test_what_follows_a_request_with_a_clear_end_is_answered(
     wallet: Wallet, clear: bytes
 ) -> None:
-    answers = (await wallet.exchange(clear + SECOND)).split(b"HTTP/1.1 ")[1:]
-    assert [answer[:3] for answer in answers] == [b"400", b"200"]  # {} is no transfer
+    responses = (await wallet.exchange(clear + SECOND)).split(b"HTTP/1.1 ")[1:]
+    assert [response[:3] for response in responses] == [b"400", b"200"]  # {} is no transfer

@@ -85,9 +85,9 @@ async def test_clients_that_use_another_name_get_only_an_error(wallet: Wallet, h
     for method, path in (("GET", "/wallet/accounts/ann"), ("POST", "/wallet/transfer")):
         head = f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n"
         sent = f"{head}Connection: close\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
-        answer = await wallet.exchange(sent)
-        assert answer.startswith(b"HTTP/1.1 421 Misdirected Request\r\n")
-        problem: dict[str, Any] = json.loads(answer.partition(b"\r\n\r\n")[2])
+        response = await wallet.exchange(sent)
+        assert response.startswith(b"HTTP/1.1 421 Misdirected Request\r\n")
+        problem: dict[str, Any] = json.loads(response.partition(b"\r\n\r\n")[2])
         assert (problem["status"], problem["code"]) == (421, "host_not_allowed")
         assert "EWALLET_HTTP_HOSTS" in problem["detail"]
     assert wallet.gateway.submitted == submitted
@@ -118,5 +118,5 @@ async def test_a_page_whose_name_leads_here_may_not_watch(tmp_path: Path) -> Non
         with pytest.raises(aiohttp.WSServerHandshakeError, match="421"):
             async with wallet.socket(headers=headers):
                 pass
-        async with wallet.client.get("/console", headers=headers) as answer:
-            assert answer.status == 421
+        async with wallet.client.get("/console", headers=headers) as response:
+            assert response.status == 421

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from infra.runtime.process import FatalError
 from proxy.http import port
 from proxy.http.certificate import Certificate, read_certificate
-from runtime.process import Unfit
 from tests.certificates import Pair, make_certificate
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ async def secure(open_wallet: Any, pair: Pair) -> AsyncIterator[Wallet]:
         yield wallet
 
 
-async def answer(wallet: Wallet, trusted: Pair, client: socket.socket | None = None) -> bytes:
+async def respond(wallet: Wallet, trusted: Pair, client: socket.socket | None = None) -> bytes:
     """Ask over a connection. Raise SSLError if the proxy has another certificate."""
     client = client or socket.create_connection((wallet.host, wallet.port))
     reader, writer = await asyncio.open_connection(
@@ -58,9 +58,9 @@ async def test_a_new_certificate_counts_for_new_connections(
     reader, writer = await asyncio.open_connection(secure.host, secure.port, ssl=pair.trusting())
     new = make_certificate(tmp_path, "new", is_rsa=True)
     pair.replace_by(new)
-    assert b"200 OK" in await answer(secure, new)
+    assert b"200 OK" in await respond(secure, new)
     with pytest.raises(ssl.SSLCertVerificationError):
-        await answer(secure, old)
+        await respond(secure, old)
     writer.write(HEALTH)
     assert b"200 OK" in await reader.read(), "open connections go on"
     writer.close()
@@ -74,12 +74,12 @@ async def test_a_broken_new_certificate_leaves_the_old_one_and_is_logged(
     new = make_certificate(tmp_path, "new")
     pair.key.write_bytes(new.key.read_bytes())  # the certificate is still on its way
     for _ in range(2):
-        assert b"200 OK" in await answer(secure, old)
+        assert b"200 OK" in await respond(secure, old)
     pair.key.unlink()
-    assert b"200 OK" in await answer(secure, old)
+    assert b"200 OK" in await respond(secure, old)
     assert [record.message.count("EWALLET_TLS_KEY") for record in caplog.records] == [1, 1]
     pair.replace_by(new)
-    assert b"200 OK" in await answer(secure, new)
+    assert b"200 OK" in await respond(secure, new)
 
 
 def test_old_versions_of_tls_are_refused(pair: Pair) -> None:
@@ -91,11 +91,11 @@ def test_files_that_do_not_fit_are_refused(pair: Pair, tmp_path: Path) -> None:
     locked = make_certificate(tmp_path, "locked", password=b"x")
     other = make_certificate(tmp_path, "other").key
     for key in (tmp_path / "none", pair.certificate, other):
-        with pytest.raises(Unfit, match="EWALLET_TLS_KEY"):
+        with pytest.raises(FatalError, match="EWALLET_TLS_KEY"):
             read_certificate(str(pair.certificate), str(key))
-    with pytest.raises(Unfit, match="which has no password"):
+    with pytest.raises(FatalError, match="which has no password"):
         read_certificate(str(locked.certificate), str(locked.key))
-    with pytest.raises(Unfit, match="belong together"):
+    with pytest.raises(FatalError, match="belong together"):
         read_certificate(str(pair.certificate), None)
     assert read_certificate("", "") is None
 
@@ -105,7 +105,7 @@ async def test_clients_that_stall_in_the_handshake_make_room_for_others(
 ) -> None:
     monkeypatch.setattr(port, "HANDSHAKES_MAX", 3)
     silent = [await asyncio.open_connection(secure.host, secure.port) for _ in range(10)]
-    assert b"200 OK" in await answer(secure, pair)
+    assert b"200 OK" in await respond(secure, pair)
     async with asyncio.timeout(60):
         for reader, _ in silent[:7]:
             assert await reader.read() == b""
@@ -129,6 +129,6 @@ async def test_connections_that_the_kernel_had_accepted_are_answered(
     monkeypatch.setattr(port, "_LAST_HANDSHAKES_S", 5.0)
     clients = [socket.create_connection((secure.host, secure.port)) for _ in range(20)]
     ending = asyncio.create_task(secure.open_port.close())
-    answers = await asyncio.gather(*(answer(secure, pair, client) for client in clients))
-    assert all(b"200 OK" in each for each in answers)
+    responses = await asyncio.gather(*(respond(secure, pair, client) for client in clients))
+    assert all(b"200 OK" in each for each in responses)
     await ending

@@ -11,8 +11,8 @@ import orjson
 import pytest
 
 from contracts.money import DECIMALS
-from proxy.http.calls.call import Call
-from proxy.http.calls.table import CALLS, GROUPS
+from proxy.http.endpoints.endpoint import Endpoint
+from proxy.http.endpoints.table import ENDPOINTS, GROUPS
 from proxy.http.errors_page import errors_page
 from proxy.http.files import read_files
 from proxy.http.openapi import describe
@@ -23,7 +23,7 @@ from tests.proxy.conftest import Wallet
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
 FIELDS = [
     field
-    for call in CALLS
+    for call in ENDPOINTS
     for form in (call.parameters, call.body)
     if form is not None
     for field in msgspec.structs.fields(form)
@@ -43,8 +43,8 @@ def test_every_reference_leads_somewhere() -> None:
     assert set(named) == set(schemas)
 
 
-@pytest.mark.parametrize("call", CALLS, ids=lambda call: call.name)
-def test_every_call_is_described_with_all_its_answers(call: Call) -> None:
+@pytest.mark.parametrize("call", ENDPOINTS, ids=lambda call: call.name)
+def test_every_call_is_described_with_all_its_answers(call: Endpoint) -> None:
     operation = DOCUMENT["paths"][call.path][call.method.lower()]
     statuses = {str(reply.status) for reply in call.replies}
     assert statuses < set(operation["responses"])
@@ -54,8 +54,10 @@ def test_every_call_is_described_with_all_its_answers(call: Call) -> None:
         assert kind.code in schema["allOf"][1]["properties"]["code"]["examples"]
 
 
-@pytest.mark.parametrize("call", [call for call in CALLS if call.body], ids=lambda call: call.name)
-def test_a_body_is_described_by_the_type_that_decodes_it(call: Call) -> None:
+@pytest.mark.parametrize(
+    "call", [call for call in ENDPOINTS if call.body], ids=lambda call: call.name
+)
+def test_a_body_is_described_by_the_type_that_decodes_it(call: Endpoint) -> None:
     assert call.body is not None
     schema = DOCUMENT["components"]["schemas"][call.body.__name__]
     fields = msgspec.structs.fields(call.body)
@@ -68,11 +70,11 @@ def test_every_field_of_every_call_has_a_rule() -> None:
     assert {field.name for field in FIELDS} == set(RULES)
 
 
-@pytest.mark.parametrize("call", CALLS, ids=lambda call: call.name)
-def test_an_address_belongs_to_one_call_path_only(call: Call) -> None:
+@pytest.mark.parametrize("call", ENDPOINTS, ids=lambda call: call.name)
+def test_an_address_belongs_to_one_call_path_only(call: Endpoint) -> None:
     """The router takes the first template that fits, so no other may fit as well."""
     segments = call.path.split("/")
-    others = {other.path for other in CALLS if other.path != call.path}
+    others = {other.path for other in ENDPOINTS if other.path != call.path}
     fitting = [path for path in others if _fits(path.split("/"), segments)]
     assert fitting == []
 
@@ -95,7 +97,7 @@ def test_the_ways_of_coordination_are_listed_and_their_use_is_told() -> None:
 
 
 def test_currencies_are_listed() -> None:
-    form = DOCUMENT["components"]["schemas"]["TransferForm"]
+    form = DOCUMENT["components"]["schemas"]["TransferRequest"]
     assert form["properties"]["currency"]["enum"] == sorted(DECIMALS)
 
 
@@ -121,8 +123,8 @@ async def test_every_example_works_on_a_new_wallet(wallet: Wallet) -> None:
                 if path.endswith("/subscribe") or operation["tags"] != [group["name"]]:
                     continue
                 for address, body in _examples(path, operation):
-                    async with wallet.client.request(method, address, json=body) as answer:
-                        assert answer.status in {200, 201}, (method, address)
+                    async with wallet.client.request(method, address, json=body) as response:
+                        assert response.status in {200, 201}, (method, address)
 
 
 def _examples(path: str, operation: dict[str, Any]) -> Iterator[tuple[str, Any]]:

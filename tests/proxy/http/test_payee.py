@@ -11,9 +11,9 @@ from tests.proxy.world import DEADLINE_S
 pytestmark = pytest.mark.server
 
 
-@pytest.mark.parametrize("way", ["choreography", "orchestration", "tcc", "2pc"])
+@pytest.mark.parametrize("protocol", ["choreography", "orchestration", "tcc", "2pc"])
 async def test_the_payees_new_balance_can_be_read_with_the_answers_number(
-    tmp_path: Path, way: str
+    tmp_path: Path, protocol: str
 ) -> None:
     """One of the two partitions has many more events than the other."""
     async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path, partition_count=2) as wallet:
@@ -35,22 +35,24 @@ async def test_the_payees_new_balance_can_be_read_with_the_answers_number(
                 "transaction_id": f"t{number}",
             }
             sent = wallet.client.post(
-                "/wallet/transfer", json=form, headers={"Wallet-Coordination": way}
+                "/wallet/transfer", json=form, headers={"Wallet-Coordination": protocol}
             )
-            async with sent as answer:
-                done = await answer.json()
-                location = answer.headers["Location"]
+            async with sent as response:
+                done = await response.json()
+                location = response.headers["Location"]
             assert done["to_partition"] == slots.partition_of(payee)
             account = f"/wallet/accounts/{payee}"
-            async with wallet.client.get(f"{account}?min_sequence={done['to_sequence']}") as answer:
-                seen = await answer.json()
-            async with wallet.client.get(f"{account}/entries?limit=1") as answer:
-                entry = (await answer.json())["entries"][0]
+            async with wallet.client.get(
+                f"{account}?min_sequence={done['to_sequence']}"
+            ) as response:
+                seen = await response.json()
+            async with wallet.client.get(f"{account}/entries?limit=1") as response:
+                entry = (await response.json())["entries"][0]
             assert (entry["sequence"], entry["transaction_id"]) == (
                 done["to_sequence"],
                 f"t{number}",
             )
             assert seen["balance"] == entry["balance"]
-            async with wallet.client.get(location) as answer:
-                recorded = await answer.json()
+            async with wallet.client.get(location) as response:
+                recorded = await response.json()
             assert recorded["to_sequence"] == done["to_sequence"]

@@ -7,7 +7,7 @@ from typing import Any
 
 import jsonschema_rs
 
-from proxy.http.calls.table import GROUPS
+from proxy.http.endpoints.table import GROUPS
 from proxy.http.openapi import describe
 
 

@@ -9,7 +9,7 @@ from random import Random
 from msgspec import structs
 
 from contracts.messages.changes import Change, ChangeFrame, Direction
-from contracts.messages.queries import AccountChanges, ChangesAnswer, Gap, Missing, NotFound
+from contracts.messages.queries import AccountChanges, ChangesResponse, Gap, Missing, NotFound
 from proxy.live.feed import Delivery, Feed, OpenGap
 from proxy.live.messages import AccountMessage
 
@@ -50,9 +50,9 @@ class Ledger:
             if each.account_id == account_id and after < each.sequence <= until
         ]
 
-    def answer(self, gaps: Iterable[OpenGap[int]], tip: int) -> ChangesAnswer:
+    def respond(self, gaps: Iterable[OpenGap[int]], tip: int) -> ChangesResponse:
         """Answer as a reader that has read up to a sequence."""
-        return ChangesAnswer(0, tip, tip, [self._account(gap, tip) for gap, _ in gaps])
+        return ChangesResponse(0, tip, tip, [self._account(gap, tip) for gap, _ in gaps])
 
     def holds(self, account_id: str, sequence: int) -> bool:
         """Whether an account is open at a sequence."""
@@ -71,7 +71,7 @@ class Ledger:
 
 
 class Reader:
-    """Follows the ledger at its own pace, and pushes changes once it has heard a proxy."""
+    """Follows the ledger at its own metrics, and pushes changes once it has heard a proxy."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -110,17 +110,17 @@ class Client:
     """Whether the account was open when the client came, which may have seen that."""
     is_told: bool = False
     """Whether this connection has brought a message."""
-    is_refused: bool = False
+    is_rejected: bool = False
     conflated: int = 0
     heard: list[int] = field(default_factory=list)
 
     def take(self, message: AccountMessage) -> None:
-        assert not self.is_refused
+        assert not self.is_rejected
         if message["type"] == "error":
             denied = message["code"] == "account_not_found"
             assert not (denied and self.was_there), "the account was there when it came"
             assert denied or not self.is_told, "its sequence came from the wallet"
-            self.is_refused = True
+            self.is_rejected = True
             return
         self.is_told = True
         sequence, is_conflated = message["sequence"], message["conflated"]
@@ -142,7 +142,7 @@ class Client:
         self.place = sequence
 
     def check_complete(self) -> None:
-        if not self.is_refused:
+        if not self.is_rejected:
             assert self.place is not None
             assert self.place <= self.ledger.tip, "what it claims to know never came"
             assert not self.ledger.of(self.account_id, self.place, self.ledger.tip)
@@ -154,7 +154,7 @@ class Stage:
 
     def __init__(self, seed: int, *, lags: bool = False) -> None:
         """With `lags`, readers deny accounts before they have caught up with the journal."""
-        self.chance = Random(seed)
+        self.rng = Random(seed)
         self.lags = lags
         self.ledger = Ledger()
         self.readers = [Reader(self.ledger), Reader(self.ledger)]
@@ -176,7 +176,7 @@ class Stage:
             (self.deliver, 8),
             (self.listen, 3),
             (self.ask, 5),
-            (self.answer, 5),
+            (self.respond, 5),
             (self.subscribe, 3),
             (self.unsubscribe, 2),
             (self.restart_reader, 0.2),
@@ -184,7 +184,7 @@ class Stage:
         )
         acts, weights = zip(*deeds, strict=True)
         for _ in range(steps):
-            self.chance.choices(acts, weights)[0]()
+            self.rng.choices(acts, weights)[0]()
 
     def come_to_rest(self) -> None:
         """Lose nothing more: the readers catch up, and all gaps are answered."""
@@ -195,74 +195,74 @@ class Stage:
             self.tell(self.feed.apply(self.frames.pop(0)))
         self.ask()
         while self.asked:
-            self.answer(lost=0.0)
+            self.respond(lost=0.0)
             self.ask()
 
     # --- deeds ---
 
     def move(self) -> None:
-        for _ in range(self.chance.choice((1, 1, 1, 9))):
-            self.ledger.move(self.chance.choice(list(self.ledger.opened)))
+        for _ in range(self.rng.choice((1, 1, 1, 9))):
+            self.ledger.move(self.rng.choice(list(self.ledger.opened)))
 
     def open(self) -> None:
         """Open a new account. A client that has seen that may watch it at once."""
         unopened = [each for each in NEWCOMERS if each not in self.ledger.opened]
         if unopened:
             self.ledger.open(unopened[0])
-            if self.chance.random() < 0.5:
-                self.watch(unopened[0], self.chance.choice((None, self.ledger.tip)))
+            if self.rng.random() < 0.5:
+                self.watch(unopened[0], self.rng.choice((None, self.ledger.tip)))
 
     def follow(self) -> None:
-        reader = self.chance.choice(self.readers)
-        self.frames += reader.go_on(reader.tip + self.chance.randint(1, 5))
+        reader = self.rng.choice(self.readers)
+        self.frames += reader.go_on(reader.tip + self.rng.randint(1, 5))
 
     def deliver(self) -> None:
         if self.frames:
-            at = 0 if self.chance.random() < 0.9 else self.chance.randrange(len(self.frames))
+            at = 0 if self.rng.random() < 0.9 else self.rng.randrange(len(self.frames))
             frame = self.frames.pop(at)
-            for _ in range(self.chance.choices((0, 1, 2), (1, 12, 1))[0]):
+            for _ in range(self.rng.choices((0, 1, 2), (1, 12, 1))[0]):
                 self.tell(self.feed.apply(frame))
 
     def listen(self) -> None:
-        self.frames += [each.hear() for each in self.readers if self.chance.random() < 0.9]
+        self.frames += [each.hear() for each in self.readers if self.rng.random() < 0.9]
 
     def ask(self) -> None:
-        for gaps in self.feed.next_gaps(self.chance.choice((1, 2, 9))):
+        for gaps in self.feed.next_gaps(self.rng.choice((1, 2, 9))):
             self.asked.append((gaps, self.feed.seen or 0, self.ledger.tip))
 
-    def answer(self, lost: float = 0.2) -> None:
+    def respond(self, lost: float = 0.2) -> None:
         if not self.asked:
             return
-        gaps, least, asked_at = self.asked.pop(self.chance.randrange(len(self.asked)))
-        reader = self.chance.choice(self.readers)
-        if self.chance.random() < 0.8:
+        gaps, least, asked_at = self.asked.pop(self.rng.randrange(len(self.asked)))
+        reader = self.rng.choice(self.readers)
+        if self.rng.random() < 0.8:
             self.frames += reader.go_on(least)
         is_known = all(self.ledger.holds(gap.account_id, reader.tip) for gap, _ in gaps)
         if not is_known and not self.lags:
             self.frames += reader.go_on(asked_at)
-        answer: ChangesAnswer | NotFound | None = None
-        if self.chance.random() >= lost:
-            answer = NotFound(0, reader.tip, Missing.SEQUENCE)
+        response: ChangesResponse | NotFound | None = None
+        if self.rng.random() >= lost:
+            response = NotFound(0, reader.tip, Missing.SEQUENCE)
             if reader.tip >= least:
                 is_up_to_date = reader.tip >= asked_at
-                answer = structs.replace(
-                    self.ledger.answer(gaps, reader.tip), is_up_to_date=is_up_to_date
+                response = structs.replace(
+                    self.ledger.respond(gaps, reader.tip), is_up_to_date=is_up_to_date
                 )
-                if self.chance.random() < lost:
-                    answer = structs.replace(answer, accounts=answer.accounts[:1])
-        self.tell(self.feed.answered(gaps, answer))
+                if self.rng.random() < lost:
+                    response = structs.replace(response, accounts=response.accounts[:1])
+        self.tell(self.feed.answered(gaps, response))
 
     def subscribe(self) -> None:
-        account_id = self.chance.choice((*ACCOUNTS, *NEWCOMERS[:2], "nobody"))
+        account_id = self.rng.choice((*ACCOUNTS, *NEWCOMERS[:2], "nobody"))
         sequence = None
-        if self.gone and self.chance.random() < 0.5:
-            client = self.gone.pop(self.chance.randrange(len(self.gone)))  # it comes back
-            if client.is_refused:
+        if self.gone and self.rng.random() < 0.5:
+            client = self.gone.pop(self.rng.randrange(len(self.gone)))  # it comes back
+            if client.is_rejected:
                 return
             account_id, sequence = client.account_id, client.place
-        elif self.chance.random() < 0.3:
-            sequence = self.chance.randint(0, self.ledger.tip)
-        elif self.chance.random() < 0.1:
+        elif self.rng.random() < 0.3:
+            sequence = self.rng.randint(0, self.ledger.tip)
+        elif self.rng.random() < 0.1:
             sequence = self.ledger.tip + 1_000
         self.watch(account_id, sequence)
 
@@ -274,14 +274,14 @@ class Stage:
 
     def unsubscribe(self) -> None:
         if self.clients:
-            number = self.chance.choice(list(self.clients))
+            number = self.rng.choice(list(self.clients))
             client = self.clients.pop(number)
             self.feed.unsubscribe(number, client.account_id)
             self.gone.append(client)
 
     def restart_reader(self) -> None:
         """Let a reader forget that a proxy listens."""
-        self.readers[self.chance.randrange(2)] = Reader(self.ledger)
+        self.readers[self.rng.randrange(2)] = Reader(self.ledger)
 
     def tell(self, told: Iterable[Delivery[int]]) -> None:
         for listeners, message in told:

@@ -43,8 +43,8 @@ class LiveWallet:
 
     async def open(self, account_id: str, overdraft: str = "0") -> None:
         form = {"currency": "USD", "overdraft_limit": overdraft}
-        async with self.client.put(f"/wallet/accounts/{account_id}", json=form) as answer:
-            assert answer.status == 201, await answer.text()
+        async with self.client.put(f"/wallet/accounts/{account_id}", json=form) as response:
+            assert response.status == 201, await response.text()
 
     async def pay(self, to: str, transaction_id: str, amount: str = "1.00", **more: str) -> int:
         """Pay from the issuer. Return the sequence."""
@@ -56,9 +56,9 @@ class LiveWallet:
             "transaction_id": transaction_id,
         }
         headers = {"Wallet-Coordination": more["way"]} if "way" in more else {}
-        async with self.client.post("/wallet/transfer", json=form, headers=headers) as answer:
-            body = await answer.json()
-            assert answer.status == 201, body
+        async with self.client.post("/wallet/transfer", json=form, headers=headers) as response:
+            body = await response.json()
+            assert response.status == 201, body
             return int(body["sequence"])
 
     async def cursor(self) -> str:

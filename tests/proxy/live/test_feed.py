@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.messages.changes import Change, ChangeFrame, Direction
-from contracts.messages.queries import AccountChanges, ChangesAnswer, Gap
+from contracts.messages.queries import AccountChanges, ChangesResponse, Gap
 from proxy.live.feed import Delivery, Feed, OpenGap
 from tests.drawing import examples
 from tests.proxy.live.feed_stage import Stage
@@ -33,14 +33,14 @@ def test_every_client_is_told_every_change_once_and_in_order(
 
 
 def test_the_stage_shows_what_it_should() -> None:
-    """The test above would prove little without replays, conflations and refusals."""
-    seen = {"conflated": 0, "refused": 0, "heard": 0}
+    """The test above would prove little without replays, conflations and rejections."""
+    seen = {"conflated": 0, "rejected": 0, "heard": 0}
     for seed in range(60):
         stage = Stage(seed)
         stage.play(300)
         for client in (*stage.clients.values(), *stage.gone):
             seen["conflated"] += client.conflated
-            seen["refused"] += client.is_refused
+            seen["rejected"] += client.is_rejected
             seen["heard"] += len(client.heard)
     assert min(seen.values()) > 10, seen
 
@@ -56,17 +56,17 @@ def change(sequence: int, account_id: str = "ann") -> Change:
     return Change(account_id, sequence, sequence, sequence, 0, "t", 1, Direction.CREDIT)
 
 
-def answer(sequence: int, *changes: Change, after: int | None = None) -> ChangesAnswer:
+def respond(sequence: int, *changes: Change, after: int | None = None) -> ChangesResponse:
     """Return an answer about one account with all changes after a sequence."""
     complete_after = sequence if after is None else after
     found = AccountChanges("USD", 0, 5, 0, complete_after, list(changes))
-    return ChangesAnswer(0, sequence, 1, [found])
+    return ChangesResponse(0, sequence, 1, [found])
 
 
 def told(news: Iterable[Delivery[str]]) -> Iterator[tuple[list[str], str, int | str]]:
     for listeners, each in news:
         if each["type"] == "error":
-            yield listeners, "refused", each["code"]
+            yield listeners, "rejected", each["code"]
         else:
             yield listeners, "conflated" if each["conflated"] else each["type"], each["sequence"]
 
@@ -84,7 +84,7 @@ def live() -> Feed[str]:
     feed.subscribe("one", "ann", None)
     assert feed.next_gaps(9) == [], "not before a reader was heard"
     assert feed.apply(frame(10, 10)) == []
-    assert list(told(feed.answered(asked(feed), answer(10)))) == [(["one"], "state", 10)]
+    assert list(told(feed.answered(asked(feed), respond(10)))) == [(["one"], "state", 10)]
     return feed
 
 
@@ -103,7 +103,7 @@ def test_a_gap_is_asked_for(live: Feed[str]) -> None:
     assert live.apply(frame(20, 22, change(21))) == []
     gaps = asked(live)
     assert [gap for gap, _ in gaps] == [Gap("ann", 10)]
-    found = answer(22, change(15), change(21), after=10)
+    found = respond(22, change(15), change(21), after=10)
     assert list(told(live.answered(gaps, found))) == [
         (["one"], "change", 15),
         (["one"], "change", 21),
@@ -119,13 +119,13 @@ def test_a_client_that_comes_back_gets_what_it_missed_and_delays_no_other(
     live.subscribe("two", "ann", 4)
     gaps = asked(live)
     assert list(told(live.apply(frame(10, 12, change(12))))) == [(["one"], "change", 12)]
-    assert list(told(live.answered(gaps, answer(10, change(7), after=4)))) == [
+    assert list(told(live.answered(gaps, respond(10, change(7), after=4)))) == [
         (["two"], "change", 7),
         (["two"], "state", 10),
     ]
     gaps = asked(live)
     assert [gap for gap, _ in gaps] == [Gap("ann", 10)]
-    assert list(told(live.answered(gaps, answer(12, change(12), after=10)))) == [
+    assert list(told(live.answered(gaps, respond(12, change(12), after=10)))) == [
         (["two"], "change", 12),
         (["two"], "state", 12),
     ]
@@ -134,7 +134,7 @@ def test_a_client_that_comes_back_gets_what_it_missed_and_delays_no_other(
 
 def test_a_client_that_missed_too_much_is_told_so(live: Feed[str]) -> None:
     live.apply(frame(5_000, 5_000))
-    found = live.answered(asked(live), answer(5_000))
+    found = live.answered(asked(live), respond(5_000))
     assert list(told(found)) == [(["one"], "conflated", 5_000)]
 
 
@@ -143,28 +143,28 @@ def test_a_client_that_claims_a_sequence_of_the_future_is_refused(live: Feed[str
     live.subscribe("far", "ann", 99)
     live.subscribe("two", "ann", 10)
     near, far = live.next_gaps(9)
-    assert list(told(live.answered(far, answer(10)))) == [
-        (["far"], "refused", "sequence_not_reached")
+    assert list(told(live.answered(far, respond(10)))) == [
+        (["far"], "rejected", "sequence_not_reached")
     ]
-    assert list(told(live.answered(near, answer(10, after=10)))) == [(["two"], "state", 10)]
+    assert list(told(live.answered(near, respond(10, after=10)))) == [(["two"], "state", 10)]
 
 
 def test_an_unknown_account_is_refused_by_a_reader_that_has_read_the_whole_journal(
     live: Feed[str],
 ) -> None:
     live.subscribe("two", "nobody", None)
-    lagging = ChangesAnswer(0, 10, 1, [None], is_up_to_date=False)
+    lagging = ChangesResponse(0, 10, 1, [None], is_up_to_date=False)
     assert live.answered(asked(live), lagging) == []
-    refused = live.answered(asked(live), ChangesAnswer(0, 10, 1, [None]))
-    assert list(told(refused)) == [(["two"], "refused", "account_not_found")]
+    rejected = live.answered(asked(live), ChangesResponse(0, 10, 1, [None]))
+    assert list(told(rejected)) == [(["two"], "rejected", "account_not_found")]
 
 
 def test_a_client_that_lost_its_account_in_a_lost_frame_is_refused(live: Feed[str]) -> None:
     """Otherwise it would be asked for again, 50 times a second and for ever."""
     assert live.apply(frame(20, 22)) == []
-    not_its_own = ChangesAnswer(0, 22, 1, [None])
+    not_its_own = ChangesResponse(0, 22, 1, [None])
     assert list(told(live.answered(asked(live), not_its_own))) == [
-        (["one"], "refused", "account_not_found")
+        (["one"], "rejected", "account_not_found")
     ]
     assert live.is_idle
 
@@ -176,9 +176,9 @@ def test_a_client_that_comes_after_the_question_is_not_refused_by_its_answer() -
     feed.subscribe("early", "ann", None)
     gaps = asked(feed)
     feed.subscribe("opener", "ann", None)
-    refused = feed.answered(gaps, ChangesAnswer(0, 10, 1, [None]))
-    assert list(told(refused)) == [(["early"], "refused", "account_not_found")]
-    assert list(told(feed.answered(asked(feed), answer(11)))) == [(["opener"], "state", 11)]
+    rejected = feed.answered(gaps, ChangesResponse(0, 10, 1, [None]))
+    assert list(told(rejected)) == [(["early"], "rejected", "account_not_found")]
+    assert list(told(feed.answered(asked(feed), respond(11)))) == [(["opener"], "state", 11)]
 
 
 def test_clients_that_leave_leave_nothing_behind(live: Feed[str]) -> None:
@@ -191,4 +191,4 @@ def test_clients_that_leave_leave_nothing_behind(live: Feed[str]) -> None:
         live.unsubscribe(listener, account_id)
     assert live.is_idle
     assert not live.has_gaps
-    assert live.answered(gaps, answer(10)) == []
+    assert live.answered(gaps, respond(10)) == []

@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.messages.changes import Change, Direction
-from contracts.messages.queries import AccountChanges, ChangesAnswer
-from proxy.http.calls.table import GROUPS
+from contracts.messages.queries import AccountChanges, ChangesResponse
+from proxy.http.endpoints.table import GROUPS
 from proxy.http.openapi import describe
 from proxy.live.messages import change_message, live_error, state_message
 from proxy.live.requests import (
@@ -25,7 +25,7 @@ from proxy.live.requests import (
 from proxy.problems import ALL_KINDS, Problem
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
-TERMS = AccountChanges("USD", 500, 0, 0, 0, [])
+SETTINGS = AccountChanges("USD", 500, 0, 0, 0, [])
 CHANGE = Change("ann", 7, 1_700_000_000_000, -250, 100, "t1", 250, Direction.DEBIT, "Order: 1")
 
 
@@ -38,9 +38,11 @@ def check(name: str, message: object) -> None:
     assert set(shown) <= set(schemas[name]["properties"])
 
 
-@pytest.mark.parametrize("direction", [each for each in Direction if each is not Direction.TERMS])
+@pytest.mark.parametrize(
+    "direction", [each for each in Direction if each is not Direction.SETTINGS]
+)
 def test_changes_are_as_described(direction: Direction) -> None:
-    message = change_message(0, TERMS, replace(CHANGE, direction=direction))
+    message = change_message(0, SETTINGS, replace(CHANGE, direction=direction))
     check("ChangeMessage", message)
     assert orjson.loads(orjson.dumps(message)) == {
         "type": "change",
@@ -63,8 +65,8 @@ def test_changes_are_as_described(direction: Direction) -> None:
 
 @pytest.mark.parametrize("is_conflated", [False, True])
 def test_states_are_as_described(is_conflated: bool) -> None:  # noqa: FBT001 # drawn
-    answer = ChangesAnswer(0, 7, 1_700_000_000_000, [TERMS])
-    state = state_message("ann", TERMS, answer, is_conflated=is_conflated)
+    response = ChangesResponse(0, 7, 1_700_000_000_000, [SETTINGS])
+    state = state_message("ann", SETTINGS, response, is_conflated=is_conflated)
     check("StateMessage", state)
     assert state["type"] == "state"
     assert state["conflated"] == is_conflated
@@ -76,9 +78,9 @@ def test_errors_are_as_described(kind: Any) -> None:
 
 
 def test_bad_identifiers_are_named_in_an_error() -> None:
-    with pytest.raises(Problem) as refusal:
+    with pytest.raises(Problem) as rejection:
         parse_operation('{"op":"subscribe","accounts":["a b"]}')
-    error = live_error(refusal.value)
+    error = live_error(rejection.value)
     check("LiveError", error)
     assert error["errors"][0]["field"] == "accounts"
 

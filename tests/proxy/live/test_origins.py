@@ -35,8 +35,8 @@ async def test_pages_of_strange_origins_may_not_watch(
             async with wallet.socket(headers=headers) as client:
                 assert (await client.subscribe("ann"))["type"] == "state"
                 got = 101
-        except aiohttp.WSServerHandshakeError as refusal:
-            got = refusal.status
+        except aiohttp.WSServerHandshakeError as rejection:
+            got = rejection.status
         assert got == status
 
 
@@ -45,5 +45,5 @@ async def test_pages_of_other_origins_may_do_nothing(tmp_path: Path) -> None:
     headers = {"Origin": "https://shop.example", "Access-Control-Request-Method": "POST"}
     async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path) as wallet:
         for method, path in (("GET", "/wallet/accounts/ann"), ("OPTIONS", "/wallet/transfer")):
-            async with wallet.client.request(method, path, headers=headers) as answer:
-                assert not [name for name in answer.headers if name.startswith("Access-Control")]
+            async with wallet.client.request(method, path, headers=headers) as response:
+                assert not [name for name in response.headers if name.startswith("Access-Control")]

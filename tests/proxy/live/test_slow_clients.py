@@ -13,7 +13,7 @@ from typing import Any
 import orjson
 import pytest
 
-from proxy.http.calls import watching
+from proxy.http.endpoints import subscriptions
 from proxy.live import outbox
 from proxy.live.outbox import ClientOutbox
 from proxy.live.websocket import WebSocketListener
@@ -216,7 +216,7 @@ async def test_the_kernel_keeps_little_of_what_is_not_read() -> None:
 
 async def test_a_quiet_connection_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The limit for idle connections only concerns those that wait for a request."""
-    monkeypatch.setattr(watching, "HEARTBEAT_S", 1.0)
+    monkeypatch.setattr(subscriptions, "HEARTBEAT_S", 1.0)
     async with (
         asyncio.timeout(DEADLINE_S),
         run_live_wallet(tmp_path, idle_timeout_s=0.1) as wallet,
@@ -234,7 +234,7 @@ async def test_a_quiet_connection_is_kept(tmp_path: Path, monkeypatch: pytest.Mo
 async def test_a_connection_that_answers_no_ping_is_ended(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "HEARTBEAT_S", 0.1)
+    monkeypatch.setattr(subscriptions, "HEARTBEAT_S", 0.1)
     async with slow_socket(wallet) as client:
         assert await client.hear() == (9, b"")
         with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):

@@ -40,11 +40,11 @@ async def test_many_transfers_are_under_way_and_each_is_answered_by_its_id(
         await client.say(op="ping")
         heard = [await client.hear() for _ in (*ids, "pong")]
         assert {"type": "pong"} in heard
-        answers = {each["transaction_id"]: each for each in heard if each["type"] == "outcome"}
-        assert answers.keys() == set(ids)
-        assert {each["status"] for each in answers.values()} == {"completed"}
+        responses = {each["transaction_id"]: each for each in heard if each["type"] == "outcome"}
+        assert responses.keys() == set(ids)
+        assert {each["status"] for each in responses.values()} == {"completed"}
         await client.say(**payment("t1"))
-        assert await client.hear() == answers["t1"] | {"replayed": True}
+        assert await client.hear() == responses["t1"] | {"replayed": True}
         assert (await client.subscribe("ann"))["balance"] == "600.00"
 
 
@@ -64,7 +64,7 @@ async def test_a_refused_transfer_says_why(
     async with wallet.socket() as client:
         await client.say(**message)
         outcome = await client.hear()
-    assert (outcome["transaction_id"], outcome["status"]) == (transaction_id, "refused")
+    assert (outcome["transaction_id"], outcome["status"]) == (transaction_id, "rejected")
     assert outcome["code"] == code
     assert bool(outcome.get("errors")) == (code == "invalid_request")
 

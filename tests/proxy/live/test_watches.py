@@ -14,8 +14,9 @@ from contracts.cursors import EventCursor
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTENS_UNTIL_MS
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
-from contracts.messages.queries import Answer, Query
+from contracts.messages.queries import Query, Response
 from contracts.subjects import change_subject
+from infra.runtime.process import until_closed
 from proxy.access.callers import Callers
 from proxy.access.identity import ANYBODY, Identity, Scope, identify
 from proxy.access.quota import Limits
@@ -23,8 +24,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.live.messages import AccountMessage
 from proxy.live.outbox import News
 from proxy.live.watches import Watches
-from proxy.problems import NO_ANSWER, Problem
-from runtime.process import until_closed
+from proxy.problems import QUERY_TIMEOUT, Problem
 from tests.proxy.world import World, running, submit
 
 pytestmark = pytest.mark.virtual_time
@@ -183,10 +183,10 @@ async def test_a_partition_without_a_reader_holds_up_no_other(world: World) -> N
         near, far = (accounts_in(world, partition, 1)[0] for partition in (0, 1))
         await submit(gateway, opening(near), opening(far))
 
-        async def ask(partition: int, query: Query) -> Answer:
+        async def ask(partition: int, query: Query) -> Response:
             if partition == 1:
                 await asyncio.sleep(DEADLINE_S)
-                raise Problem(NO_ANSWER)
+                raise Problem(QUERY_TIMEOUT)
             return await gateway.ask_partition(partition, query)
 
         made = Watches(world.proxy_connection, world.slots, ask)
@@ -201,20 +201,20 @@ async def test_a_partition_without_a_reader_holds_up_no_other(world: World) -> N
 
 async def test_a_busy_reader_is_not_asked_again_at_once(world: World) -> None:
     """Otherwise the questions of live clients would keep it busy."""
-    seconds, questions = 10, 0
+    seconds, queries = 10, 0
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("ann"))
 
-        async def refuse(_partition: int, _query: Query) -> Answer:
-            nonlocal questions
-            questions += 1
-            raise Problem(NO_ANSWER)
+        async def reject(_partition: int, _query: Query) -> Response:
+            nonlocal queries
+            queries += 1
+            raise Problem(QUERY_TIMEOUT)
 
-        made = Watches(world.proxy_connection, world.slots, refuse)
+        made = Watches(world.proxy_connection, world.slots, reject)
         async with running(made.run()):
             made.watch(Watcher(), "ann", None)
             await asyncio.sleep(seconds)
-    assert 1 < questions <= seconds
+    assert 1 < queries <= seconds
 
 
 def opening(account_id: str) -> OpenAccount:

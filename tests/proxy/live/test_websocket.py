@@ -67,15 +67,15 @@ async def test_first_comes_the_present_state_and_then_every_change(wallet: LiveW
 
 
 async def test_new_terms_bring_the_state_again(wallet: LiveWallet) -> None:
-    terms = {"status": "frozen", "overdraft_limit": "5.00", "owner": "shop"}
+    settings = {"status": "frozen", "overdraft_limit": "5.00", "owner": "shop"}
     async with wallet.socket() as client:
         await client.subscribe("ann")
-        async with wallet.client.patch("/wallet/accounts/ann", json=terms) as answer:
-            assert answer.status == 200, await answer.text()
+        async with wallet.client.patch("/wallet/accounts/ann", json=settings) as response:
+            assert response.status == 200, await response.text()
         state = await client.hear()
         await wallet.pay("ann", "t1")
         change = await client.hear()
-    assert state == state | terms | {"type": "state", "available": "5.00"}
+    assert state == state | settings | {"type": "state", "available": "5.00"}
     assert (change["type"], change["available"]) == ("change", "6.00")
 
 
@@ -143,9 +143,9 @@ async def test_a_client_that_missed_too_much_gets_a_conflated_state(
         assert (state["type"], state["conflated"], state["balance"]) == ("state", True, "4.00")
 
 
-@pytest.mark.parametrize("way", ["choreography", "orchestration", "tcc", "2pc"])
+@pytest.mark.parametrize("protocol", ["choreography", "orchestration", "tcc", "2pc"])
 async def test_holds_and_transfers_between_partitions_are_changes_too(
-    tmp_path: Path, way: str
+    tmp_path: Path, protocol: str
 ) -> None:
     async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path, 2) as wallet:
         slots = wallet.world.slots
@@ -153,8 +153,8 @@ async def test_holds_and_transfers_between_partitions_are_changes_too(
         async with wallet.socket() as client:
             await client.say(op="subscribe", accounts=["ann", "issuer"])
             await client.hear_of("ann", "issuer")
-            await wallet.pay("ann", "t1", "7.00", way=way)
-            count = 3 if way == "tcc" else 2
+            await wallet.pay("ann", "t1", "7.00", protocol=protocol)
+            count = 3 if protocol == "tcc" else 2
             heard = [await client.hear() for _ in range(count)]
     of_issuer = [each for each in heard if each["account_id"] == "issuer"]
     (of_ann,) = [each for each in heard if each["account_id"] == "ann"]
@@ -165,7 +165,7 @@ async def test_holds_and_transfers_between_partitions_are_changes_too(
     )
     assert [each["direction"] for each in of_issuer] == ["hold", "debit"][2 - len(of_issuer) :]
     assert of_issuer[-1]["balance"] == "-7.00"
-    if way == "tcc":
+    if protocol == "tcc":
         hold = of_issuer[0]
         assert (hold["balance"], hold["held"], hold["available"]) == ("0.00", "7.00", "993.00")
         assert of_issuer[1]["held"] == "0.00"
@@ -173,7 +173,7 @@ async def test_holds_and_transfers_between_partitions_are_changes_too(
 
 async def test_what_is_wrong_is_said_and_the_connection_goes_on(wallet: LiveWallet) -> None:
     messages: list[tuple[Any, str]] = [
-        ("{", "not_json"),
+        ("{", "invalid_json"),
         ("[]", "invalid_request"),
         ('{"op":"dance"}', "invalid_request"),
         ('{"op":"ping","accounts":["ann"]}', "invalid_request"),
@@ -228,12 +228,12 @@ async def test_the_accounts_of_a_connection_are_bounded(
 async def test_what_a_process_watches_is_bounded(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Accounts that are unsubscribed, refused or left make room again."""
+    """Accounts that are unsubscribed, rejected or left make room again."""
     monkeypatch.setattr("proxy.live.watches.WATCHES_MAX", 1)
     async with wallet.socket() as client:
         assert (await client.subscribe("nobody"))["code"] == "account_not_found"
         await client.subscribe("ann")
-        assert (await client.subscribe("bob"))["code"] == "no_room_to_watch"
+        assert (await client.subscribe("bob"))["code"] == "too_many_subscriptions"
         await client.say(op="unsubscribe", accounts=["ann"])
         await client.hear()
         assert (await client.subscribe("bob"))["type"] == "state"
@@ -244,9 +244,9 @@ async def test_what_a_process_watches_is_bounded(
 
 
 async def test_a_plain_request_is_told_to_speak_websocket(wallet: LiveWallet) -> None:
-    async with wallet.client.get("/wallet/subscribe") as answer:
-        assert (answer.status, answer.headers["Upgrade"]) == (426, "websocket")
-        assert (await answer.json(content_type=None))["code"] == "upgrade_required"
+    async with wallet.client.get("/wallet/subscribe") as response:
+        assert (response.status, response.headers["Upgrade"]) == (426, "websocket")
+        assert (await response.json(content_type=None))["code"] == "upgrade_required"
 
 
 async def test_no_compression_is_agreed_to(wallet: LiveWallet) -> None:

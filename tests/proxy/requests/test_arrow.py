@@ -17,12 +17,12 @@ from hypothesis import strategies as st
 from contracts.coordination import Coordination
 from contracts.limits import ARROW_TRANSFERS_MAX
 from contracts.messages.commands import Transfer
-from proxy.problems import BODY_TOO_LARGE, NOT_ARROW, Problem
+from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.arrow import ArrowTransfers, read_transfers
-from proxy.requests.arrow_messages import NotArrow, check_messages
-from proxy.requests.forms import parse_transfer
+from proxy.requests.arrow_messages import InvalidArrowError, check_messages
+from proxy.requests.schemas import parse_transfer
 
-WAY = Coordination.TCC
+PROTOCOL = Coordination.TCC
 ROW = {
     "transaction_id": "t-1",
     "from_account_id": "shop",
@@ -45,13 +45,13 @@ def rows(*changes: dict[str, Any]) -> pa.Table:
 
 
 def read(body: bytes) -> ArrowTransfers:
-    return read_transfers(body, WAY, None)
+    return read_transfers(body, PROTOCOL, None)
 
 
-def refused(body: bytes) -> Problem:
-    with pytest.raises(Problem) as refusal:
+def rejected(body: bytes) -> Problem:
+    with pytest.raises(Problem) as rejection:
         read(body)
-    return refusal.value
+    return rejection.value
 
 
 def commands(found: ArrowTransfers) -> list[Transfer]:
@@ -84,8 +84,8 @@ def test_strings_may_have_any_common_encoding(table: pa.Table) -> None:
     found = read(stream(table))
     assert found.is_valid.tolist() == [True, True]
     assert commands(found) == [
-        Transfer("shop", "ann", 1050, "USD", "t-1", WAY, "Salary May"),
-        Transfer("shop", "ann", 1050, "KRW", "t-2", WAY, ""),
+        Transfer("shop", "ann", 1050, "USD", "t-1", PROTOCOL, "Salary May"),
+        Transfer("shop", "ann", 1050, "KRW", "t-2", PROTOCOL, ""),
     ]
 
 
@@ -137,7 +137,7 @@ def test_a_transfer_is_valid_if_it_is_valid_in_json(changes: list[dict[str, str]
         form = ROW | change | {"amount": "1050" if change["currency"] == "KRW" else "10.50"}
         del form["amount_minor"]
         try:
-            expected.append(parse_transfer(orjson.dumps(form), WAY))
+            expected.append(parse_transfer(orjson.dumps(form), PROTOCOL))
         except Problem:
             expected.append(None)
     table = pa.Table.from_pylist([ROW | change for change in changes], schema=PLAIN.schema)
@@ -235,12 +235,12 @@ def test_many_offsets_to_one_long_string_are_rejected_before_it_is_copied(
     vector: str, why: str
 ) -> None:
     body = with_shared_offsets(SHARED[vector], 777)
-    with pytest.raises(NotArrow, match=why):
+    with pytest.raises(InvalidArrowError, match=why):
         check_messages(body)  # which doesn't use pyarrow
-    assert why in refused(body).detail
+    assert why in rejected(body).detail
 
 
-def repeated_reference() -> bytes:
+def duplicate_reference() -> bytes:
     """Return rows whose references would take 56 MB if each had a copy."""
     zeros = pa.array([0] * ARROW_TRANSFERS_MAX, pa.int8())
     columns = {
@@ -250,7 +250,7 @@ def repeated_reference() -> bytes:
     return stream(pa.table(columns | {"amount_minor": pa.repeat(1, len(zeros))}))
 
 
-def repeated_dictionary() -> bytes:
+def duplicate_dictionary() -> bytes:
     """Return many batches that share a large dictionary, and one with another."""
     large, other = (
         PLAIN.set_column(5, "reference", pa.DictionaryArray.from_arrays([0, 0], values))
@@ -267,7 +267,7 @@ _POOLS: list[pa.MemoryPool] = []
 """A pool must outlive its buffers."""
 
 
-@pytest.mark.parametrize("make", [repeated_reference, repeated_dictionary, tiny_batches])
+@pytest.mark.parametrize("make", [duplicate_reference, duplicate_dictionary, tiny_batches])
 def test_memory_is_proportional_to_the_size_of_the_body(make: Callable[[], bytes]) -> None:
     body, default = make(), pa.default_memory_pool()
     _POOLS.append(pool := pa.proxy_memory_pool(default))
@@ -315,15 +315,15 @@ def test_memory_is_proportional_to_the_size_of_the_body(make: Callable[[], bytes
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_another_body_is_refused_with_what_is_expected(body: bytes, why: str) -> None:
-    problem = refused(body)
-    assert problem.kind is NOT_ARROW
+    problem = rejected(body)
+    assert problem.kind is INVALID_ARROW
     assert "from_account_id" in problem.detail
     assert why in problem.detail
 
 
 def test_a_stream_with_too_many_transfers_is_refused() -> None:
     table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_MAX // 2 + 1)).combine_chunks()
-    assert refused(stream(table)).kind is BODY_TOO_LARGE
+    assert rejected(stream(table)).kind is BODY_TOO_LARGE
 
 
 BODIES = [stream(PLAIN), stream(ENCODED), stream(LARGE)]

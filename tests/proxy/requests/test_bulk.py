@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
 from proxy.problems import Problem
-from proxy.requests.bulk import parse_transfers, split_transfers
-from proxy.requests.forms import parse_transfer
+from proxy.requests.json_batch import parse_transfers, split_transfers
+from proxy.requests.schemas import parse_transfer
 
-WAY = Coordination.TCC
+PROTOCOL = Coordination.TCC
 FORM = {
     "transaction_id": "t-1",
     "from_account_id": "shop",
@@ -45,7 +45,7 @@ def items(draw: st.DrawFn) -> str:
 def read_one_by_one(body: bytes, *, is_lines: bool) -> list[Transfer] | None:
     """Return the transfers in a body, or None if one is not valid."""
     try:
-        return [parse_transfer(item, WAY) for item in split_transfers(body, is_lines=is_lines)]
+        return [parse_transfer(item, PROTOCOL) for item in split_transfers(body, is_lines=is_lines)]
     except Problem:
         return None
 
@@ -56,7 +56,7 @@ def test_what_is_read_at_once_is_what_is_read_one_by_one(
     *, texts: list[str], is_lines: bool
 ) -> None:
     body = ("\r\n\n".join(texts) if is_lines else f"[{','.join(texts)}]").encode()
-    found = parse_transfers(body, WAY, None, is_lines=is_lines)
+    found = parse_transfers(body, PROTOCOL, None, is_lines=is_lines)
     if found is not None:
         commands = [found.command(place) for place in range(len(found))]
         assert commands == read_one_by_one(body, is_lines=is_lines)
@@ -65,11 +65,11 @@ def test_what_is_read_at_once_is_what_is_read_one_by_one(
 def test_common_lists_are_read_at_once() -> None:
     forms = [FORM, FORM | {"reference": "Order: 9"}, FORM | {"amount": "7"}]
     body = json.dumps(forms).encode()
-    assert parse_transfers(body, WAY, None, is_lines=False) is not None
+    assert parse_transfers(body, PROTOCOL, None, is_lines=False) is not None
 
 
 def test_a_line_has_exactly_one_transfer() -> None:
     line = json.dumps(FORM).encode()
-    assert parse_transfers(line + b"\n" + line, WAY, None, is_lines=True) is not None
+    assert parse_transfers(line + b"\n" + line, PROTOCOL, None, is_lines=True) is not None
     for body in (line + line, line + b"," + line, line.replace(b",", b",\n")):
-        assert parse_transfers(body, WAY, None, is_lines=True) is None
+        assert parse_transfers(body, PROTOCOL, None, is_lines=True) is None

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from contracts.coordination import Coordination
+from infra.runtime.process import FatalError
 from proxy.config import read_proxy_settings
 from proxy.problems import Problem
 from proxy.requests.fields import CHOICES_DEFAULT
 from proxy.requests.parameters import choose_coordination
-from runtime.process import Unfit
 
 
 @pytest.mark.parametrize(
@@ -33,9 +33,9 @@ def test_a_choice_that_is_clear_is_taken(values: list[str], expected: Coordinati
     [["none"], [""], ["saga"], ["2pc;q=1"], ["tcc", "2pc"], ["tcc,2pc"], ["tcc,"], ["t\u0441c"]],
 )
 def test_any_other_is_refused_with_those_there_are(values: list[str]) -> None:
-    with pytest.raises(Problem) as refusal:
+    with pytest.raises(Problem) as rejection:
         choose_coordination(values, [each for each in Coordination if each])
-    assert refusal.value.errors == [
+    assert rejection.value.errors == [
         {
             "field": "Wallet-Coordination",
             "code": "unknown_coordination",
@@ -59,7 +59,7 @@ def test_the_choices_are_a_setting_and_hold_the_wallets_own_way() -> None:
 
 
 def test_a_wrong_choice_in_the_setting_is_said_in_a_sentence() -> None:
-    with pytest.raises(Unfit, match="not 'tcc,saga'"):
+    with pytest.raises(FatalError, match="not 'tcc,saga'"):
         choices(EWALLET_COORDINATION_CHOICES="tcc,saga")
 
 
@@ -79,8 +79,8 @@ def test_the_wallets_own_choice_is_a_setting() -> None:
 
 @pytest.mark.parametrize("name", ["none", "3pc", "2PC "])
 def test_a_wrong_setting_is_said_in_a_sentence(name: str) -> None:
-    with pytest.raises(Unfit) as unfit:
+    with pytest.raises(FatalError) as fatal:
         settings(EWALLET_COORDINATION=name)
-    assert str(unfit.value) == (
+    assert str(fatal.value) == (
         f"EWALLET_COORDINATION must be one of choreography, orchestration, tcc, 2pc, not {name!r}."
     )

@@ -1,4 +1,4 @@
-"""Bodies of requests are accepted, or refused with a list of all bad fields."""
+"""Bodies of requests are accepted, or rejected with a list of all bad fields."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from contracts.coordination import Coordination
 from contracts.limits import BODY_BYTES_MAX
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount, OpenAccount, Transfer
-from contracts.messages.queries import AccountAnswer
+from contracts.messages.queries import AccountResponse
 from proxy.problems import Problem
-from proxy.requests.forms import parse_account, parse_change, parse_transfer
+from proxy.requests.schemas import parse_account, parse_change, parse_transfer
 
 VALID = {
     "from_account_id": "ann",
@@ -39,10 +39,10 @@ def parse(data: bytes) -> Transfer:
     return parse_transfer(data, Coordination.CHOREOGRAPHY)
 
 
-def refused(data: bytes) -> Problem:
-    with pytest.raises(Problem) as refusal:
+def rejected(data: bytes) -> Problem:
+    with pytest.raises(Problem) as rejection:
         parse(data)
-    return refusal.value
+    return rejection.value
 
 
 def faults(problem: Problem) -> list[tuple[str, str]]:
@@ -118,14 +118,14 @@ def faults(problem: Problem) -> list[tuple[str, str]]:
     ],
 )
 def test_a_bad_field_is_named(field: str, value: object, code: str) -> None:
-    problem = refused(body(**{field: value}))
+    problem = rejected(body(**{field: value}))
     assert problem.kind.code == "invalid_request"
     assert faults(problem) == [(field, code)]
 
 
 @pytest.mark.parametrize("field", sorted(VALID))
 def test_a_missing_field_is_named(field: str) -> None:
-    assert faults(refused(without(field))) == [(field, "missing_field")]
+    assert faults(rejected(without(field))) == [(field, "missing_field")]
 
 
 @pytest.mark.parametrize("field", sorted(VALID))
@@ -133,17 +133,17 @@ def test_a_missing_field_is_named(field: str) -> None:
 def test_a_duplicate_key_is_refused_even_with_the_same_value(field: str, value: str) -> None:
     again = VALID[field] if value == "same" else "9"
     data = body()[:-1] + f', "{field}": "{again}"}}'.encode()
-    assert (field, "duplicate_field") in faults(refused(data))
+    assert (field, "duplicate_field") in faults(rejected(data))
 
 
 def test_a_duplicate_key_spelt_with_an_escape_is_refused() -> None:
     data = body()[:-1] + rb', "amoun\u0074": "9"}'
-    assert faults(refused(data)) == [("amount", "duplicate_field")]
+    assert faults(rejected(data)) == [("amount", "duplicate_field")]
 
 
 def test_a_duplicate_key_cannot_hide_behind_a_missing_one() -> None:
     data = without("currency")[:-1] + b', "amount": "9"}'
-    assert sorted(faults(refused(data))) == [
+    assert sorted(faults(rejected(data))) == [
         ("amount", "duplicate_field"),
         ("currency", "missing_field"),
     ]
@@ -153,7 +153,7 @@ def test_all_bad_fields_are_named_at_once() -> None:
     data = json.dumps(
         {"from_account_id": "a.b", "to_account_id": 1, "amount": "-1", "extra": 1, "currency": "?"}
     ).encode()
-    assert sorted(faults(refused(data))) == [
+    assert sorted(faults(rejected(data))) == [
         ("amount", "invalid_amount"),
         ("currency", "unknown_currency"),
         ("extra", "unknown_field"),
@@ -164,7 +164,7 @@ def test_all_bad_fields_are_named_at_once() -> None:
 
 
 def test_a_strange_field_name_is_named_harmlessly() -> None:
-    problem = refused(body(**{"\ud800\n" + "x" * 200: 1}))
+    problem = rejected(body(**{"\ud800\n" + "x" * 200: 1}))
     [(name, code)] = faults(problem)
     assert code == "unknown_field"
     assert name.startswith(r"\ud800")
@@ -198,7 +198,7 @@ def test_a_strange_field_name_is_named_harmlessly() -> None:
     ],
 )
 def test_what_is_not_a_json_object_in_utf8_is_refused_as_such(data: bytes) -> None:
-    assert refused(data).kind.code == "not_json"
+    assert rejected(data).kind.code == "invalid_json"
 
 
 @pytest.mark.parametrize(
@@ -252,9 +252,9 @@ def test_a_reference_is_taken_as_it_is(reference: str, escaped: bool) -> None:  
 @pytest.mark.parametrize("reference", [r"a\u003ab", r"a\u003a:b", "a:b", "ab"])
 def test_a_duplicate_key_cannot_hide_behind_the_colons_of_a_reference(reference: str) -> None:
     data = body()[:-1] + f', "reference": "{reference}", "amount": "9"}}'.encode()
-    assert faults(refused(data)) == [("amount", "duplicate_field")]
+    assert faults(rejected(data)) == [("amount", "duplicate_field")]
     data = body()[:-1] + f', "reference": "a", "reference": "{reference}"}}'.encode()
-    assert faults(refused(data)) == [("reference", "duplicate_field")]
+    assert faults(rejected(data)) == [("reference", "duplicate_field")]
 
 
 @pytest.mark.parametrize(
@@ -314,11 +314,11 @@ def test_an_account_belongs_to_the_caller_unless_told(
     assert command == OpenAccount("ann", "USD", 0, owner, caller)
 
 
-KNOWN = AccountAnswer(0, 9, 1, "KRW", 50, 7, 0, "shop", AccountStatus.FROZEN, terms_sequence=5)
+KNOWN = AccountResponse(0, 9, 1, "KRW", 50, 7, 0, "shop", AccountStatus.FROZEN, settings_sequence=5)
 
 
 @pytest.mark.parametrize(
-    ("form", "terms"),
+    ("form", "settings"),
     [
         ({}, (None, None, None)),
         ({"owner": ""}, ("", None, None)),
@@ -331,10 +331,10 @@ KNOWN = AccountAnswer(0, 9, 1, "KRW", 50, 7, 0, "shop", AccountStatus.FROZEN, te
     ],
 )
 def test_a_change_says_only_what_the_client_named(
-    form: dict[str, str], terms: tuple[str | None, int | None, AccountStatus | None]
+    form: dict[str, str], settings: tuple[str | None, int | None, AccountStatus | None]
 ) -> None:
     command = parse_change("ann", json.dumps(form).encode(), KNOWN, SHOP)
-    assert command == ChangeAccount("ann", 5, *terms, SHOP)
+    assert command == ChangeAccount("ann", 5, *settings, SHOP)
 
 
 @pytest.mark.parametrize(
@@ -352,9 +352,9 @@ def test_a_change_says_only_what_the_client_named(
     ],
 )
 def test_a_bad_change_is_refused(data: bytes, expected: list[tuple[str, str]]) -> None:
-    with pytest.raises(Problem) as refusal:
+    with pytest.raises(Problem) as rejection:
         parse_change("ann", data, KNOWN)
-    assert faults(refusal.value) == expected
+    assert faults(rejection.value) == expected
 
 
 @pytest.mark.parametrize(
@@ -371,9 +371,9 @@ def test_a_bad_change_is_refused(data: bytes, expected: list[tuple[str, str]]) -
     ],
 )
 def test_a_bad_opening_is_refused(data: bytes, expected: list[tuple[str, str]]) -> None:
-    with pytest.raises(Problem) as refusal:
+    with pytest.raises(Problem) as rejection:
         parse_account("ann", data)
-    assert faults(refusal.value) == expected
+    assert faults(rejection.value) == expected
 
 
 NAMES = st.sampled_from([*VALID, "amount", "reference", "memo", "a:b", ""])

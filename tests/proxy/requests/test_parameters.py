@@ -12,7 +12,6 @@ from contracts.messages.queries import (
     Rank,
     TransferQuery,
 )
-from proxy.requests.examination import Values, examine
 from proxy.requests.parameters import (
     AccountParameters,
     AccountsParameters,
@@ -26,18 +25,19 @@ from proxy.requests.parameters import (
     entries_query,
     split_query,
 )
+from proxy.requests.validation import Values, validate
 
 ANN = [("account_id", "ann")]
 
 
 def valid(form: type[Struct], pairs: Pairs) -> Values:
-    values, errors = examine(form, pairs)
+    values, errors = validate(form, pairs)
     assert errors == []
     return values
 
 
 def errors_of(form: type[Struct], pairs: Pairs) -> list[tuple[str, str]]:
-    return [(error["field"], error["code"]) for error in examine(form, pairs)[1]]
+    return [(error["field"], error["code"]) for error in validate(form, pairs)[1]]
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ import pytest
 
 from contracts.coordination import Coordination, Step
 from contracts.messages.commands import OpenAccount, Transfer
-from contracts.messages.events import StepRefused, StepTaken, TransferFinished
+from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.messages.frames import Source
-from contracts.messages.results import Result, repeated_transfer
+from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import Rejection
 from reader.core.coordinated import WAITING_REQUESTS_MAX
 from reader.core.projection import Projection
@@ -18,9 +18,9 @@ from reader.core.rows import StepRow
 from tests.reader.books import Fact
 from tests.reader.desk import Desk
 from tests.reader.histories import incoming, opened_writer, transfer
-from tests.reader.journal_writer import CREDIT_WAYS, DEBIT_WAYS, Cause, GoOn, Writer
+from tests.reader.journal_writer import CREDIT_PROTOCOLS, DEBIT_PROTOCOLS, Cause, GoOn, Writer
 
-CHOREOGRAPHY, ORCHESTRATION, TCC, TWO_PHASE = [way for way in Coordination if way]
+CHOREOGRAPHY, ORCHESTRATION, TCC, TWO_PHASE = [protocol for protocol in Coordination if protocol]
 EXPIRED, SHORT = Rejection.HOLD_EXPIRED, Rejection.INSUFFICIENT_FUNDS
 FULL, LATE = Rejection.BALANCE_LIMIT_EXCEEDED, Rejection.COORDINATION_TIMED_OUT
 UNKNOWN = Rejection.TO_ACCOUNT_NOT_FOUND
@@ -30,8 +30,8 @@ def out(coordination: Coordination) -> Transfer:
     return transfer("anna", "far-1", 30, "t", coordination)
 
 
-def on(way: int) -> GoOn:
-    return GoOn(0, way)
+def on(protocol: int) -> GoOn:
+    return GoOn(0, protocol)
 
 
 @pytest.mark.parametrize(
@@ -60,9 +60,9 @@ def test_a_payer_has_what_the_step_leaves_it(
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p", 1, [transfer("issuer", "anna", 100, "fund")])])
     desk.take_all(writer.frames)
-    for way, posted, held, *outcome in rows:
-        cause = out(coordination) if way is None else on(way)
-        results = desk.take(writer.write([("p" if way is None else "w", 1, [cause])]))
+    for protocol, posted, held, *outcome in rows:
+        cause = out(coordination) if protocol is None else on(protocol)
+        results = desk.take(writer.write([("p" if protocol is None else "w", 1, [cause])]))
         told = [
             Result(2, each, posted, len(writer.facts), writer.at_ms, False, coordination)  # noqa: FBT003  # a row
             for each in outcome
@@ -93,19 +93,21 @@ def test_a_payee_has_what_the_step_gives_it(
     """Rows: (steps taken, posted). No proxy gets a result."""
     writer, desk = opened_writer(), Desk(tmp_path)
     desk.take_all(writer.frames)
-    for way, posted in rows:
-        cause = incoming("anna", 30, "t", coordination, way)
+    for protocol, posted in rows:
+        cause = incoming("anna", 30, "t", coordination, protocol)
         assert desk.take(writer.write([("w", 1, [cause])])) == {}
         assert columns(desk.projection, "anna") == (posted, 0)
 
 
 def test_a_credit_to_an_account_that_was_never_opened_is_refused_there(tmp_path: Path) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
-    causes = [incoming("nobody", 5, f"t{way}", way, 2) for way in (CHOREOGRAPHY, TCC)]
+    causes = [
+        incoming("nobody", 5, f"t{protocol}", protocol, 2) for protocol in (CHOREOGRAPHY, TCC)
+    ]
     writer.write([("w", 1, causes)])
     desk.take_all(writer.frames)
     kinds = [type(fact.event) for fact in writer.facts[-2:]]
-    assert kinds == [StepRefused, StepTaken], "refused, and cancelled before it was tried"
+    assert kinds == [StepRejected, StepTaken], "rejected, and cancelled before it was tried"
     for name in (("far-1", "t1"), ("far-1", "t3")):
         (row,) = desk.history.credit_steps(name)
         assert row.unopened_id == "nobody"
@@ -124,8 +126,8 @@ def test_every_request_gets_the_outcome(tmp_path: Path) -> None:
     results = desk.take(data)
     assert results == writer.expected[-1]
     told = {
-        proxy_id: [(result.sequence, result.repeated) for result in answers]
-        for proxy_id, answers in results.items()
+        proxy_id: [(result.sequence, result.duplicate) for result in responses]
+        for proxy_id, responses in results.items()
     }
     assert told == {
         "p1": [(finished - 1, False), (finished, False), (finished, True)],
@@ -144,15 +146,17 @@ def test_another_transfer_with_the_same_name_is_a_conflict_at_once(tmp_path: Pat
     assert result.coordination is Coordination.NONE
 
 
-@pytest.mark.parametrize("way", [0, 1])
-def test_a_repeat_after_the_end_gets_the_sequence_of_the_outcome(tmp_path: Path, way: int) -> None:
+@pytest.mark.parametrize("protocol", [0, 1])
+def test_a_repeat_after_the_end_gets_the_sequence_of_the_outcome(
+    tmp_path: Path, protocol: int
+) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p", 1, [out(CHOREOGRAPHY)])])
     desk.take_all(writer.frames)
-    (first,) = desk.take(writer.write([("w", 5, [on(way)])]))["p"]
+    (first,) = desk.take(writer.write([("w", 5, [on(protocol)])]))["p"]
     (again,) = desk.take(writer.write([("p", 5, [out(CHOREOGRAPHY)])]))["p"]
-    assert (first.repeated, first.rejection) == (False, [None, UNKNOWN][way])
-    assert again == repeated_transfer(again.request_number, first.sequence)
+    assert (first.duplicate, first.rejection) == (False, [None, UNKNOWN][protocol])
+    assert again == duplicate_transfer(again.request_number, first.sequence)
 
 
 @pytest.mark.parametrize(
@@ -247,8 +251,8 @@ def test_amounts_between_partitions_reach_the_bounds_of_64_bits(tmp_path: Path) 
     writer, desk = Writer(), Desk(tmp_path)
     ids = ["mint-1", "mint-2", "mint-3"]
     writer.write([("p", 1, [OpenAccount(each, "USD", most) for each in ids])])
-    for number, way in ((1, CHOREOGRAPHY), (2, TCC), (3, TWO_PHASE)):
-        writer.write([("p", 1, [Transfer(f"mint-{number}", "far-1", most, "USD", "t", way)])])
+    for number, protocol in ((1, CHOREOGRAPHY), (2, TCC), (3, TWO_PHASE)):
+        writer.write([("p", 1, [Transfer(f"mint-{number}", "far-1", most, "USD", "t", protocol)])])
         while writer.books.unfinished():
             writer.write([("w", 1, [on(0)])])
     desk.take_all(writer.frames)
@@ -259,8 +263,8 @@ def test_amounts_between_partitions_reach_the_bounds_of_64_bits(tmp_path: Path) 
 
 def test_the_tables_of_the_writer_know_every_step() -> None:
     """So random histories reach each of them."""
-    tables = (*DEBIT_WAYS.values(), *CREDIT_WAYS.values())
-    assert {way.step for ways in tables for way in ways} == set(Step)
+    tables = (*DEBIT_PROTOCOLS.values(), *CREDIT_PROTOCOLS.values())
+    assert {protocol.step for protocols in tables for protocol in protocols} == set(Step)
 
 
 def columns(projection: Projection, account_id: str) -> tuple[int, int]:

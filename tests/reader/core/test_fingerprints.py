@@ -5,13 +5,13 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from reader.core.fingerprints import NameFingerprints, fingerprints_of
+from reader.core.fingerprints import KeyFingerprints, fingerprints_of
 
 ids = st.text("ab", min_size=1, max_size=64)
 
 
-def fingerprints(key: bytes) -> NameFingerprints:
-    made = NameFingerprints()
+def fingerprints(key: bytes) -> KeyFingerprints:
+    made = KeyFingerprints()
     made.use(key)
     return made
 

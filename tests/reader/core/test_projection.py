@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from contracts.messages.changes import Change
 from contracts.messages.commands import Command, OpenAccount, Transfer
 from contracts.messages.events import TransferCompleted
-from contracts.messages.frames import DECIDED_LIST, Source
+from contracts.messages.frames import DECIDED_BATCH, Source
 from contracts.messages.results import Result
 from contracts.rejections import Rejection
-from reader.core.snapshot import freeze
+from reader.core.snapshot import dump_state
 from tests.drawing import examples
 from tests.reader.books import Fact
 from tests.reader.desk import Desk, stored_rows
@@ -41,7 +41,7 @@ def check(tmp_path: Path, *rows: tuple[Command, Outcome]) -> None:
     desk.take_all(writer.frames)
     for command, expected in rows:
         (result,) = desk.take(writer.write([("p", 1, [command])]))["p"]
-        told = (result.rejection, result.balance_minor, result.sequence, result.repeated)
+        told = (result.rejection, result.balance_minor, result.sequence, result.duplicate)
         assert told == expected, command
 
 
@@ -76,19 +76,19 @@ def test_a_conflict_leaves_the_first_outcome_as_it_is(tmp_path: Path) -> None:
 
 
 def test_a_refusal_that_is_not_remembered_leaves_the_name_free(tmp_path: Path) -> None:
-    refused = Rejection.WRONG_PARTITION
+    rejected = Rejection.WRONG_PARTITION
     check(
         tmp_path,
-        (transfer("issuer", "astray", 70, "t1"), (refused, 0, 6, False)),
+        (transfer("issuer", "astray", 70, "t1"), (rejected, 0, 6, False)),
         (transfer("issuer", "anna", 70, "t1"), (None, -70, 7, False)),
     )
 
 
 def test_an_unknown_payer_has_a_balance_of_zero(tmp_path: Path) -> None:
-    refused = Rejection.FROM_ACCOUNT_NOT_FOUND
+    rejected = Rejection.FROM_ACCOUNT_NOT_FOUND
     check(
         tmp_path,
-        (transfer("nobody", "anna", 70, "t1"), (refused, 0, 6, False)),
+        (transfer("nobody", "anna", 70, "t1"), (rejected, 0, 6, False)),
         (transfer("nobody", "anna", 70, "t1"), (None, 0, 6, True)),
     )
 
@@ -118,7 +118,7 @@ def test_an_opened_epoch_has_no_result_and_takes_a_sequence(tmp_path: Path) -> N
     assert desk.take(writer.frames[0]) == {}
     assert desk.projection.cursor.tip.sequence == 1
     assert desk.take(writer.write([("p", 1, OPENED[:1])])) == {
-        "p": [Result(1, None, 0, 2, writer.at_ms, repeated=False)]
+        "p": [Result(1, None, 0, 2, writer.at_ms, duplicate=False)]
     }
 
 
@@ -137,10 +137,10 @@ def test_a_list_that_moves_money_of_an_account_that_was_never_opened_is_a_bug(
     writer, desk = issuer_and_anna(), Desk(tmp_path)
     desk.take_all(writer.frames)
     transfers = [transfer("issuer", "anna", 1, f"t{number}") for number in range(3)]
-    decided = DECIDED_LIST.decode(writer.write_list("p1", 1, transfers))
+    decided = DECIDED_BATCH.decode(writer.write_list("p1", 1, transfers))
     told = msgspec.structs.replace(decided.outcomes, accounts=np.array([0, -1], "<i4").tobytes())
     with pytest.raises(AssertionError, match="were opened"):
-        desk.take(DECIDED_LIST.encode(msgspec.structs.replace(decided, outcomes=told)))
+        desk.take(DECIDED_BATCH.encode(msgspec.structs.replace(decided, outcomes=told)))
 
 
 @examples(60)
@@ -177,6 +177,6 @@ def test_a_decided_list_leaves_the_same_as_its_events_one_by_one(
             for frame in writer.frames:
                 desk.take(frame, changes)
             desk.store_pending()
-            state = [*freeze(desk.projection)]
+            state = [*dump_state(desk.projection)]
             left.append((state, changes, stored_rows(Path(folder))))
     assert left[0] == left[1]

@@ -16,31 +16,31 @@ from hypothesis import strategies as st
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
-    Answer,
     ChangesQuery,
     CreditStepsQuery,
-    EntriesAnswer,
     EntriesQuery,
+    EntriesResponse,
     Gap,
     Missing,
     NotFound,
     OutcomesQuery,
     Query,
     Rank,
-    TransferAnswer,
+    Response,
     TransferQuery,
+    TransferResponse,
     TransfersQuery,
     UnfinishedQuery,
 )
 from contracts.rejections import Rejection
-from history import rows, segments
-from history.checked_file import CheckedFile, Damaged
-from reader.queries.answering import Answering
-from reader.queries.look_ups import LookUps
-from runtime.waiting import Progress
+from infra.runtime.waiting import Progress
+from infra.storage import rows, segments
+from infra.storage.checked_file import CheckedFile, CorruptFileError
+from reader.queries.dispatcher import QueryDispatcher
+from reader.queries.lookups import Lookups
 from tests.drawing import examples
 from tests.reader.books import Books
-from tests.reader.changed_books import changes_answer
+from tests.reader.changed_books import changes_response
 from tests.reader.desk import Desk
 from tests.reader.histories import (
     ACCOUNT_IDS,
@@ -163,7 +163,7 @@ def test_the_past_is_that_of_the_books_after_restarts(frames: list, data: st.Dat
 
 def test_the_past_is_right_while_its_rows_move_and_merge(tmp_path: Path) -> None:
     """Events come in, files are written, merged and searched, each in a thread."""
-    writer, desk, chance = busy_writer(1_000), Desk(tmp_path), Random(1)
+    writer, desk, rng = busy_writer(1_000), Desk(tmp_path), Random(1)
     desk.take_all(writer.frames[:2])
     issuer = desk.projection.accounts.numbers["issuer"]
     tip = writer.tip.sequence
@@ -185,7 +185,7 @@ def test_the_past_is_right_while_its_rows_move_and_merge(tmp_path: Path) -> None
 
         taking = threads.submit(take_all)
         while not taking.done():
-            before = chance.randint(2, desk.projection.cursor.tip.sequence + 1)
+            before = rng.randint(2, desk.projection.cursor.tip.sequence + 1)
             wanted = [each for each in entries if each.sequence < before][:7]
             page = desk.history.page(issuer, before, 0, 7)
             assert [row.sequence for row in page.rows] == [each.sequence for each in wanted]
@@ -215,30 +215,33 @@ def _everything(writer: Writer) -> list[Query]:
         ChangesQuery([Gap(account_id, after) for account_id in ACCOUNT_IDS], 500)
         for after in range(tip)
     ]
-    lists: list[Query] = [AccountsQuery(500), TransfersQuery(500), UnfinishedQuery(500)]
+    batches: list[Query] = [AccountsQuery(500), TransfersQuery(500), UnfinishedQuery(500)]
     for at_ms in {fact.at_ms for fact in writer.facts}:
-        lists += [TransfersQuery(500, Rank(at_ms, partition, 0)) for partition in (-1, 1)]
-        lists += [EntriesQuery("anna", 500, from_ms=at_ms), EntriesQuery("anna", 500, at_ms=at_ms)]
-    return [*past, *steps, *outcomes, *pages, *changed, *lists]
+        batches += [TransfersQuery(500, Rank(at_ms, partition, 0)) for partition in (-1, 1)]
+        batches += [
+            EntriesQuery("anna", 500, from_ms=at_ms),
+            EntriesQuery("anna", 500, at_ms=at_ms),
+        ]
+    return [*past, *steps, *outcomes, *pages, *changed, *batches]
 
 
 async def _check(desk: Desk, books: Books, asked: list[Query]) -> None:
     tip, tip_ms = len(books.facts), desk.projection.cursor.tip.at_ms
     with ThreadPoolExecutor(1) as threads:
-        answering = Answering(
+        dispatcher = QueryDispatcher(
             0,
             desk.projection,
             Progress(tip),
             Progress(0),
             _no_further,
             past=desk.history,
-            look_ups=LookUps(threads),
+            lookups=Lookups(threads),
             on_damage=_no_damage,
         )
         for query in asked:
             if _claimed(query) > tip:
                 continue  # it waits: see test_answering_waits.py
-            assert await answering.answer(query) == _expected(books, query, tip, tip_ms), query
+            assert await dispatcher.respond(query) == _expected(books, query, tip, tip_ms), query
 
 
 def _claimed(query: Query) -> int:
@@ -256,11 +259,11 @@ async def _no_further() -> int:
     return 0
 
 
-def _no_damage(damage: Damaged) -> None:
+def _no_damage(damage: CorruptFileError) -> None:
     raise damage
 
 
-def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Answer:
+def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:
     match query:
         case AccountQuery() | EntriesQuery():
             return _expected_account(books, query, tip)
@@ -268,12 +271,12 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Answer:
             return books.accounts(query, tip=tip)
         case ChangesQuery():
             at_ms = books.facts[-1].at_ms
-            return changes_answer(books, query, tip=tip, tip_ms=at_ms)
+            return changes_response(books, query, tip=tip, tip_ms=at_ms)
         case _:
             return _expected_transfers(books, query, tip, tip_ms)
 
 
-def _expected_account(books: Books, query: AccountQuery | EntriesQuery, tip: int) -> Answer:
+def _expected_account(books: Books, query: AccountQuery | EntriesQuery, tip: int) -> Response:
     sequence = tip
     if query.at_ms is not None:
         if query.at_ms >= books.facts[-1].at_ms:
@@ -288,7 +291,7 @@ def _expected_account(books: Books, query: AccountQuery | EntriesQuery, tip: int
     opening = books.opening(query.account_id)
     assert opening is not None
     if opening.sequence > sequence:
-        return NotFound(0, sequence, Missing.MOMENT)
+        return NotFound(0, sequence, Missing.TIMESTAMP)
     return books.entries(
         query.account_id,
         query.limit,
@@ -303,7 +306,7 @@ def _expected_transfers(
     query: TransferQuery | TransfersQuery | OutcomesQuery | CreditStepsQuery | UnfinishedQuery,
     tip: int,
     tip_ms: int,
-) -> Answer:
+) -> Response:
     match query:
         case TransferQuery():
             if query.owner is not None and not books.shows(query.account_id, query.owner, tip):
@@ -318,7 +321,7 @@ def _expected_transfers(
                 query.account_id, query.from_account_id, query.transaction_id, tip=tip
             )
         case UnfinishedQuery():
-            return books.unfinished_answer(query.limit, tip=tip, at_ms=tip_ms)
+            return books.unfinished_response(query.limit, tip=tip, at_ms=tip_ms)
 
 
 async def test_pages_of_a_long_statement_join_without_a_gap(tmp_path: Path) -> None:
@@ -332,7 +335,7 @@ async def test_pages_of_a_long_statement_join_without_a_gap(tmp_path: Path) -> N
             while True:
                 page = await reader.ask(EntriesQuery(account_id, limit, before))
                 assert page == writer.books.entries(account_id, limit, before, tip=tip)
-                assert isinstance(page, EntriesAnswer)
+                assert isinstance(page, EntriesResponse)
                 entries += page.entries
                 if page.next_before_sequence is None:
                     break
@@ -350,7 +353,7 @@ async def test_an_account_without_entries_has_one_empty_page(
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
         page = await reader.ask(EntriesQuery("anna", 10, before))
-        assert page == EntriesAnswer(0, writer.tip.sequence, "USD", [], None)
+        assert page == EntriesResponse(0, writer.tip.sequence, "USD", [], None)
 
 
 def test_pages_and_changes_read_few_places_of_a_long_statement(
@@ -391,8 +394,8 @@ async def test_a_balance_at_every_past_sequence(tmp_path: Path) -> None:
     await journals.append(writer.frames[20:])
     async with Running(journals, tmp_path) as reader:
         for sequence in range(tip + 1):
-            answer = await reader.ask(AccountQuery("anna", at_sequence=sequence))
-            assert answer == writer.books.account("anna", sequence, tip=tip)
+            response = await reader.ask(AccountQuery("anna", at_sequence=sequence))
+            assert response == writer.books.account("anna", sequence, tip=tip)
 
 
 async def test_accounts_of_others_are_missing_like_unknown_ones(tmp_path: Path) -> None:
@@ -422,10 +425,10 @@ async def test_a_refused_transfer_is_found_by_its_name(tmp_path: Path) -> None:
     await journals.append(writer.frames)
     for _ in range(2):
         async with Running(journals, tmp_path) as reader:
-            answer = await reader.ask(TransferQuery("nobody", "t1"))
-            assert isinstance(answer, TransferAnswer)
-            assert answer.rejection is Rejection.FROM_ACCOUNT_NOT_FOUND
-            assert answer.to_account_id == "no-one"
+            response = await reader.ask(TransferQuery("nobody", "t1"))
+            assert isinstance(response, TransferResponse)
+            assert response.rejection is Rejection.FROM_ACCOUNT_NOT_FOUND
+            assert response.to_account_id == "no-one"
 
 
 async def test_a_past_that_may_still_change_is_not_answered(tmp_path: Path) -> None:
@@ -433,8 +436,8 @@ async def test_a_past_that_may_still_change_is_not_answered(tmp_path: Path) -> N
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
         for at_ms in (writer.at_ms, 2**63 - 1):
-            answer = await reader.ask(AccountQuery("anna", at_ms=at_ms))
-            assert answer == NotFound(0, writer.tip.sequence, Missing.LATER_EVENT)
+            response = await reader.ask(AccountQuery("anna", at_ms=at_ms))
+            assert response == NotFound(0, writer.tip.sequence, Missing.LATER_EVENT)
 
 
 async def test_numbers_beyond_any_column_are_answered_too(tmp_path: Path) -> None:
@@ -445,6 +448,6 @@ async def test_numbers_beyond_any_column_are_answered_too(tmp_path: Path) -> Non
         page = await reader.ask(EntriesQuery("anna", 10**9, 2**64 - 1))
         assert page == writer.books.entries("anna", 10, None, tip=writer.tip.sequence)
         moment = await reader.ask(AccountQuery("anna", at_sequence=lowest))
-        assert moment == NotFound(0, 0, Missing.MOMENT)
+        assert moment == NotFound(0, 0, Missing.TIMESTAMP)
         moment = await reader.ask(AccountQuery("anna", at_ms=lowest))
-        assert moment == NotFound(0, 0, Missing.MOMENT)
+        assert moment == NotFound(0, 0, Missing.TIMESTAMP)

@@ -7,14 +7,14 @@ import pytest
 
 from contracts.messages.queries import (
     AccountQuery,
-    ChangesAnswer,
     ChangesQuery,
+    ChangesResponse,
     EntriesQuery,
     Gap,
     Missing,
     NotFound,
-    TransferAnswer,
     TransferQuery,
+    TransferResponse,
 )
 from tests.reader.histories import (
     issuer_and_anna,
@@ -50,15 +50,15 @@ async def test_a_query_waits_for_the_sequence_that_it_demands(tmp_path: Path) ->
 async def test_a_sequence_that_does_not_come_is_answered_as_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("reader.queries.answering.QUERY_WAIT_S", 0.01)
-    monkeypatch.setattr("reader.queries.answering._CLAIM_WAIT_S", 0.01)
+    monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
+    monkeypatch.setattr("reader.queries.dispatcher._CLAIM_WAIT_S", 0.01)
     journals, writer = Journals(), issuer_and_anna()
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
-        answer = await reader.ask(AccountQuery("anna", min_sequence=2**62))
-        assert answer == NotFound(0, writer.tip.sequence, Missing.SEQUENCE)
+        response = await reader.ask(AccountQuery("anna", min_sequence=2**62))
+        assert response == NotFound(0, writer.tip.sequence, Missing.SEQUENCE)
         changes = await reader.ask(ChangesQuery([Gap("anna", 2**62)], 9))
-        assert isinstance(changes, ChangesAnswer)
+        assert isinstance(changes, ChangesResponse)
         assert changes.sequence == writer.tip.sequence
 
 
@@ -70,7 +70,11 @@ async def test_a_transfer_that_is_not_finished_is_answered_as_unfinished(
     writer.write([("p1", 1, [transfer("issuer", "far-1", 7, "t1")])])
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
-        answer = await reader.ask(TransferQuery("issuer", "t1"))
-        assert isinstance(answer, TransferAnswer)
-        assert (answer.is_finished, answer.rejection, answer.balance_minor) == (False, None, -7)
-        assert (answer.sequence, len(answer.steps)) == (writer.tip.sequence, 1)
+        response = await reader.ask(TransferQuery("issuer", "t1"))
+        assert isinstance(response, TransferResponse)
+        assert (response.is_finished, response.rejection, response.balance_minor) == (
+            False,
+            None,
+            -7,
+        )
+        assert (response.sequence, len(response.steps)) == (writer.tip.sequence, 1)

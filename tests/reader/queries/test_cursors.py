@@ -11,20 +11,20 @@ from hypothesis import strategies as st
 
 from contracts.messages.changes import Change
 from contracts.messages.queries import (
-    ChangesAnswer,
     ChangesQuery,
+    ChangesResponse,
     EntriesQuery,
     Gap,
     Missing,
     NotFound,
     Rank,
-    TransfersAnswer,
     TransfersQuery,
+    TransfersResponse,
 )
+from infra.runtime.waiting import Progress
 from reader.core.projection import COLUMNS_MIN
-from reader.queries.answering import Answering
-from reader.queries.look_ups import LookUps
-from runtime.waiting import Progress
+from reader.queries.dispatcher import QueryDispatcher
+from reader.queries.lookups import Lookups
 from tests.drawing import examples
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, transfer, written, written_frames
@@ -32,16 +32,18 @@ from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running
 
 
-async def is_replaced(answering: Answering, account_id: str, sequence: int, at_ms: int) -> bool:
-    """Return whether a cursor is refused. Statements, lists and live balances must agree."""
-    entries = await answering.answer(EntriesQuery(account_id, 1, sequence, before_ms=at_ms))
-    transfers = await answering.answer(TransfersQuery(1, Rank(at_ms, 0, sequence)))
-    live = await answering.answer(ChangesQuery([Gap(account_id, sequence, None, at_ms)], 1))
-    assert isinstance(live, ChangesAnswer)
+async def is_replaced(
+    dispatcher: QueryDispatcher, account_id: str, sequence: int, at_ms: int
+) -> bool:
+    """Return whether a cursor is rejected. Statements, lists and live balances must agree."""
+    entries = await dispatcher.respond(EntriesQuery(account_id, 1, sequence, before_ms=at_ms))
+    transfers = await dispatcher.respond(TransfersQuery(1, Rank(at_ms, 0, sequence)))
+    live = await dispatcher.respond(ChangesQuery([Gap(account_id, sequence, None, at_ms)], 1))
+    assert isinstance(live, ChangesResponse)
     assert live.accounts[0] is not None
     for page in (entries, transfers):
-        is_refused = isinstance(page, NotFound) and page.missing is Missing.HISTORY
-        assert is_refused == live.accounts[0].is_replaced
+        is_rejected = isinstance(page, NotFound) and page.missing is Missing.HISTORY
+        assert is_rejected == live.accounts[0].is_replaced
     return live.accounts[0].is_replaced
 
 
@@ -56,27 +58,29 @@ async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> Non
         return 0
 
     with ThreadPoolExecutor(1) as thread:
-        answering = Answering(
+        dispatcher = QueryDispatcher(
             0,
             desk.projection,
             Progress(writer.tip.sequence),
             Progress(0),
             end,
             past=desk.history,
-            look_ups=LookUps(thread),
+            lookups=Lookups(thread),
             on_damage=lambda _: None,
         )
         for change in changes[:: 1 + len(changes) // 20]:
             cursor = change.account_id, change.sequence
-            assert not await is_replaced(answering, *cursor, change.at_ms)
-            assert await is_replaced(answering, *cursor, change.at_ms - 1)
-        page = await answering.answer(TransfersQuery(20))
-        assert isinstance(page, TransfersAnswer)
+            assert not await is_replaced(dispatcher, *cursor, change.at_ms)
+            assert await is_replaced(dispatcher, *cursor, change.at_ms - 1)
+        page = await dispatcher.respond(TransfersQuery(20))
+        assert isinstance(page, TransfersResponse)
         for each in page.transfers:
-            assert isinstance(await answering.answer(TransfersQuery(1, each.rank)), TransfersAnswer)
+            assert isinstance(
+                await dispatcher.respond(TransfersQuery(1, each.rank)), TransfersResponse
+            )
         for sequence, fact in list(enumerate(writer.facts, 1))[-20:]:  # as in a `state` message
             query = TransfersQuery(1, Rank(fact.at_ms, 0, sequence))
-            assert isinstance(await answering.answer(query), TransfersAnswer)
+            assert isinstance(await dispatcher.respond(query), TransfersResponse)
 
 
 @examples(40)

@@ -10,27 +10,27 @@ from pathlib import Path
 import pytest
 
 from contracts.messages.queries import (
-    Answer,
-    ChangesAnswer,
     ChangesQuery,
-    CreditStepsAnswer,
+    ChangesResponse,
     CreditStepsQuery,
+    CreditStepsResponse,
     Gap,
     Missing,
     NotFound,
     Query,
+    Response,
 )
-from history.checked_file import Damaged
-from reader.queries.answering import Answering
-from reader.queries.look_ups import LookUps
-from runtime.waiting import Progress
+from infra.runtime.waiting import Progress
+from infra.storage.checked_file import CorruptFileError
+from reader.queries.dispatcher import QueryDispatcher
+from reader.queries.lookups import Lookups
 from tests.reader.desk import Desk
 
 READ = 7
 """The stream sequence up to which this reader has read."""
 
 
-def _no_damage(damage: Damaged) -> None:
+def _no_damage(damage: CorruptFileError) -> None:
     raise damage
 
 
@@ -57,19 +57,19 @@ class Scene:
         self.position = Progress(READ)
         self._desk = Desk(path)
         self._threads = ThreadPoolExecutor(1)
-        self._answering = Answering(
+        self._dispatcher = QueryDispatcher(
             0,
             self._desk.projection,
             Progress(0),
             self.position,
             self.leader.ask,
             past=self._desk.history,
-            look_ups=LookUps(self._threads),
+            lookups=Lookups(self._threads),
             on_damage=_no_damage,
         )
 
-    async def ask(self, query: Query | None = None) -> Answer:
-        return await self._answering.answer(query or ChangesQuery([Gap("nobody", None)], 1))
+    async def ask(self, query: Query | None = None) -> Response:
+        return await self._dispatcher.respond(query or ChangesQuery([Gap("nobody", None)], 1))
 
     def close(self) -> None:
         self._threads.shutdown()
@@ -77,7 +77,7 @@ class Scene:
 
 @pytest.fixture
 def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
-    monkeypatch.setattr("reader.queries.answering._JOURNAL_END_S", 60.0)
+    monkeypatch.setattr("reader.queries.dispatcher._JOURNAL_END_S", 60.0)
     scene = Scene(tmp_path)
     yield scene
     scene.close()
@@ -87,7 +87,7 @@ async def test_a_query_has_one_timeout_for_all_that_it_waits_for(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The request for the journal's end counts too."""
-    monkeypatch.setattr("reader.queries.answering.QUERY_WAIT_S", 0.01)
+    monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
     async with asyncio.timeout(60):
         assert await scene.ask() == denied(is_up_to_date=False)
 
@@ -100,16 +100,16 @@ async def test_a_payment_is_denied_only_at_the_journals_end(scene: Scene) -> Non
     await asyncio.wait([asked], timeout=0.01)
     assert not asked.done()
     scene.position.advance(READ + 1)
-    assert await asked == CreditStepsAnswer(0, 0, [])
+    assert await asked == CreditStepsResponse(0, 0, [])
 
 
 async def test_without_the_journals_end_no_payment_is_denied(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("reader.queries.answering._JOURNAL_END_S", 0.01)
+    monkeypatch.setattr("reader.queries.dispatcher._JOURNAL_END_S", 0.01)
     asked = CreditStepsQuery("b", "a", "t1", is_paid=True)
     assert await scene.ask(asked) == NotFound(0, 0, Missing.SEQUENCE)
 
 
-def denied(*, is_up_to_date: bool = True) -> ChangesAnswer:
-    return ChangesAnswer(0, 0, -1, [None], is_up_to_date)
+def denied(*, is_up_to_date: bool = True) -> ChangesResponse:
+    return ChangesResponse(0, 0, -1, [None], is_up_to_date)

@@ -12,10 +12,10 @@ import aiohttp
 import pytest
 from msgspec import structs
 
-from broker.archive import Archive
 from contracts.messages.frames import EVENT_FRAME, decode_event_frame
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from ewallet_client import AsyncWalletClient
+from infra.broker.archive import Archive
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack
@@ -58,11 +58,11 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
         assert '"amount":"0.01"' not in ended.stdout
     assert not (tmp_path / "wallet.backup").exists()
     stack.stop()
-    await check_refused(stack, broken)
+    await check_rejected(stack, broken)
 
     copies[0].unlink()
     shutil.copy(theirs, copies[1])
-    await check_refused(stack, "Partition 0: its journal is unreadable from stream sequence 1 on")
+    await check_rejected(stack, "Partition 0: its journal is unreadable from stream sequence 1 on")
 
     copies[1].write_bytes(sound)  # and nothing else has to be repaired
     async with AsyncWalletClient(stack.start().url, timeout_s=STALL_S_MAX) as client:
@@ -73,11 +73,16 @@ async def pay(client: AsyncWalletClient, payer: str, payee: str) -> None:
     for account_id in (payer, payee):
         await client.open_account(account_id, "USD", overdraft_limit="1000000.00")
     await client.transfer(payer, payee, "1.00", "USD", "t0")
-    terms = {"from_account_id": payer, "to_account_id": payee, "amount": "1.00", "currency": "USD"}
+    settings = {
+        "from_account_id": payer,
+        "to_account_id": payee,
+        "amount": "1.00",
+        "currency": "USD",
+    }
     for first in range(1, TRANSFERS, AT_ONCE):
         numbers = range(first, min(first + AT_ONCE, TRANSFERS))
-        batch = ({**terms, "transaction_id": f"t{n}", "reference": REFERENCE} for n in numbers)
-        async for outcome in client.transfer_many(batch):
+        batch = ({**settings, "transaction_id": f"t{n}", "reference": REFERENCE} for n in numbers)
+        async for outcome in client.transfer_batch(batch):
             assert outcome["status"] == "completed"
 
 
@@ -103,12 +108,12 @@ def change_an_amount(archive: Archive, copies: list[Path]) -> int:
     return frame.first_sequence
 
 
-async def check_refused(stack: Stack, reason: str) -> None:
-    """Start as on a new machine. Writer and reader must refuse partition 0, and serve the other."""
+async def check_rejected(stack: Stack, reason: str) -> None:
+    """Start as on a new machine. Writer and reader must reject partition 0, and serve the other."""
     for folder in ("history", "witness", "logs"):
         shutil.rmtree(stack.data / folder)
     async with aiohttp.ClientSession(stack.start().url, headers=PATIENT) as session:
-        while ("partition.0", "refused") not in (await missing(session) or []):
+        while ("partition.0", "rejected") not in (await missing(session) or []):
             pass
         async with session.get(f"/wallet/accounts/{ACCOUNTS[1][1]}") as response:
             assert (await response.json())["balance"] == f"{TRANSFERS}.00"

@@ -12,7 +12,7 @@ import pytest
 from ewallet_client import AsyncWalletClient
 from tests.system.bank import ACCOUNTS, STALL_S_MAX, open_accounts
 from tests.system.embedded_stack import Stack
-from tests.system.journaled import Journaled, check_sides
+from tests.system.journaled import Journaled, check_legs
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -35,7 +35,7 @@ async def test_every_transfer_ends_once_whichever_process_dies(stack: Stack) -> 
         rest = _transfers(number)
         async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
             while sent := list(islice(rest, SENT_AT_ONCE)):
-                outcomes = client.transfer_many(_table(sent) if number % 2 else sent)
+                outcomes = client.transfer_batch(_table(sent) if number % 2 else sent)
                 for transfer in sent:
                     outcome = await anext(outcomes)
                     name = transfer["transaction_id"]
@@ -47,23 +47,23 @@ async def test_every_transfer_ends_once_whichever_process_dies(stack: Stack) -> 
     await asyncio.gather(*map(pay, range(CLIENTS)))
     stack.stop()
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
-    check_sides(journaled)
+    check_legs(journaled)
     assert told == {
-        name: "completed" if outcome.is_completed else "refused"
+        name: "completed" if outcome.is_completed else "rejected"
         for name, outcome in journaled.outcomes.items()
     }
     assert len(told) == CLIENTS * TRANSFERS
 
 
 def _transfers(client: int) -> Iterator[dict[str, str]]:
-    chance = random.Random(client)
+    rng = random.Random(client)
     for number in range(TRANSFERS):
-        payer, payee = chance.sample(ACCOUNTS, 2)
+        payer, payee = rng.sample(ACCOUNTS, 2)
         yield {
             "transaction_id": f"t-{client}-{number}",
             "from_account_id": payer,
             "to_account_id": payee,
-            "amount": f"{chance.randint(1, 9)}.00",
+            "amount": f"{rng.randint(1, 9)}.00",
             "currency": "USD",
         }
 

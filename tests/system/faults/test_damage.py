@@ -1,4 +1,4 @@
-"""A stopped wallet's journal is damaged: the next start refuses its partition."""
+"""A stopped wallet's journal is damaged: the next start rejects its partition."""
 
 import shutil
 from pathlib import Path
@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from contracts.messages.events import TransferCompleted
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from tests.system.bank import PATIENT, some_transfers
 from tests.system.embedded_stack import Stack
 
@@ -37,21 +37,21 @@ async def test_a_damaged_journal_is_refused(stack: Stack) -> None:
     stack.start()
     await some_transfers(stack.url, 5)
     stack.kill_everything()
-    check_damage_is_refused(stack)
+    check_damage_is_rejected(stack)
     stack.start().stop()
-    check_damage_is_refused(stack)
+    check_damage_is_rejected(stack)
     events = stack.events()
     assert sum(isinstance(event, TransferCompleted) for event in events) == 5
 
 
-def check_damage_is_refused(stack: Stack) -> None:
+def check_damage_is_rejected(stack: Stack) -> None:
     """Damage a stopped wallet's journal, check that it does not start, and restore the journal."""
     store, copy = stack.data / "nats", stack.data / "copy"
     sound = last_block(stack, 0).read_bytes()
     shutil.copytree(store, copy)
     for damaged in damages(sound):
         last_block(stack, 0).write_bytes(damaged)
-        said = stack.refuses_to_start()
+        said = stack.rejects_to_start()
         assert "EVT_0" in said
         assert "backup" in said
         shutil.rmtree(store)
@@ -74,7 +74,7 @@ async def test_a_damaged_partition_keeps_no_other_from_starting(
     for _ in range(2):
         stack.start()
         async with aiohttp.ClientSession(stack.url, headers=PATIENT) as session:
-            while ("partition.1", "refused") not in (await missing(session) or []):
+            while ("partition.1", "rejected") not in (await missing(session) or []):
                 pass
             account = {"currency": "USD", "overdraft_limit": "1000.00"}
             async with session.put(f"/wallet/accounts/{names[1]}", json=account) as response:

@@ -10,12 +10,20 @@ from typing import Final
 import aiohttp
 import pytest
 
-from contracts.partitioning import SlotMap
-from history.party import history_folder
+from contracts.slot_map import SlotMap
+from infra.storage.partition_store import history_folder
 from tests.reader.desk import stored_rows
-from tests.system.bank import ACCOUNTS, CLIENTS, STALL_S_MAX, WAYS, Bank, open_accounts, read_model
+from tests.system.bank import (
+    ACCOUNTS,
+    CLIENTS,
+    PROTOCOLS,
+    STALL_S_MAX,
+    Bank,
+    open_accounts,
+    read_model,
+)
 from tests.system.embedded_stack import STOP_S_MAX, Stack
-from tests.system.journaled import Journaled, check_sides, check_told, check_watched
+from tests.system.journaled import Journaled, check_legs, check_told, check_watched
 from tests.system.second_reader import second_reader
 from tests.system.watcher import Watcher
 
@@ -32,9 +40,9 @@ async def test_whichever_process_dies_nothing_is_lost_doubled_or_left_untold(sta
         EWALLET_WRITERS="2",
         EWALLET_PARTITIONS=str(PARTITIONS),
         EWALLET_SNAPSHOT_EVENTS="200",
-        EWALLET_COORDINATION_CHOICES=",".join(WAYS),
+        EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS),
     ).start()
-    bank, other = Bank(stack.url, WAYS), stack.data.parent / "other"
+    bank, other = Bank(stack.url, PROTOCOLS), stack.data.parent / "other"
     watchers = [Watcher(stack.url) for _ in range(3)]
     await open_accounts(stack.url)
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
@@ -55,7 +63,7 @@ async def test_whichever_process_dies_nothing_is_lost_doubled_or_left_untold(sta
     stack.stop()
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     assert journaled.survivors, "transfers between partitions outlived the writers they began with"
-    check_sides(journaled)
+    check_legs(journaled)
     check_told(journaled, bank, shown)
     for watcher in watchers:
         assert watcher.losses, "the death of its proxy was noticed"

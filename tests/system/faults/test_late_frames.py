@@ -11,15 +11,15 @@ from typing import Any, Final
 import aiohttp
 import pytest
 
-from broker.nats.broker import NatsBroker
-from broker.port import AppendRefused
 from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferCompleted
 from contracts.messages.frames import EVENT_FRAME, CommandFrame
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.nats.permissions import Role
-from history.party import history_folder
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import AppendRejectedError
+from infra.storage.partition_store import history_folder
 from tests.connecting import connected
 from tests.system.bank import PATIENT, open_accounts
 from tests.system.embedded_stack import Stack
@@ -31,7 +31,7 @@ STREAM: Final = journal_stream(0)
 WRITERS: Final = 2
 LIMIT: Final = "1000.00"
 LATE_MINOR: Final = 490_00
-"""A program that counts two payments refuses the next one."""
+"""A program that counts two payments rejects the next one."""
 PAID: Final = 20
 WAIT_S_MAX: Final = 60.0
 """Only to end a test that hangs."""
@@ -65,7 +65,7 @@ async def append_at_the_end(broker: NatsBroker, frame: bytes) -> int:
     async with asyncio.timeout(WAIT_S_MAX):
         while True:
             last = await broker.last_sequence(STREAM)
-            with suppress(AppendRefused):
+            with suppress(AppendRejectedError):
                 subject = journal_subject(0)
                 return await (await broker.append(subject, frame, expected_last_sequence=last))
 
@@ -128,7 +128,7 @@ class Client:
                 await asyncio.sleep(0.05)
 
     async def until_shared(self) -> None:
-        """Return when each writer leads one party. Otherwise a party may move and open an epoch."""
+        """Return when each writer leads one partition. Otherwise a partition may move and open an epoch."""
         async with asyncio.timeout(WAIT_S_MAX):
             while True:
                 status = await self._get("/wallet/status")

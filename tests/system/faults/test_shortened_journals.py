@@ -54,7 +54,7 @@ async def test_a_wallet_lives_on_with_a_short_journal_and_an_archive(
     ewallet("backup", file, "--data-dir", stack.data, **archive)
     stack.stop()
     away.rename(first)
-    said = stack.configure(EWALLET_ARCHIVE="").refuses_to_start()
+    said = stack.configure(EWALLET_ARCHIVE="").rejects_to_start()
     assert re.search("Let EWALLET_ARCHIVE name|made with EWALLET_ARCHIVE, set it", said), said
 
     ewallet("restore", file, "--data-dir", tmp_path / "restored", **archive)
@@ -70,7 +70,7 @@ async def _pay(client: AsyncWalletClient) -> None:
     async def pay(first: int) -> None:
         for begin in range(first, TRANSFERS, CLIENTS * AT_ONCE):
             numbers = range(begin, begin + AT_ONCE)
-            async for outcome in client.transfer_many(map(_transfer, numbers)):
+            async for outcome in client.transfer_batch(map(_transfer, numbers)):
                 assert outcome["status"] == "completed"
 
     await asyncio.gather(*(pay(number * AT_ONCE) for number in range(CLIENTS)))

@@ -5,52 +5,54 @@ import pytest
 from contracts.coordination import Coordination, Step
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChangeRejected, TransferRejected
-from contracts.protocols import WAYS
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.writer.world import World, changed, opened, outcomes, transfer
 
-ALL_WAYS = pytest.mark.parametrize("way", WAYS)
+ALL_PROTOCOLS = pytest.mark.parametrize("protocol", PROTOCOLS)
 OPEN, FROZEN, CLOSED = AccountStatus
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 def test_a_frozen_account_receives_from_another_partition_but_does_not_pay(
-    way: Coordination,
+    protocol: Coordination,
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(changed(world, ids["alice"], FROZEN))
-    (refused,) = world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
-    assert isinstance(refused, TransferRejected)
-    assert refused.reason is Rejection.FROM_ACCOUNT_NOT_OPEN
-    world.command(transfer(ids["bob"], ids["alice"], 20, way=way))
+    (rejected,) = world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
+    assert isinstance(rejected, TransferRejected)
+    assert rejected.reason is Rejection.FROM_ACCOUNT_NOT_OPEN
+    world.command(transfer(ids["bob"], ids["alice"], 20, protocol=protocol))
     world.settle()
     assert world.columns(ids["alice"]) == (20, 0, 0)
     world.check_settled()
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 def test_a_transfer_to_a_closed_account_is_refused_and_the_payer_keeps_its_money(
-    way: Coordination,
+    protocol: Coordination,
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(changed(world, ids["bob"], CLOSED))
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.settle()
     assert outcomes(world, ids["alice"]) == [Rejection.TO_ACCOUNT_CLOSED]
     assert world.columns(ids["alice"]) == world.columns(ids["bob"]) == (0, 0, 0)
     world.check_settled()
 
 
-@ALL_WAYS
-def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(way: Coordination) -> None:
-    """Only first steps are refused. Otherwise money that has left its payer could get lost."""
+@ALL_PROTOCOLS
+def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(
+    protocol: Coordination,
+) -> None:
+    """Only first steps are rejected. Otherwise money that has left its payer could get lost."""
     reasons = set()
     for after in range(12):
         world = World(2)
         ids = opened(world, alice=0, bob=1)
-        world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+        world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
         for _ in range(after):
             if world.bag:
                 world.deliver()
@@ -61,18 +63,18 @@ def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(way: Coor
         assert world.columns(ids["bob"])[0] == (30 if reason is None else 0)
         world.check_settled()
         reasons.add(reason)
-    takes_at_once = way is Coordination.CHOREOGRAPHY
+    takes_at_once = protocol is Coordination.CHOREOGRAPHY
     assert reasons == ({None} if takes_at_once else {None, Rejection.FROM_ACCOUNT_NOT_OPEN})
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 @pytest.mark.parametrize("salary", [0, 30])
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
 @pytest.mark.parametrize(("status", "limit"), [(CLOSED, 100), (OPEN, 0)])
 def test_no_step_breaks_the_new_terms_whenever_an_account_is_changed(
-    way: Coordination, salary: int, payee: str, status: AccountStatus, limit: int
+    protocol: Coordination, salary: int, payee: str, status: AccountStatus, limit: int
 ) -> None:
-    """A refund, a hold or a reserved amount could come after a closing. That one is refused."""
+    """A refund, a hold or a reserved amount could come after a closing. That one is rejected."""
     for after in range(12):
         for name in ("alice", "bob"):
             world = World(2)
@@ -80,7 +82,7 @@ def test_no_step_breaks_the_new_terms_whenever_an_account_is_changed(
             if salary:
                 world.command(transfer(ids["carol"], ids["alice"], salary, "salary"))
             payee_id = ids.get(payee) or world.account(payee, 1)
-            world.command(transfer(ids["alice"], payee_id, 30, way=way))
+            world.command(transfer(ids["alice"], payee_id, 30, protocol=protocol))
             for _ in range(after):
                 if world.bag:
                     world.deliver()
@@ -96,7 +98,7 @@ def test_an_account_is_not_closed_while_a_refund_a_hold_or_a_payment_may_come() 
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0, dave=0)
     world.command(transfer(ids["carol"], ids["alice"], 30, "salary"))
-    world.command(transfer(ids["dave"], ids["bob"], 20, way=Coordination.TCC))
+    world.command(transfer(ids["dave"], ids["bob"], 20, protocol=Coordination.TCC))
     world.deliver()  # to the coordinator
     world.deliver(Step.TRY_DEBIT)
     world.deliver(Step.TRY_CREDIT)
@@ -115,8 +117,8 @@ def test_a_change_waits_while_its_account_is_locked() -> None:
     """The vote of a locked account depends on its terms."""
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 60, way=Coordination.TWO_PHASE_COMMIT))
-    while not world.partitions()[0].sides.locked:
+    world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
+    while not world.partitions()[0].legs.locked:
         world.deliver()
     assert world.command(changed(world, ids["alice"], OPEN, limit=0)) == []
     events = world.deliver_all()

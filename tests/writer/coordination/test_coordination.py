@@ -12,44 +12,46 @@ from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
-from contracts.parties import COORDINATOR
-from contracts.protocols import WAYS
+from contracts.partitions import COORDINATOR
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.drawing import examples
 from tests.writer.world import World, opened, outcomes, shake, transfer
 
-ALL_WAYS = pytest.mark.parametrize("way", WAYS)
+ALL_PROTOCOLS = pytest.mark.parametrize("protocol", PROTOCOLS)
 
 
-@ALL_WAYS
-def test_a_transfer_reaches_another_partition(way: Coordination) -> None:
+@ALL_PROTOCOLS
+def test_a_transfer_reaches_another_partition(protocol: Coordination) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.settle()
     assert (world.columns(ids["alice"]), world.columns(ids["bob"])) == ((-30, 0, 0), (30, 0, 0))
     assert outcomes(world, ids["alice"]) == [None]
     world.check_settled()
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
-def test_the_journals_of_both_sides_name_the_reference(way: Coordination, payee: str) -> None:
+def test_the_journals_of_both_sides_name_the_reference(protocol: Coordination, payee: str) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
-    world.command(transfer(ids["alice"], ids[payee], 30, way=way, reference="rent for May"))
+    world.command(
+        transfer(ids["alice"], ids[payee], 30, protocol=protocol, reference="rent for May")
+    )
     world.settle()
     for partition in (0, 1):
         named = [getattr(event, "reference", None) for event in world.events(partition)]
         assert {each for each in named if each} == {"rent for May"}
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 @pytest.mark.parametrize(
     ("amount", "payee", "reason"),
     [
@@ -60,7 +62,7 @@ def test_the_journals_of_both_sides_name_the_reference(way: Coordination, payee:
     ],
 )
 def test_a_refused_transfer_moves_nothing(
-    way: Coordination, amount: int, payee: str, reason: Rejection
+    protocol: Coordination, amount: int, payee: str, reason: Rejection
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
@@ -68,7 +70,7 @@ def test_a_refused_transfer_moves_nothing(
     world.command(OpenAccount(ids["euro"], "EUR", 0))
     world.command(OpenAccount(ids["full"], "USD", 0), OpenAccount(ids["rich"], "USD", 2**63 - 1))
     world.command(transfer(ids["rich"], ids["full"], AMOUNT_MINOR_MAX))
-    command = transfer(ids["alice"], ids[payee], amount, way=way)
+    command = transfer(ids["alice"], ids[payee], amount, protocol=protocol)
     (first,) = world.command(command)
     world.settle()
     if isinstance(first, TransferRejected):
@@ -77,99 +79,101 @@ def test_a_refused_transfer_moves_nothing(
         assert outcomes(world, ids["alice"]) == [reason]
     assert world.columns(ids["alice"]) == (0, 0, 0)
     (again,) = world.command(command)
-    assert isinstance(again, TransferRepeated)
+    assert isinstance(again, TransferDeduplicated)
     world.check_settled()
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 def test_a_payee_is_not_asked_about_an_amount_that_the_payer_does_not_have(
-    way: Coordination,
+    protocol: Coordination,
 ) -> None:
     """Its answer would tell a stranger how much room is left above its balance."""
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    (event,) = world.command(transfer(ids["alice"], ids["bob"], 101, way=way))
+    (event,) = world.command(transfer(ids["alice"], ids["bob"], 101, protocol=protocol))
     assert isinstance(event, TransferRejected)
     assert event.reason is Rejection.INSUFFICIENT_FUNDS
     assert world.bag == []
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 def test_an_early_repeat_waits_for_the_outcome_and_a_later_one_gets_it(
-    way: Coordination,
+    protocol: Coordination,
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    command = transfer(ids["alice"], ids["bob"], 30, way=way)
-    other_way = transfer(ids["alice"], ids["bob"], 30)
-    conflict = transfer(ids["alice"], ids["bob"], 31, way=way)
+    command = transfer(ids["alice"], ids["bob"], 30, protocol=protocol)
+    other_protocol = transfer(ids["alice"], ids["bob"], 30)
+    conflict = transfer(ids["alice"], ids["bob"], 31, protocol=protocol)
     assert isinstance(world.command(command)[0], TransferStarted)
-    assert isinstance(world.command(other_way)[0], TransferAwaited)
-    (refused,) = world.command(conflict)
-    assert isinstance(refused, TransferRejected)
-    assert refused.reason is Rejection.IDEMPOTENCY_CONFLICT
+    assert isinstance(world.command(other_protocol)[0], TransferAwaited)
+    (rejected,) = world.command(conflict)
+    assert isinstance(rejected, TransferRejected)
+    assert rejected.reason is Rejection.IDEMPOTENCY_CONFLICT
     world.settle()
-    (repeated,) = world.command(command)
-    assert isinstance(repeated, TransferRepeated)
-    finished = world.events(0)[repeated.first_sequence - 1]
+    (duplicate,) = world.command(command)
+    assert isinstance(duplicate, TransferDeduplicated)
+    finished = world.events(0)[duplicate.first_sequence - 1]
     assert isinstance(finished, TransferFinished)
-    (refused,) = world.command(conflict)
-    assert isinstance(refused, TransferRejected)
+    (rejected,) = world.command(conflict)
+    assert isinstance(rejected, TransferRejected)
     assert world.columns(ids["alice"])[0] == -30
 
 
-@ALL_WAYS
-def test_every_step_may_come_twice(way: Coordination) -> None:
+@ALL_PROTOCOLS
+def test_every_step_may_come_twice(protocol: Coordination) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     while world.bag:
         sent = world.bag.pop(0)
-        world.step(sent.party, sent.message)
-        assert world.step(sent.party, sent.message) == []
+        world.step(sent.partition, sent.message)
+        assert world.step(sent.partition, sent.message) == []
     world.settle()
     assert world.columns(ids["bob"]) == (30, 0, 0)
     assert outcomes(world, ids["alice"]) == [None]
     world.check_settled()
 
 
-@ALL_WAYS
+@ALL_PROTOCOLS
 @pytest.mark.parametrize("amount", [30, 101])
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
-def test_any_party_may_die_after_any_message(way: Coordination, amount: int, payee: str) -> None:
-    """Each run crashes one party after one more message than the run before."""
+def test_any_party_may_die_after_any_message(
+    protocol: Coordination, amount: int, payee: str
+) -> None:
+    """Each run crashes one partition after one more message than the run before."""
     for crash_at in range(20):
-        for party in (0, 1, COORDINATOR):
+        for partition in (0, 1, COORDINATOR):
             world = World(2)
             ids = opened(world, alice=0, bob=1) | {"nobody": "nobody"}
             if world.slots.partition_of(ids["nobody"]) != 1:
                 ids["nobody"] = world.account("nobody", 1)
-            world.command(transfer(ids["alice"], ids[payee], amount, way=way))
+            world.command(transfer(ids["alice"], ids[payee], amount, protocol=protocol))
             for _ in range(crash_at):
                 if world.bag:
                     world.deliver()
             world.lose_all()
-            world.restart(party)
+            world.restart(partition)
             world.settle()
             done = amount == 30 and payee == "bob"
             assert world.columns(ids["alice"]) == (-30 if done else 0, 0, 0)
             world.check_settled()
 
 
-@ALL_WAYS
-@pytest.mark.parametrize("party", [0, 1, COORDINATOR])
+@ALL_PROTOCOLS
+@pytest.mark.parametrize("partition", [0, 1, COORDINATOR])
 def test_a_party_that_comes_back_asks_at_once_for_what_it_waits_for(
-    way: Coordination, party: int
+    protocol: Coordination, partition: int
 ) -> None:
-    """No time passes here, so no party sends a reminder."""
+    """No time passes here, so no partition sends a reminder."""
     for dies_at in range(12):
         world = World(2)
         ids = opened(world, alice=0, bob=1)
-        world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+        world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
         for _ in range(dies_at):
             if world.bag:
                 world.deliver()
-        world.bag = [each for each in world.bag if each.party != party]
+        world.bag = [each for each in world.bag if each.partition != partition]
         for each in (0, 1, COORDINATOR):
             world.restart(each)
         world.deliver_all()
@@ -177,19 +181,19 @@ def test_a_party_that_comes_back_asks_at_once_for_what_it_waits_for(
 
 
 @examples(240)
-@given(st.sampled_from(list(WAYS)), st.integers(0, 2**32))
-def test_whatever_is_lost_doubled_delayed_or_dies(way: Coordination, seed: int) -> None:
-    chance = Random(seed)
+@given(st.sampled_from(list(PROTOCOLS)), st.integers(0, 2**32))
+def test_whatever_is_lost_doubled_delayed_or_dies(protocol: Coordination, seed: int) -> None:
+    rng = Random(seed)
     world = World(3)
     ids = opened(world, a=0, b=1, c=2, d=0)
     sent: list[Transfer] = []
     for number in range(12):
-        payer, payee = chance.sample(list(ids.values()), 2)
-        chosen = way if chance.random() < 0.8 else chance.choice(list(WAYS))
-        sent.append(transfer(payer, payee, chance.choice([1, 40, 90]), f"t{number}", chosen))
+        payer, payee = rng.sample(list(ids.values()), 2)
+        chosen = protocol if rng.random() < 0.8 else rng.choice(list(PROTOCOLS))
+        sent.append(transfer(payer, payee, rng.choice([1, 40, 90]), f"t{number}", chosen))
         world.command(sent[-1])
-        shake(world, chance, 8)
-        world.command(chance.choice(sent))
+        shake(world, rng, 8)
+        world.command(rng.choice(sent))
     world.settle()
     for command in sent:  # proxies repeat commands that waited for a lock when a writer died
         world.command(command)
@@ -203,8 +207,8 @@ def check_books(world: World, sent: list[Transfer]) -> None:
     books: dict[str, int] = {}
     by_name = {(each.from_account_id, each.transaction_id): each for each in sent}
     decided = set()
-    for party in range(world.partition_count):
-        for event in world.events(party):
+    for partition in range(world.partition_count):
+        for event in world.events(partition):
             if isinstance(event, TransferCompleted | TransferFinished | TransferRejected):
                 name = (event.from_account_id, event.transaction_id)
                 assert name not in decided

@@ -7,8 +7,8 @@ from contracts.limits import (
     AMOUNT_MINOR_MAX,
     DUE_EVENTS_MAX,
     HOLD_MS,
-    PARTY_ANSWER_TICKS_MAX,
     RESEND_TICKS,
+    STEP_RESPONSE_TICKS_MAX,
     WAIT_MS_DEFAULT,
     WAITING_COMMANDS_MAX,
 )
@@ -16,25 +16,25 @@ from contracts.messages.commands import OpenAccount
 from contracts.messages.events import (
     CoordinationTimedOut,
     Event,
-    StepRefused,
+    StepRejected,
     StepTaken,
     TransferCompleted,
+    TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferRepeated,
     TransferStarted,
 )
 from contracts.messages.frames import EVENT_FRAME
-from contracts.messages.steps import StepAnswered, TakeStep, Tick
-from contracts.parties import COORDINATOR
-from contracts.protocols import WAYS
+from contracts.messages.steps import StepResponse, TakeStep, Tick
+from contracts.partitions import COORDINATOR
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.writer.world import COORDINATED, World, opened, outcomes, transfer
-from writer.core.sides import content_of
+from writer.core.legs import content_of
 
 
 @pytest.mark.parametrize(
-    ("way", "asks", "gives_up"),
+    ("protocol", "asks", "gives_up"),
     [
         (Coordination.TCC, Step.TRY_CREDIT, Step.CANCEL_CREDIT),
         (Coordination.TCC, Step.TRY_DEBIT, Step.CANCEL_DEBIT),
@@ -43,17 +43,17 @@ from writer.core.sides import content_of
     ],
 )
 def test_a_try_that_its_cancel_overtook_has_no_effect(
-    way: Coordination, asks: Step, gives_up: Step
+    protocol: Coordination, asks: Step, gives_up: Step
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.deliver()  # to the coordinator
     suspended: TakeStep | None = None
     for _ in range(4):
         for each in list(world.bag):
             if isinstance(each.message, TakeStep) and each.message.step is asks:
-                suspended, party = each.message, each.party
+                suspended, partition = each.message, each.partition
                 world.bag.remove(each)
         if world.bag:
             world.deliver()
@@ -62,23 +62,23 @@ def test_a_try_that_its_cancel_overtook_has_no_effect(
     world.bag = [each for each in world.bag if getattr(each.message, "step", None) is not asks]
     world.deliver(gives_up)
     world.bag.clear()
-    assert world.step(party, suspended) == []
-    (answer,) = (each.message for each in world.bag)
-    assert isinstance(answer, StepAnswered)
-    assert answer.reason is not None
+    assert world.step(partition, suspended) == []
+    (response,) = (each.message for each in world.bag)
+    assert isinstance(response, StepResponse)
+    assert response.reason is not None
     world.settle()
     assert outcomes(world, ids["alice"]) == [Rejection.COORDINATION_TIMED_OUT]
     world.check_settled()
 
 
-@pytest.mark.parametrize("way", [Coordination.TCC, Coordination.TWO_PHASE_COMMIT])
-def test_a_transfer_is_given_up_if_a_party_never_answers(way: Coordination) -> None:
+@pytest.mark.parametrize("protocol", [Coordination.TCC, Coordination.TWO_PHASE_COMMIT])
+def test_a_transfer_is_given_up_if_a_party_never_answers(protocol: Coordination) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
     world.deliver()  # to the coordinator
     events: list[Event] = []
-    for _ in range(PARTY_ANSWER_TICKS_MAX + 1):
+    for _ in range(STEP_RESPONSE_TICKS_MAX + 1):
         world.lose_all()
         assert list(world.machines[COORDINATOR].rules.unanswered())
         events += world.tick(COORDINATOR)
@@ -88,7 +88,7 @@ def test_a_transfer_is_given_up_if_a_party_never_answers(way: Coordination) -> N
 def test_a_hold_is_not_available_and_expires_on_its_own() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=Coordination.TCC))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
     world.deliver()
     world.deliver(Step.TRY_DEBIT)
     assert world.columns(ids["alice"]) == (0, 30, 0)
@@ -114,7 +114,7 @@ def test_a_capture_that_comes_after_the_hold_expired_is_refused_and_the_payee_ge
 ):
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=Coordination.TCC))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
     while not any(
         isinstance(each.message, TakeStep) and each.message.step is Step.CONFIRM_DEBIT
         for each in world.bag
@@ -130,7 +130,7 @@ def test_a_capture_that_comes_after_the_hold_expired_is_refused_and_the_payee_ge
 def test_commands_on_a_locked_account_wait_in_order() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
-    world.command(transfer(ids["alice"], ids["bob"], 60, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
         pass
     first = transfer(ids["alice"], ids["carol"], 30, "t2")
@@ -157,7 +157,7 @@ def test_a_command_that_its_proxy_gave_up_does_not_wait_for_a_lock_for_ever(ahea
     world = World(2, now_ms=1_000 + ahead_ms)
     ids = opened(world, alice=0, bob=1, carol=0)
     world.now_ms -= ahead_ms
-    world.command(transfer(ids["alice"], ids["bob"], 60, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
         pass
     given_up, sent_again = (transfer(ids["alice"], ids["carol"], 1, name) for name in ("t2", "t3"))
@@ -198,10 +198,10 @@ def test_a_command_that_its_proxy_gave_up_is_dropped_also_after_a_second_lock() 
 def test_opposite_transfers_by_2pc_do_not_wait_for_each_other() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    way = Coordination.TWO_PHASE_COMMIT
+    protocol = Coordination.TWO_PHASE_COMMIT
     for number in range(5):
-        world.command(transfer(ids["alice"], ids["bob"], 10, f"there{number}", way))
-        world.command(transfer(ids["bob"], ids["alice"], 1, f"back{number}", way))
+        world.command(transfer(ids["alice"], ids["bob"], 10, f"there{number}", protocol))
+        world.command(transfer(ids["bob"], ids["alice"], 1, f"back{number}", protocol))
     world.deliver_all()  # no time passes
     assert world.is_settled()
     assert world.columns(ids["alice"]) == (-45, 0, 0)
@@ -210,7 +210,7 @@ def test_opposite_transfers_by_2pc_do_not_wait_for_each_other() -> None:
 def test_waiting_commands_are_bounded() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
-    world.command(transfer(ids["alice"], ids["bob"], 60, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
         pass
     for number in range(WAITING_COMMANDS_MAX + 10):
@@ -229,7 +229,7 @@ def test_a_refund_always_fits() -> None:
     world.command(transfer(bank, top, AMOUNT_MINOR_MAX, "all"))
     world.command(transfer(top, bank, 10, "ten"))
     world.command(transfer(bank, top, 10, "ten"))
-    world.command(transfer(top, world.account("nobody", 1), 10, "refused"))
+    world.command(transfer(top, world.account("nobody", 1), 10, "rejected"))
     (event,) = world.command(transfer(bank, top, 1, "more"))
     assert isinstance(event, TransferRejected)
     world.settle()
@@ -237,8 +237,8 @@ def test_a_refund_always_fits() -> None:
     assert world.columns(top) == (AMOUNT_MINOR_MAX, 0, 0)
 
 
-@pytest.mark.parametrize("way", [Coordination.TCC, Coordination.CHOREOGRAPHY])
-def test_what_is_set_aside_stays_in_64_bits(way: Coordination) -> None:
+@pytest.mark.parametrize("protocol", [Coordination.TCC, Coordination.CHOREOGRAPHY])
+def test_what_is_set_aside_stays_in_64_bits(protocol: Coordination) -> None:
     """Funds may be almost 2^64: a balance of 2^63 - 1 with an overdraft of as much."""
     world = World(2)
     top, bank = world.account("top", 0), world.account("bank", 0)
@@ -247,14 +247,14 @@ def test_what_is_set_aside_stays_in_64_bits(way: Coordination) -> None:
     payees = [world.account(name, 1) for name in ("x", "y")]
     world.command(*(OpenAccount(each, "USD", 0) for each in payees))
     for payee in payees:
-        world.command(transfer(top, payee, AMOUNT_MINOR_MAX, f"to-{payee}", way))
+        world.command(transfer(top, payee, AMOUNT_MINOR_MAX, f"to-{payee}", protocol))
     world.deliver_all()
-    refused = [
+    rejected = [
         event.reason
         for event in world.events(0)
         if isinstance(event, TransferFinished | TransferRejected) and event.reason is not None
     ]
-    assert refused == [Rejection.BALANCE_LIMIT_EXCEEDED]
+    assert rejected == [Rejection.BALANCE_LIMIT_EXCEEDED]
     world.settle()
     assert world.columns(top) == (0, 0, 0)
 
@@ -265,43 +265,45 @@ def test_a_refused_credit_stays_refused_when_the_account_is_opened_later() -> No
     late = world.account("late", 1)
     world.command(transfer(ids["alice"], late, 10))
     (credit,) = world.bag
-    assert isinstance(world.deliver()[0], StepRefused)
+    assert isinstance(world.deliver()[0], StepRejected)
     world.command(OpenAccount(late, "USD", 0))
-    assert world.step(credit.party, credit.message) == []
+    assert world.step(credit.partition, credit.message) == []
     world.settle()
     assert world.columns(late) == world.columns(ids["alice"]) == (0, 0, 0)
 
 
 def test_the_coordinator_dies_in_each_stage_of_each_way_and_goes_on() -> None:
     reached = set()
-    for way in COORDINATED:
+    for protocol in COORDINATED:
         for payee in ("bob", "nobody"):
             for dies_at in range(12):
                 world = World(2)
                 ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
-                world.command(transfer(ids["alice"], ids[payee], 10, way=way))
-                world.command(transfer(ids["alice"], ids[payee], 10, "t2", way))
+                world.command(transfer(ids["alice"], ids[payee], 10, protocol=protocol))
+                world.command(transfer(ids["alice"], ids[payee], 10, "t2", protocol))
                 for _ in range(dies_at):
                     if world.bag:
                         world.deliver()
                 running = [each.phase for each in world.coordinator().running.values()]
-                reached |= {(way, phase.stage) for phase in running}
+                reached |= {(protocol, phase.stage) for phase in running}
                 world.restart(COORDINATOR)
                 world.lose_all()
                 assert [each.phase for each in world.coordinator().running.values()] == running
                 world.settle()
                 world.check_settled()
-    missing = {(way, stage) for way in COORDINATED for stage in WAYS[way].stages} - reached
+    missing = {
+        (protocol, stage) for protocol in COORDINATED for stage in PROTOCOLS[protocol].stages
+    } - reached
     # Reached only by other orders of messages: the simulation counts them.
     assert len(missing) <= 4, missing
 
 
 def test_a_coordinator_that_was_down_asks_before_it_gives_a_transfer_up() -> None:
     """A failover must look like latency: the coordinator's own absence doesn't count."""
-    for way in (Coordination.TCC, Coordination.TWO_PHASE_COMMIT):
+    for protocol in (Coordination.TCC, Coordination.TWO_PHASE_COMMIT):
         world = World(2)
         ids = opened(world, alice=0, bob=1)
-        world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
+        world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
         begin = world.bag.pop()
         world.now_ms += 60_000
         stale = [Tick(world.machines[COORDINATOR].tip.epoch) for _ in range(240)]
@@ -315,7 +317,7 @@ def test_a_command_that_waits_for_a_lock_is_forgotten_with_the_epoch() -> None:
     """Its sender sends it again to the next leader."""
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
-    world.command(transfer(ids["alice"], ids["bob"], 60, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
     while not any(isinstance(event, StepTaken) for event in world.deliver()):
         pass
     late = transfer(ids["alice"], ids["carol"], 30, "t2")
@@ -347,14 +349,14 @@ def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
     assert [len(frame.sources) for frame in frames] == [2, 2]
 
 
-@pytest.mark.parametrize("way", [Coordination.CHOREOGRAPHY, Coordination.TCC])
+@pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, Coordination.TCC])
 def test_unfinished_transfers_are_bounded(
-    way: Coordination, monkeypatch: pytest.MonkeyPatch
+    protocol: Coordination, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("writer.core.partition.LANE_TRANSFERS_MAX", 10)
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
-    sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", way) for number in range(12)]
+    sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", protocol) for number in range(12)]
     started = [event for each in sent for event in world.command(each)]
     assert len(started) == 10
     assert len(world.command(sent[0])) == 1, "a repeat is noted"
@@ -374,13 +376,13 @@ def test_a_repeat_is_answered_while_its_account_is_locked() -> None:
     world.command(far)
     credit = world.bag[0]
     world.settle()
-    world.command(transfer(ids["alice"], ids["bob"], 60, way=Coordination.TWO_PHASE_COMMIT))
-    while not world.partitions()[0].sides.locked:
+    world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
+    while not world.partitions()[0].legs.locked:
         world.deliver()
     (again,) = world.command(near)
-    assert isinstance(again, TransferRepeated)
+    assert isinstance(again, TransferDeduplicated)
     before = len(world.bag)
-    assert world.step(credit.party, credit.message) == []
+    assert world.step(credit.partition, credit.message) == []
     assert len(world.bag) == before + 1, "the credit is answered again"
     world.settle()
 
@@ -405,7 +407,7 @@ def test_2pc_aborts_if_either_vote_is_missing_in_either_lock_order(
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids[payer], ids[payee], 30, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids[payer], ids[payee], 30, protocol=Coordination.TWO_PHASE_COMMIT))
     while getattr(world.bag[0].message, "step", None) is not silent:
         world.deliver()
     world.give_up()
@@ -415,11 +417,11 @@ def test_2pc_aborts_if_either_vote_is_missing_in_either_lock_order(
     world.check_settled()
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_a_rejected_transfer_is_undone_without_waiting_for_a_resend(way: Coordination) -> None:
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_a_rejected_transfer_is_undone_without_waiting_for_a_resend(protocol: Coordination) -> None:
     world = World(2)
     ids = opened(world, alice=0)
-    world.command(transfer(ids["alice"], world.account("nobody", 1), 30, way=way))
+    world.command(transfer(ids["alice"], world.account("nobody", 1), 30, protocol=protocol))
     world.deliver_all()
     assert world.is_settled()
     world.check_settled()
@@ -437,15 +439,15 @@ def test_a_lost_step_is_resent_at_the_first_resend_interval() -> None:
     assert outcomes(world, ids["alice"]) == [None]
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("protocol", PROTOCOLS)
 @pytest.mark.parametrize("reason", [None, Rejection.TO_ACCOUNT_CLOSED])
 def test_a_response_to_a_step_that_the_payer_did_not_request_is_ignored(
-    way: Coordination, reason: Rejection | None
+    protocol: Coordination, reason: Rejection | None
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=way))
-    assert world.step(0, StepAnswered(Step.TRY_CREDIT, ids["alice"], "t1", reason)) == []
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
+    assert world.step(0, StepResponse(Step.TRY_CREDIT, ids["alice"], "t1", reason)) == []
     world.settle()
     assert outcomes(world, ids["alice"]) == [None]
 
@@ -453,10 +455,10 @@ def test_a_response_to_a_step_that_the_payer_did_not_request_is_ignored(
 def test_a_commit_cannot_be_rejected() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    world.command(transfer(ids["alice"], ids["bob"], 30, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TWO_PHASE_COMMIT))
     while getattr(world.bag[0].message, "step", None) is not Step.COMMIT_CREDIT:
         world.deliver()
-    rejection = StepAnswered(Step.COMMIT_CREDIT, ids["alice"], "t1", Rejection.CANCELLED)
+    rejection = StepResponse(Step.COMMIT_CREDIT, ids["alice"], "t1", Rejection.CANCELLED)
     assert world.step(COORDINATOR, rejection) == []
     world.settle()
     assert outcomes(world, ids["alice"]) == [None]

@@ -1,6 +1,6 @@
 """Changes of an account's owner, overdraft limit and status, as tables."""
 
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from tests.writer.stories import check
 from writer.core.partition import Partition
 

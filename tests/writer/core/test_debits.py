@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from contracts.chain import Chained
 from contracts.messages.commands import Caller, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.frames import EVENT_FRAME, CommandFrame
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from tests.writer.stories import check
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine, QueuedFrame

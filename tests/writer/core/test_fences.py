@@ -10,8 +10,8 @@ from contracts.messages.commands import AccountStatus, Caller, Command, OpenAcco
 from contracts.messages.events import (
     AccountChangeRejected,
     TransferCompleted,
+    TransferDeduplicated,
     TransferForbidden,
-    TransferRepeated,
 )
 from contracts.messages.frames import CommandFrame
 from contracts.messages.steps import TakeStep
@@ -40,7 +40,7 @@ def recover(world: World, how: str) -> None:
         before, world.machines[0] = world.machines[0], Machine(0, world.slots)
         outcomes = before.rules.outcomes
         world.stored[0] |= outcomes.recent
-        snapshot.thaw(world.machines[0], snapshot.freeze(before, 1))
+        snapshot.load_state(world.machines[0], snapshot.dump_state(before, 1))
 
 
 def is_decided(world: World, command: Command, number: int, sender_id: str = "proxy") -> bool:
@@ -59,7 +59,7 @@ def test_a_forbidden_transfer_that_arrives_again_or_late_moves_nothing(
     machine, batch = world.machines[0], queued([PAYMENT], rejected)
     assert not is_decided(world, PAYMENT, rejected)
     assert not is_decided(world, PAYMENT, rejected - 1)
-    assert machine.decide_list(batch, machine.batch(batch, world.now_ms), {}) is None
+    assert machine.decide_batch(batch, machine.batch(batch, world.now_ms), {}) is None
     assert world.columns("a") == (0, 0, 0)
     assert [type(each) for each in world.command(PAYMENT)] == [TransferCompleted], "a new request"
 
@@ -116,4 +116,4 @@ def test_a_transfer_that_finishes_under_a_new_owner_is_replayed_to_the_old_one(
     world.command(changed(world, payer, OPEN, owner=BEN.name))
     world.settle()
     recover(world, recovery)
-    assert [type(each) for each in world.command(near, far)] == [TransferRepeated] * 2
+    assert [type(each) for each in world.command(near, far)] == [TransferDeduplicated] * 2

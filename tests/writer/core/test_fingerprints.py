@@ -6,9 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
+from contracts.messages.batches import columns_of
 from contracts.messages.commands import Transfer
-from contracts.messages.lists import columns_of
-from tests.transfer_lists import list_of
+from tests.transfer_lists import batch_frame_of
 from writer.core.fingerprints import CONTENT_BYTES, Fingerprints, TransferFingerprints
 
 KEY = bytes.fromhex("2b7e151628aed2a6abf7158809cf4f3c")
@@ -39,9 +39,9 @@ IDS = st.text(ascii_letters + "-", min_size=1, max_size=ID_LENGTH_MAX)
     )
 )
 def test_fingerprints_of_a_list_are_those_of_its_transfers(transfers: list[Transfer]) -> None:
-    fingerprints, listed = TransferFingerprints(2 * KEY), list_of(transfers)
+    fingerprints, listed = TransferFingerprints(2 * KEY), batch_frame_of(transfers)
     columns = columns_of(listed)
-    accounts, names, contents = fingerprints.of_list(listed, columns)
+    accounts, names, contents = fingerprints.of_batch(listed, columns)
     assert (fingerprints.accounts([*map(bytes.decode, columns.account_ids)]) == accounts).all()
     assert [number.tobytes() for number in names] == [
         fingerprints.name(each.from_account_id, each.transaction_id) for each in transfers

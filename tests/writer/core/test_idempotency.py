@@ -4,9 +4,9 @@ import pytest
 
 from contracts.messages.events import TransferCompleted
 from contracts.rejections import Rejection
-from history.ids import by_name
+from infra.storage.ids import by_name
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES, TransferFingerprints
-from writer.core.idempotency import Decided, KnownOutcomes
+from writer.core.idempotency import Decided, IdempotencyStore
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
 FINGERPRINTS = TransferFingerprints(KEY)
@@ -18,7 +18,7 @@ def completed(transaction_id: str, reference: str = "") -> TransferCompleted:
 
 
 def test_an_outcome_is_found_before_while_and_after_its_record_leaves() -> None:
-    outcomes = KnownOutcomes()
+    outcomes = IdempotencyStore()
     outcomes.set_key(KEY)
     known = {
         "t1": Decided(5, outcomes.content(completed("t1")), None),

@@ -15,9 +15,14 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, Caller, OpenAccount, Transfer
-from contracts.messages.events import Event, TransferFinished, TransferRejected, TransferRepeated
+from contracts.messages.events import (
+    Event,
+    TransferDeduplicated,
+    TransferFinished,
+    TransferRejected,
+)
 from contracts.messages.frames import decode_event_frame
-from contracts.protocols import WAYS
+from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.drawing import drawn_at_once, examples
 from tests.transfer_lists import queued
@@ -29,7 +34,7 @@ NO_HEADROOM: Final = Rejection.BALANCE_LIMIT_EXCEEDED
 
 Route = str | Coordination
 every_route = pytest.mark.parametrize(
-    "route", ["single", "batch", *WAYS], ids=lambda route: getattr(route, "name", route)
+    "route", ["single", "batch", *PROTOCOLS], ids=lambda route: getattr(route, "name", route)
 )
 
 
@@ -197,7 +202,7 @@ def test_a_batch_neither_debits_nor_reveals_the_transfers_of_another_owner() -> 
     world.transfer_list(paid)
     by_ben = replace(paid, caller=Caller("ben", may_debit_any=False))
     machine, batch = world.machines[0], queued([by_ben, replace(by_ben, transaction_id="new")], 9)
-    decision = machine.decide_list(batch, machine.batch(batch, world.now_ms), {})
+    decision = machine.decide_batch(batch, machine.batch(batch, world.now_ms), {})
     if decision is not None:  # otherwise its transfers are decided one by one
         assert decision.data is not None
         reasons = map(_reason, decode_event_frame(decision.data).events)
@@ -219,7 +224,7 @@ def test_a_retry_finds_its_first_outcome_after_billions_of_events(
         for route in (first_route, retry_route)
     )
     first(paid)
-    assert retry(paid) == [TransferRepeated("alice", paid.transaction_id, sequence)]
+    assert retry(paid) == [TransferDeduplicated("alice", paid.transaction_id, sequence)]
 
 
 SMALL: Final = range(1, 21)

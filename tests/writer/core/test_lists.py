@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from contracts.chain import Chained
 from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.batches import accounts_of, columns_of
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
@@ -22,24 +23,23 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import Event
 from contracts.messages.frames import (
-    DECIDED_LIST,
+    DECIDED_BATCH,
     CommandFrame,
-    DecidedList,
+    DecidedBatch,
     EventFrame,
     decode_event_frame,
     decode_events,
 )
-from contracts.messages.lists import accounts_of, columns_of
-from contracts.partitioning import SlotMap
-from history.ids import by_name
+from contracts.slot_map import SlotMap
+from infra.storage.ids import by_name
 from simulation.audit.states import state_of
 from tests.drawing import drawn_at_once, examples
-from tests.transfer_lists import list_of, outcomes_of, queued
+from tests.transfer_lists import batch_frame_of, outcomes_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import World, opened, transfer
-from writer.core import lists
+from writer.core import batches
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.core.machine import Decision, Machine, QueuedFrame, QueuedList
+from writer.core.machine import Decision, Machine, QueuedBatch, QueuedFrame
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
 SLOTS = SlotMap(1)
@@ -54,7 +54,7 @@ FUNDING = (
     Transfer("c", "d", 8, "USD", "t0"),
 )
 CHANGES = drawn_at_once(
-    lambda place, *terms: ChangeAccount(IDS[place], 2 + place, *terms),
+    lambda place, *settings: ChangeAccount(IDS[place], 2 + place, *settings),
     range(len(IDS)),
     OWNERS,
     LIMITS,
@@ -93,12 +93,12 @@ class Writer:
         stored = {name: self.files.get(name, b"") for name in self.machine.names(group)}
         return self._events(self.machine.decide(group, number, stored))
 
-    def decide_list(self, transfers: Sequence[Transfer], number: int) -> list[Event]:
+    def decide_batch(self, transfers: Sequence[Transfer], number: int) -> list[Event]:
         listed = queued(transfers, number)
         batch = self.machine.batch(listed, number)
         names = batch.records["name"].tolist()
         found = {name: self.files[name] for name in names if name in self.files}
-        decision = self.machine.decide_list(listed, batch, found)
+        decision = self.machine.decide_batch(listed, batch, found)
         return self.decide(transfers, number) if decision is None else self._events(decision)
 
     def write_file(self) -> None:
@@ -151,12 +151,12 @@ def test_a_list_has_the_outcomes_of_its_transfers_in_order(
         else:
             caller, drawn = step
             transfers = [replace(each, caller=caller) for each in drawn or transfers]
-            events = quick.decide_list(transfers, at)
+            events = quick.decide_batch(transfers, at)
             assert events == plain.decide(transfers, at)
             every = [event for data in plain.journal for event in decode_event_frame(data).events]
             decided, may_debit = decode_events(quick.journal[-1]), quick.machine.partition.may_debit
             if caller is None or all(may_debit(caller, each.from_account_id) for each in transfers):
-                assert isinstance(decided, DecidedList)
+                assert isinstance(decided, DecidedBatch)
                 assert decided.outcomes == outcomes_of(decided.transfers, events, every)
             else:
                 assert isinstance(decided, EventFrame), "forbidden content is not stored"
@@ -172,14 +172,14 @@ def test_a_list_has_the_outcomes_of_its_transfers_in_order(
     assert quick.files == plain.files == by_name(replayed.rules.outcomes.begin_writing())
 
 
-def check_list(writer: Writer, story: str) -> None:
+def check_batch(writer: Writer, story: str) -> None:
     """Decide a list with a transfer on each line, which ends with the expected outcome."""
     lines = [line.split() for line in story.strip().splitlines()]
     transfers = [
         Transfer(payer, payee, int(amount), "USD", transaction_id)
         for transaction_id, payer, payee, amount, _ in lines
     ]
-    events = writer.decide_list(transfers, 3)
+    events = writer.decide_batch(transfers, 3)
     assert [outcome(event) for event in events] == [line[-1] for line in lines]
 
 
@@ -188,7 +188,7 @@ def test_each_transfer_of_a_list_has_an_outcome_of_its_own() -> None:
     limits = {"rich": 1_000, "poor": 0, "shop": 0}
     writer.decide([OpenAccount(name, "USD", limit) for name, limit in limits.items()], 1)
     writer.decide([Transfer("rich", "shop", 1, "USD", "old")], 2)
-    check_list(
+    check_batch(
         writer,
         """
         new   rich shop 100  accepted
@@ -211,7 +211,7 @@ def test_a_list_heeds_a_changed_overdraft_limit() -> None:
     writer = Writer()
     writer.decide([OpenAccount("a", "USD", 1_000), OpenAccount("b", "USD", 0)], 1)
     writer.decide([ChangeAccount("a", 2, None, 10, None)], 2)
-    check_list(
+    check_batch(
         writer,
         """
         t1 a b 8 accepted
@@ -223,7 +223,7 @@ def test_a_list_heeds_a_changed_overdraft_limit() -> None:
 def test_amounts_whose_sum_leaves_64_bits_still_need_funds() -> None:
     writer = Writer()
     writer.decide([OpenAccount("a", "USD", AMOUNT_MINOR_MAX), OpenAccount("b", "USD", 0)], 1)
-    check_list(
+    check_batch(
         writer,
         f"""
         t1 a b {AMOUNT_MINOR_MAX} accepted
@@ -232,10 +232,10 @@ def test_amounts_whose_sum_leaves_64_bits_still_need_funds() -> None:
     )
 
 
-def decided_list(world: World, *transfers: Transfer) -> list[str] | None:
+def decided_batch(world: World, *transfers: Transfer) -> list[str] | None:
     """Return the outcomes of a list in partition 0, None if it must be decided in parts."""
     machine, listed = world.machines[0], queued(transfers)
-    decision = machine.decide_list(listed, machine.batch(listed, world.now_ms), {})
+    decision = machine.decide_batch(listed, machine.batch(listed, world.now_ms), {})
     if decision is None:
         return None
     assert decision.data is not None
@@ -247,46 +247,46 @@ def test_an_id_of_an_unfinished_transfer_is_used() -> None:
     ids = opened(world, payer=0, payee=0, other=1)
     world.command(transfer(ids["payer"], ids["other"], 1, "t1"))
     transfers = [transfer(ids["payer"], ids["payee"], 1, name) for name in ("t1", "t2")]
-    assert decided_list(world, *transfers) == ["idempotency_conflict", "accepted"]
+    assert decided_batch(world, *transfers) == ["idempotency_conflict", "accepted"]
 
 
 def test_a_list_is_decided_whole_if_all_its_accounts_are_here_and_unlocked() -> None:
     world = World(2)
     ids = opened(world, payer=0, payee=0, locked=0, other=1)
-    world.command(transfer(ids["locked"], ids["other"], 1, way=Coordination.TWO_PHASE_COMMIT))
+    world.command(transfer(ids["locked"], ids["other"], 1, protocol=Coordination.TWO_PHASE_COMMIT))
     world.deliver()
     world.deliver(Step.PREPARE_DEBIT)
     payer, payee, unknown = ids["payer"], ids["payee"], world.account("unknown", 0)
     for stranger in (ids["locked"], ids["other"]):
         transfers = transfer(payer, payee, 1, "t1"), transfer(payer, stranger, 1, "t2")
-        assert decided_list(world, *transfers) is None
+        assert decided_batch(world, *transfers) is None
     transfers = transfer(payer, payee, 1, "t1"), transfer(payer, unknown, 1, "t2")
-    assert decided_list(world, *transfers) == ["accepted", "to_account_not_found"]
+    assert decided_batch(world, *transfers) == ["accepted", "to_account_not_found"]
 
 
 def test_a_list_that_names_an_account_twice_is_decided_in_parts() -> None:
     """Otherwise one of the two sums would get lost."""
     writer = Writer()
     writer.decide([OpenAccount("a", "USD", 10), OpenAccount("b", "USD", 0)], 1)
-    frame = list_of([Transfer("a", "b", 1, "USD", "t1"), Transfer("c", "b", 1, "USD", "t2")])
+    frame = batch_frame_of([Transfer("a", "b", 1, "USD", "t1"), Transfer("c", "b", 1, "USD", "t2")])
     frame = replace(frame, account_ids="a b a")
-    listed = QueuedList(1, frame, columns_of(frame))
-    assert writer.machine.decide_list(listed, writer.machine.batch(listed, 1), {}) is None
+    listed = QueuedBatch(1, frame, columns_of(frame))
+    assert writer.machine.decide_batch(listed, writer.machine.batch(listed, 1), {}) is None
 
 
 def test_a_list_names_accounts_that_are_not_learnt_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     """A writer with millions of accounts learns them bit by bit. Readers trust its numbers."""
-    monkeypatch.setattr(lists, "_LEARNT", 1)
+    monkeypatch.setattr(batches, "_LEARNT", 1)
     writer = Writer()
     writer.decide([OpenAccount(name, "USD", 10) for name in ("a", "b", "c")], 1)
-    check_list(
+    check_batch(
         writer,
         """
         t1 c b 8 accepted
         t2 b a 8 accepted
         """,
     )
-    decided = DECIDED_LIST.decode(writer.journal[-1])
+    decided = DECIDED_BATCH.decode(writer.journal[-1])
     numbers = np.frombuffer(decided.outcomes.accounts, "<i4").tolist()
     assert dict(zip(accounts_of(decided.transfers).tolist(), numbers, strict=True)) == {
         b"c": 2,
@@ -299,11 +299,11 @@ def test_an_account_with_strange_characters_stops_no_list() -> None:
     """Older writers may have opened one, for an attacker with a proxy's password."""
     writer = Writer()
     writer.decide([OpenAccount(name, "USD", 10) for name in ("é", "a", "ö", "b")], 1)
-    check_list(writer, "t1 a b 8 accepted")
+    check_batch(writer, "t1 a b 8 accepted")
 
 
 def test_an_account_whose_id_ends_with_a_zero_gets_no_money_of_others() -> None:
     writer = Writer()
     writer.decide([OpenAccount(name, "USD", 10) for name in ("a", "b", "a\0", "b\0")], 1)
-    check_list(writer, "t1 a b 8 accepted")
+    check_batch(writer, "t1 a b 8 accepted")
     assert writer.machine.partition.accounts.posted_minor.tolist() == [-8, 8, 0, 0]

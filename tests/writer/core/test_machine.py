@@ -28,7 +28,7 @@ from contracts.messages.commands import (
     Caller,
     ChangeAccount,
     ClientCommand,
-    ClosePast,
+    CloseTimestamp,
     Command,
     OpenAccount,
     Transfer,
@@ -36,11 +36,11 @@ from contracts.messages.commands import (
 from contracts.messages.events import (
     EpochOpened,
     Event,
-    PastClosed,
+    TimestampClosed,
 )
 from contracts.messages.frames import COMMAND_FRAME, EVENT_FRAME, CommandFrame
-from contracts.partitioning import SlotMap
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
 from tests.drawing import drawn_at_once, examples
 from tests.writer.stories import outcome
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
@@ -88,7 +88,7 @@ class NaiveAccount:
     owner: str
     limit_minor: int
     status: AccountStatus
-    terms_sequence: int
+    settings_sequence: int
 
 
 @dataclass
@@ -101,7 +101,7 @@ class NaiveBank:
     owners: dict[tuple[str, str], str] = field(default_factory=dict)
     """The former owner under whom each transfer was made."""
 
-    def answer(self, command: ClientCommand, sequence: int) -> str:
+    def respond(self, command: ClientCommand, sequence: int) -> str:
         match command:
             case OpenAccount():
                 return self._open(command, sequence)
@@ -131,7 +131,7 @@ class NaiveBank:
             return "account_changed"
         present = account.owner, account.limit_minor, account.status
         owner, limit_minor, status = wanted = command.applied_to(*present)
-        if present != wanted and account.terms_sequence != command.known_sequence:
+        if present != wanted and account.settings_sequence != command.known_sequence:
             return "account_changed"
         posted = self.posted[command.account_id]
         if posted < -limit_minor:
@@ -142,7 +142,7 @@ class NaiveBank:
             if name[0] == command.account_id and account.owner != owner:
                 self.owners.setdefault(name, account.owner)
         account.owner, account.limit_minor, account.status = owner, limit_minor, status
-        account.terms_sequence = sequence
+        account.settings_sequence = sequence
         return "accepted"
 
     def _transfer(self, command: Transfer, sequence: int) -> str:
@@ -244,7 +244,7 @@ def test_every_answer_is_the_naive_banks_and_money_is_conserved_at_every_step(
             frame = CommandFrame("proxy", sequence, [command])
             events = machine.decide([QueuedFrame(number, frame)], 1_000, defaultdict(bytes))
             (event,) = events_of(events)
-            assert outcome(event) == bank.answer(command, sequence)
+            assert outcome(event) == bank.respond(command, sequence)
             assert posted(machine) == bank.posted
             check_money(machine)
 
@@ -332,9 +332,9 @@ def test_events_happen_when_they_are_decided_and_time_never_runs_backwards() -> 
 def test_a_closed_past_changes_nothing_but_the_time() -> None:
     machine = new_machine()
     machine.open_epoch("writer", KEY, 1_000)
-    frame = CommandFrame("proxy", 1, [ClosePast("a")])
+    frame = CommandFrame("proxy", 1, [CloseTimestamp("a")])
     assert events_of(machine.decide([QueuedFrame(1, frame)], 5_000, defaultdict(bytes))) == [
-        PastClosed()
+        TimestampClosed()
     ]
     assert (machine.tip.at_ms, posted(machine)) == (5_000, {})
 

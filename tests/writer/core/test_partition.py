@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.partitioning import SlotMap
+from contracts.slot_map import SlotMap
 from tests.writer.stories import check
 from writer.core.partition import Partition
 

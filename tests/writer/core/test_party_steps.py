@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from broker.memory.broker import MemoryBroker
-from broker.port import AppendUnknown
 from contracts.coordination import Step
 from contracts.limits import RESEND_TICKS, TICK_MS
 from contracts.messages.commands import Command, OpenAccount, Transfer
@@ -21,14 +19,16 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
-from contracts.messages.steps import StepAnswered, TakeStep
-from contracts.partitioning import SlotMap
+from contracts.messages.steps import StepResponse, TakeStep
+from contracts.slot_map import SlotMap
 from contracts.subjects import (
     command_subject,
 )
-from tests.writer.one_party import DEADLINE_S, LoneMandate, World
+from infra.broker.memory.broker import MemoryBroker
+from infra.broker.port import AppendTimeoutError
+from tests.writer.one_party import DEADLINE_S, LoneLeadership, World
 from tests.writer.running import PARTITIONS, Wallet
-from writer.leadership.mandate import Mandate
+from writer.leadership.leadership import Leadership
 from writer.service.leader import Leader
 from writer.service.steps import StepSender
 
@@ -52,7 +52,7 @@ async def leading(
     world: World,
     name: str = "w",
     connection: MemoryBroker | None = None,
-    kind: type[Mandate] = LoneMandate,
+    kind: type[Leadership] = LoneLeadership,
 ) -> AsyncIterator[tuple[StepSender, Leader]]:
     """A writer that leads and has an account, and what sends steps in its process."""
     async with world.writer(name, connection, kind=kind):
@@ -73,7 +73,7 @@ async def test_a_step_leaves_once_its_event_is_durable_and_again_until_it_is_ans
             first, second = await asked.get(), await asked.get()
         assert first == second == TakeStep(Step.CREDIT, "bar", "foo", 10, "USD", "t1", 0)
         assert durable[0] == 1
-        await divided.step(StepAnswered(Step.CREDIT, "bar", "t1", None))
+        await divided.step(StepResponse(Step.CREDIT, "bar", "t1", None))
         await divided.until(TransferFinished, 1)
 
 
@@ -142,7 +142,7 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_is_finished_all_the_
             if not lost and any(isinstance(event, StepTaken) for event in events):
                 lost.append(data)
                 unknown = asyncio.get_running_loop().create_future()
-                unknown.set_exception(AppendUnknown("no answer"))
+                unknown.set_exception(AppendTimeoutError("no answer"))
                 return unknown
             return await append(subject, data, expected_last_sequence=expected_last_sequence)
 

@@ -1,18 +1,18 @@
-"""One party that can't be led leaves the others of its process running."""
+"""One partition that can't be led leaves the others of its process running."""
 
 import asyncio
 from pathlib import Path
 
 import pytest
 
-from broker.memory.broker import MemoryBroker
-from broker.port import StoredMessage
-from broker.witness import Witness, witness_path
 from contracts.chain import genesis
 from contracts.messages.events import EpochOpened, Event, TransferCompleted
 from contracts.messages.frames import EVENT_FRAME, HASH_BYTES, EventFrame, Source
-from contracts.parties import COORDINATOR
+from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream, journal_subject
+from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
+from infra.broker.memory.broker import MemoryBroker
+from infra.broker.port import StoredMessage
 from tests.writer.running import ALL, Wallet
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 
@@ -24,29 +24,31 @@ def wallet(tmp_path: Path) -> Wallet:
     return Wallet(tmp_path)
 
 
-def witness_more(folder: Path, party: int) -> None:
-    """Let a writer remember a frame that its party's journal does not have."""
-    witness = Witness(witness_path(folder, party, "writer"))
-    witness.record(7, bytes(HASH_BYTES), 3)
-    witness.close()
+def high_water_mark_more(folder: Path, partition: int) -> None:
+    """Let a writer remember a frame that its partition's journal does not have."""
+    high_water_mark = HighWaterMarkFile(high_water_mark_path(folder, partition, "writer"))
+    high_water_mark.record(7, bytes(HASH_BYTES), 3)
+    high_water_mark.close()
 
 
 def led(wallet: Wallet) -> set[int]:
     return set(wallet.epochs())
 
 
-@pytest.mark.parametrize("party", [1, COORDINATOR])
+@pytest.mark.parametrize("partition", [1, COORDINATOR])
 async def test_a_journal_at_odds_with_its_witness_stops_its_own_party_only(
-    wallet: Wallet, tmp_path: Path, party: int
+    wallet: Wallet, tmp_path: Path, partition: int
 ) -> None:
-    witness_more(tmp_path / "a", party)
+    high_water_mark_more(tmp_path / "a", partition)
     async with wallet.writer("a") as a:
-        await wallet.until(lambda: led(wallet) == {*ALL} - {party} and a.refusals.reasons != {})
-        assert a.refusals.reasons.keys() == {party}
-        assert "events up to sequence 7" in a.refusals.reasons[party]
-        for mandate in a.leading.mandates.values():
-            await mandate.settled.wait()
-        assert wallet.server.streams[journal_stream(party)].messages == []
+        await wallet.until(
+            lambda: led(wallet) == {*ALL} - {partition} and a.rejections.reasons != {}
+        )
+        assert a.rejections.reasons.keys() == {partition}
+        assert "events up to sequence 7" in a.rejections.reasons[partition]
+        for leadership in a.leading.leaderships.values():
+            await leadership.settled.wait()
+        assert wallet.server.streams[journal_stream(partition)].messages == []
 
 
 async def test_a_history_that_sets_off_a_bug_stops_its_own_partition_only(wallet: Wallet) -> None:
@@ -58,20 +60,20 @@ async def test_a_history_that_sets_off_a_bug_stops_its_own_partition_only(wallet
     await wallet.client.provide_streams(len(ALL) - 1)
     wallet.server.publish(journal_subject(2), EVENT_FRAME.encode(frame))
     async with wallet.writer("a") as a:
-        await wallet.until(lambda: led(wallet) == {*ALL} - {2} and a.refusals.reasons != {})
-        assert "KeyError('nobody')" in a.refusals.reasons[2]
+        await wallet.until(lambda: led(wallet) == {*ALL} - {2} and a.rejections.reasons != {})
+        assert "KeyError('nobody')" in a.rejections.reasons[2]
 
 
 async def test_a_snapshot_that_lacks_money_stops_its_own_partition_only(wallet: Wallet) -> None:
     wallet.snapshot_events = 1
     async with wallet.writer("a") as a:
         await wallet.until(lambda: led(wallet) == {*ALL})
-        (writer,) = (each for each in a.parties if each.party == 1)
+        (writer,) = (each for each in a.all_partitions if each.partition == 1)
         assert writer.leader is not None
         writer.leader.machine.partition.accounts.in_transit_minor["USD"] = 5
         await wallet.open_account(1)
-        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and a.refusals.reasons != {})
-        assert "money was made or lost" in a.refusals.reasons[1]
+        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and a.rejections.reasons != {})
+        assert "money was made or lost" in a.rejections.reasons[1]
 
 
 async def test_a_journal_that_does_not_answer_holds_up_no_other_party(
@@ -81,7 +83,9 @@ async def test_a_journal_that_does_not_answer_holds_up_no_other_party(
     async with wallet.writer("a") as a:
         for partition in range(len(ALL) - 1):
             await wallet.open_account(partition)
-        await wallet.until(lambda: all(each.snapshots.written_sequence for each in a.parties[:-1]))
+        await wallet.until(
+            lambda: all(each.snapshots.written_sequence for each in a.all_partitions[:-1])
+        )
     ask = MemoryBroker.stored_message
 
     async def ask_others(broker: MemoryBroker, stream: str, sequence: int) -> StoredMessage | None:
@@ -97,12 +101,12 @@ async def test_a_journal_that_does_not_answer_holds_up_no_other_party(
 async def test_a_party_that_one_writer_refuses_is_led_by_one_that_can(
     wallet: Wallet, tmp_path: Path
 ) -> None:
-    witness_more(tmp_path / "a", 1)
+    high_water_mark_more(tmp_path / "a", 1)
     async with wallet.writer("a") as a:
-        await wallet.until(lambda: 1 in a.refusals.reasons)
+        await wallet.until(lambda: 1 in a.rejections.reasons)
         async with wallet.writer("b") as b:
             await wallet.until(lambda: led(wallet) == {*ALL})
-            assert any(each.party == 1 and each.leader is not None for each in b.parties)
+            assert any(each.partition == 1 and each.leader is not None for each in b.all_partitions)
 
 
 async def test_a_lost_journal_is_not_begun_again(wallet: Wallet) -> None:
@@ -110,5 +114,5 @@ async def test_a_lost_journal_is_not_begun_again(wallet: Wallet) -> None:
         await wallet.until(lambda: led(wallet) == {*ALL})
     wallet.server.lose_stream(journal_stream(1))
     async with wallet.writer("b") as b:
-        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and b.refusals.reasons != {})
+        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and b.rejections.reasons != {})
         assert journal_stream(1) not in wallet.server.streams

@@ -13,50 +13,50 @@ from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, OpenAccount
 from contracts.messages.events import AccountOpened
-from contracts.parties import COORDINATOR
-from contracts.partitioning import SlotMap
-from history.ids import by_name
+from contracts.partitions import COORDINATOR
+from contracts.slot_map import SlotMap
+from infra.storage.ids import by_name
 from simulation.audit.states import state_of
 from tests.drawing import examples
 from tests.writer.world import World, changed, opened, shake, transfer
 from writer.core.machine import Machine
-from writer.core.snapshot import freeze, thaw
+from writer.core.snapshot import dump_state, load_state
 
-WAYS = [way for way in Coordination if way is not Coordination.NONE]
+PROTOCOLS = [protocol for protocol in Coordination if protocol is not Coordination.NONE]
 STREAM_SEQUENCE = 7
 
 
-def restored(chunks: list[bytes], party: int, slots: SlotMap) -> Machine:
-    machine = Machine(party, slots)
-    assert thaw(machine, iter(chunks)).stream_sequence == STREAM_SEQUENCE
+def restored(chunks: list[bytes], partition: int, slots: SlotMap) -> Machine:
+    machine = Machine(partition, slots)
+    assert load_state(machine, iter(chunks)).stream_sequence == STREAM_SEQUENCE
     machine.rules.check()
     return machine
 
 
-def replayed(world: World, party: int) -> Machine:
-    machine = Machine(party, world.slots)
-    for data in world.journals[party]:
+def replayed(world: World, partition: int) -> Machine:
+    machine = Machine(partition, world.slots)
+    for data in world.journals[partition]:
         assert isinstance(machine.replay(data), Chained)
     return machine
 
 
-def frozen(world: World, party: int) -> Iterator[bytes]:
-    return freeze(world.machines[party], STREAM_SEQUENCE)
+def frozen(world: World, partition: int) -> Iterator[bytes]:
+    return dump_state(world.machines[partition], STREAM_SEQUENCE)
 
 
 def shaken(seed: int, turns: int) -> World:
     """Return a wallet in the middle of its work."""
-    chance, world = Random(seed), World(3)
+    rng, world = Random(seed), World(3)
     ids = list(opened(world, alice=0, bob=1, carol=2, dave=0).values())
     for number in range(turns):
-        payer, payee = chance.sample(ids, 2)
-        amount = chance.choice([1, 7, 60, 101])
-        way, reference = chance.choice(WAYS), chance.choice(["", "rent"])
-        world.command(transfer(payer, payee, amount, f"t{number}", way, reference=reference))
-        if chance.random() < 0.2:
-            status = chance.choice([AccountStatus.OPEN, AccountStatus.OPEN, AccountStatus.FROZEN])
-            world.command(changed(world, payee, status, 101, chance.choice(["", "ann"])))
-        shake(world, chance, 3)
+        payer, payee = rng.sample(ids, 2)
+        amount = rng.choice([1, 7, 60, 101])
+        protocol, reference = rng.choice(PROTOCOLS), rng.choice(["", "rent"])
+        world.command(transfer(payer, payee, amount, f"t{number}", protocol, reference=reference))
+        if rng.random() < 0.2:
+            status = rng.choice([AccountStatus.OPEN, AccountStatus.OPEN, AccountStatus.FROZEN])
+            world.command(changed(world, payee, status, 101, rng.choice(["", "ann"])))
+        shake(world, rng, 3)
     return world
 
 
@@ -67,28 +67,28 @@ def shaken(seed: int, turns: int) -> World:
 @given(st.integers(min_value=0, max_value=2**32), st.integers(min_value=0, max_value=25))
 def test_a_restored_machine_equals_the_live_and_the_replayed_one(seed: int, turns: int) -> None:
     world = shaken(seed, turns)
-    for party, live in world.machines.items():
-        chunks = list(frozen(world, party))
-        again = replayed(world, party)
-        machine = restored(chunks, party, world.slots)
+    for partition, live in world.machines.items():
+        chunks = list(frozen(world, partition))
+        again = replayed(world, partition)
+        machine = restored(chunks, partition, world.slots)
         assert state_of(machine) == state_of(again) == state_of(live)
-        assert list(freeze(again, STREAM_SEQUENCE)) == chunks, "equal states, equal bytes"
-        assert list(freeze(machine, STREAM_SEQUENCE)) == chunks
+        assert list(dump_state(again, STREAM_SEQUENCE)) == chunks, "equal states, equal bytes"
+        assert list(dump_state(machine, STREAM_SEQUENCE)) == chunks
 
 
 def test_every_kind_of_state_is_in_a_snapshot() -> None:
     """Otherwise the property above would prove less than it seems to."""
     worlds = [shaken(seed, 25) for seed in range(12)]
-    sides = [rules.sides for world in worlds for rules in world.partitions()]
-    assert any(each.locked for each in sides)
-    assert any(each.expired(2**62) for each in sides)
-    assert any(each.payers for each in sides)
-    assert any(each.payees for each in sides)
+    legs = [rules.legs for world in worlds for rules in world.partitions()]
+    assert any(each.locked for each in legs)
+    assert any(each.expired(2**62) for each in legs)
+    assert any(each.payers for each in legs)
+    assert any(each.payees for each in legs)
     assert any(rules.accounts.in_transit_minor for world in worlds for rules in world.partitions())
     assert any(rules.accounts.changed for world in worlds for rules in world.partitions())
     running = [each for world in worlds for each in world.coordinator().running.values()]
     assert any(each.reason for each in running)
-    assert {each.coordination for each in running} == set(WAYS[1:])
+    assert {each.coordination for each in running} == set(PROTOCOLS[1:])
 
 
 @examples(30)
@@ -96,15 +96,15 @@ def test_every_kind_of_state_is_in_a_snapshot() -> None:
 def test_a_restored_machine_goes_on_as_the_one_that_was_frozen(seed: int) -> None:
     """With the same messages, both write the same journals, also when ids come from files."""
     world, other = shaken(seed, 12), shaken(seed, 12)
-    for party in world.machines:
-        other.stored[party] = by_name(other.machines[party].rules.outcomes.begin_writing())
-        chunks = list(frozen(other, party))
-        other.machines[party] = restored(chunks, party, other.slots)
+    for partition in world.machines:
+        other.stored[partition] = by_name(other.machines[partition].rules.outcomes.begin_writing())
+        chunks = list(frozen(other, partition))
+        other.machines[partition] = restored(chunks, partition, other.slots)
         # Waiting messages are not in snapshots, so they are removed on both sides.
-        world.machines[party] = replayed(world, party)
+        world.machines[partition] = replayed(world, partition)
     for each in (world, other):
-        chance = Random(seed)
-        shake(each, chance, 40)
+        rng = Random(seed)
+        shake(each, rng, 40)
         each.settle()
         each.check_settled()
     assert world.journals == other.journals
@@ -114,17 +114,17 @@ def test_a_restored_machine_goes_on_as_the_one_that_was_frozen(seed: int) -> Non
 @given(st.integers(min_value=0, max_value=2**32), st.integers(min_value=0, max_value=12))
 def test_later_events_are_not_in_a_frozen_snapshot(seed: int, later: int) -> None:
     world = shaken(seed, 10)
-    at_once = {party: list(frozen(world, party)) for party in world.machines}
-    waiting = {party: frozen(world, party) for party in world.machines}
-    made: dict[int, list[bytes]] = {party: [] for party in waiting}
-    chance = Random(seed)
+    at_once = {partition: list(frozen(world, partition)) for partition in world.machines}
+    waiting = {partition: frozen(world, partition) for partition in world.machines}
+    made: dict[int, list[bytes]] = {partition: [] for partition in waiting}
+    rng = Random(seed)
     for number in range(later):
         world.command(OpenAccount(world.account(f"new{number}", 0), "EUR", number))
-        shake(world, chance, 2)
-        for party, chunks in waiting.items():
-            made[party] += [chunk for chunk in [next(chunks, None)] if chunk is not None]
-    for party, chunks in waiting.items():
-        assert made[party] + list(chunks) == at_once[party]
+        shake(world, rng, 2)
+        for partition, chunks in waiting.items():
+            made[partition] += [chunk for chunk in [next(chunks, None)] if chunk is not None]
+    for partition, chunks in waiting.items():
+        assert made[partition] + list(chunks) == at_once[partition]
 
 
 def test_balances_and_sums_beyond_64_bits_are_kept() -> None:
@@ -138,17 +138,17 @@ def test_balances_and_sums_beyond_64_bits_are_kept() -> None:
         world.command(transfer(payer, payee, top, f"t{number}"))
     world.deliver_all()
     assert world.partitions()[0].accounts.in_transit_minor == {"USD": 3 * top}
-    for party in (0, 1):
-        machine = restored(list(frozen(world, party)), party, world.slots)
-        assert state_of(machine) == state_of(world.machines[party])
+    for partition in (0, 1):
+        machine = restored(list(frozen(world, partition)), partition, world.slots)
+        assert state_of(machine) == state_of(world.machines[partition])
 
 
 def test_a_machine_without_any_history_has_a_snapshot_too() -> None:
     slots = SlotMap(2)
-    for party in (0, COORDINATOR):
-        machine = Machine(party, slots)
-        chunks = list(freeze(machine, STREAM_SEQUENCE))
-        assert state_of(restored(chunks, party, slots)) == state_of(machine)
+    for partition in (0, COORDINATOR):
+        machine = Machine(partition, slots)
+        chunks = list(dump_state(machine, STREAM_SEQUENCE))
+        assert state_of(restored(chunks, partition, slots)) == state_of(machine)
 
 
 # --- many accounts ---
@@ -160,7 +160,7 @@ def test_accounts_of_many_blocks_and_currencies_come_back_in_their_rows() -> Non
     for number in range(5_000):
         event = AccountOpened(f"a{number}", f"C{number % 300}", number, "ann")
         machine.partition.accounts.open(event, number + 1, at_ms=number + 7)
-    again = restored(list(freeze(machine, STREAM_SEQUENCE)), 0, slots)
+    again = restored(list(dump_state(machine, STREAM_SEQUENCE)), 0, slots)
     assert state_of(again) == state_of(machine)
 
 
@@ -173,7 +173,7 @@ def test_a_snapshot_of_another_version_is_not_used() -> None:
     other = msgpack.encode([4, *msgpack.decode(first)[1:]])
     for chunks in ([b"ewallet snapshot \x04", *rest], [other, *rest], [first, rest[0]]):
         with pytest.raises(DecodeError):
-            thaw(Machine(0, world.slots), iter(chunks))
+            load_state(Machine(0, world.slots), iter(chunks))
 
 
 def test_money_that_does_not_sum_up_never_gets_into_a_snapshot() -> None:

@@ -1,4 +1,4 @@
-"""Several writers on one memory broker share the parties, also when one of them dies or stops."""
+"""Several writers on one memory broker share the partitions, also when one of them dies or stops."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from broker.port import APPEND_S_MAX, AppendUnknown, NoResponse
 from contracts.limits import ABSENCE_MS_MAX, ELECTION_MS_MAX
 from contracts.subjects import journal_subject, lease_subject
+from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, NoResponseError
 from tests.writer.running import ALL, PARTITIONS, Wallet, faulty, never
 from writer.bootstrap import writer_status
+from writer.leadership.leadership import Leadership
 from writer.leadership.leases import LEASE_RENEWED_MS
-from writer.leadership.mandate import Mandate
 
 pytestmark = pytest.mark.virtual_time
 
@@ -24,11 +24,11 @@ def wallet(tmp_path: Path) -> Wallet:
 
 
 def test_a_mandate_that_is_withdrawn_before_its_use_delays_no_other_writer() -> None:
-    mandate = Mandate(lambda: None)
-    mandate.grant()
-    mandate.withdraw()
-    assert not mandate.use()
-    assert not mandate.is_used
+    leadership = Leadership(lambda: None)
+    leadership.grant()
+    leadership.withdraw()
+    assert not leadership.use()
+    assert not leadership.is_used
 
 
 async def test_a_writer_alone_leads_everything(wallet: Wallet) -> None:
@@ -51,7 +51,7 @@ async def test_a_writer_that_stops_hands_over_without_waiting_for_its_lease(wall
     async with wallet.writer("a") as leaving, wallet.writer("b") as staying:
         await wallet.until_even()
         await leaving.leading.leave()
-        assert not any(writer.is_leading.is_set() for writer in leaving.parties)
+        assert not any(writer.is_leading.is_set() for writer in leaving.all_partitions)
         assert wallet.records()[lease_subject("a")] == b"", "no writer waits for its end"
         async with asyncio.timeout(LEASE_RENEWED_MS / 1_000):
             await wallet.until(lambda: wallet.load()["b"] == len(ALL))
@@ -128,15 +128,15 @@ async def test_while_no_leases_are_heard_all_writers_keep_their_parties(
 ) -> None:
     """The bucket has no leader for a moment, but the journals may have theirs."""
 
-    async def refused(*_arguments: object, **_options: object) -> int:
-        raise NoResponse("no responders")
+    async def rejected(*_arguments: object, **_options: object) -> int:
+        raise NoResponseError("no responders")
 
     async with wallet.writer("a"), wallet.writer("b"):
         await wallet.until_even()
         epochs = wallet.epochs()
         with monkeypatch.context() as silence:
             for connection in wallet.connections.values():
-                silence.setattr(connection, "put", refused)
+                silence.setattr(connection, "put", rejected)
             await asyncio.sleep(silent_s)
         await asyncio.sleep(20.0)
         await wallet.until_even()
@@ -150,8 +150,8 @@ async def test_a_standby_takes_over_while_a_leader_recovers(
     async with wallet.writer("a") as a, wallet.writer("b") as b:
         await wallet.until_even()
         await wallet.until(lambda: len(b.leading.present.ready) == len(ALL) - wallet.load()["b"])
-        led = next(writer for writer in a.parties if writer.is_leading.is_set())
-        (standby,) = (writer for writer in b.parties if writer.party == led.party)
+        led = next(writer for writer in a.all_partitions if writer.is_leading.is_set())
+        (standby,) = (writer for writer in b.all_partitions if writer.partition == led.partition)
         restore = led.snapshots.restore
 
         async def slow(fresh: Callable[[], Any]) -> Any:
@@ -159,8 +159,8 @@ async def test_a_standby_takes_over_while_a_leader_recovers(
             return await restore(fresh)
 
         monkeypatch.setattr(led.snapshots, "restore", slow)
-        wallet.server.publish(journal_subject(led.party), b"no frame at all")
-        await wallet.open_account(led.party)
+        wallet.server.publish(journal_subject(led.partition), b"no frame at all")
+        await wallet.open_account(led.partition)
         await wallet.until(standby.is_leading.is_set)
         assert not led.is_leading.is_set()
         is_over.set()
@@ -181,7 +181,7 @@ async def test_a_writer_that_always_fails_as_the_leader_seldom_interrupts_others
             before = wallet.epochs_of("a")
             await asyncio.sleep(180)
             stopped = wallet.epochs_of("a") - before
-            assert 0 < stopped <= 18 * len(ALL), "each party six times a minute at most"
+            assert 0 < stopped <= 18 * len(ALL), "each partition six times a minute at most"
             await wallet.until(lambda: wallet.load() == {"a": len(ALL), "b": 0})
 
 
@@ -211,10 +211,12 @@ async def test_a_writer_that_kept_away_leads_as_soon_as_the_leader_can_not(
                 await asyncio.sleep(80)
                 await wallet.until(lambda: wallet.load() == {"a": len(ALL), "b": 0})
             monkeypatch.setattr(wallet.connections["a"], "restore_queue", faulty)
-            for writer in b.parties[:-1]:
-                wallet.server.publish(journal_subject(writer.party), b"no frame at all")
-                await wallet.open_account(writer.party)
-            await wallet.until(lambda: all(each.is_leading.is_set() for each in b.parties[:-1]))
+            for writer in b.all_partitions[:-1]:
+                wallet.server.publish(journal_subject(writer.partition), b"no frame at all")
+                await wallet.open_account(writer.partition)
+            await wallet.until(
+                lambda: all(each.is_leading.is_set() for each in b.all_partitions[:-1])
+            )
 
 
 async def test_a_writer_that_stops_hands_over_when_its_frame_in_flight_is_given_up(
@@ -227,7 +229,9 @@ async def test_a_writer_that_stops_hands_over_when_its_frame_in_flight_is_given_
         is_out.set()
         loop = asyncio.get_running_loop()
         future: asyncio.Future[int] = loop.create_future()
-        loop.call_later(APPEND_S_MAX, future.set_exception, AppendUnknown("no acknowledgement"))
+        loop.call_later(
+            APPEND_S_MAX, future.set_exception, AppendTimeoutError("no acknowledgement")
+        )
         return future
 
     async with wallet.writer("a") as leaving, wallet.writer("b") as staying:
@@ -235,9 +239,9 @@ async def test_a_writer_that_stops_hands_over_when_its_frame_in_flight_is_given_
         await wallet.until(
             lambda: len(staying.leading.present.ready) == len(ALL) - wallet.load()["b"]
         )
-        led = next(writer for writer in leaving.parties if writer.is_leading.is_set())
+        led = next(writer for writer in leaving.all_partitions if writer.is_leading.is_set())
         monkeypatch.setattr(wallet.connections["a"], "append", unanswered)
-        await wallet.open_account(led.party)
+        await wallet.open_account(led.partition)
         await is_out.wait()
         await leaving.leading.leave()
         assert wallet.records()[lease_subject("a")] == b"", "no writer waits for its end"

@@ -1,4 +1,4 @@
-"""Each writer works out from the renewals that it hears which writer leads which party."""
+"""Each writer works out from the renewals that it hears which writer leads which partition."""
 
 from collections.abc import Collection, Iterable
 from itertools import accumulate
@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Leases, Renewal
 
-PARTIES = range(4)
+PARTITIONS = range(4)
 COORDINATOR = 1024
-ALL = [*PARTIES, COORDINATOR]
+ALL = [*PARTITIONS, COORDINATOR]
 
 Renewals = Iterable[tuple[int, str]]
 """(time, writer id) of each renewal that is heard."""
@@ -30,9 +30,13 @@ def all_heard(own_id: str, **renewals: Renewal) -> Leases:
 
 
 def to_lead(leases: Leases, own_id: str = "b") -> list[int]:
-    """Return the parties that a writer takes or keeps."""
+    """Return the partitions that a writer takes or keeps."""
     assigned, leaders = leases.assigned(), leases.leaders
-    return [party for party, heir in assigned.items() if heir == own_id == leaders.get(party, heir)]
+    return [
+        partition
+        for partition, heir in assigned.items()
+        if heir == own_id == leaders.get(partition, heir)
+    ]
 
 
 def listen(leases: Leases, renewals: Renewals, until_ms: int) -> set[str]:
@@ -214,7 +218,7 @@ def test_a_new_writer_gets_its_share_when_it_is_ready() -> None:
     leases.renewed("b", said([], ()), 0)
     assert leases.assigned() == dict.fromkeys(ALL, "a")
     leases.renewed("b", said(ALL, ()), 1)
-    assert [party for party, heir in leases.assigned().items() if heir == "b"] == [0, 1]
+    assert [partition for partition, heir in leases.assigned().items() if heir == "b"] == [0, 1]
 
 
 def test_a_leader_that_failed_is_replaced_by_the_least_loaded_ready_writer() -> None:

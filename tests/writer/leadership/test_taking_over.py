@@ -1,4 +1,4 @@
-"""Parties of a writer that died, failed or stopped get a new leader, also while some are new."""
+"""Partitions of a writer that died, failed or stopped get a new leader, also while some are new."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,30 +19,32 @@ def wallet(tmp_path: Path) -> Wallet:
     return Wallet(tmp_path)
 
 
-@pytest.mark.parametrize("way", ["it recovers", "it can't lead"])
+@pytest.mark.parametrize("protocol", ["it recovers", "it can't lead"])
 async def test_a_standby_takes_over_from_a_leader_that_fails(
-    wallet: Wallet, monkeypatch: pytest.MonkeyPatch, way: str
+    wallet: Wallet, monkeypatch: pytest.MonkeyPatch, protocol: str
 ) -> None:
-    """Also if it can't read another party's journal."""
+    """Also if it can't read another partition's journal."""
     async with wallet.writer("d"), wallet.writer("a") as a:
         await wallet.until_even()
-        await wallet.until(lambda: not any(each.is_new for each in a.leading.mandates.values()))
-        unread, broken, *_ = (each for each in a.parties if each.is_leading.is_set())
+        await wallet.until(lambda: not any(each.is_new for each in a.leading.leaderships.values()))
+        unread, broken, *_ = (each for each in a.all_partitions if each.is_leading.is_set())
         async with wallet.writer("b") as b:
-            (unreadable,) = (each for each in b.parties if each.party == unread.party)
+            (unreadable,) = (
+                each for each in b.all_partitions if each.partition == unread.partition
+            )
             monkeypatch.setattr(unreadable.snapshots, "restore", never)
-            (standby,) = (each for each in b.parties if each.party == broken.party)
-            await wallet.until(lambda: b.leading.mandates[broken.party].is_ready)
+            (standby,) = (each for each in b.all_partitions if each.partition == broken.partition)
+            await wallet.until(lambda: b.leading.leaderships[broken.partition].is_ready)
             wallet.connections["d"].die()
             wallet.running.pop("d")
             await wallet.until(lambda: wallet.load()["a"] == len(ALL))
-            if way == "it recovers":
+            if protocol == "it recovers":
                 monkeypatch.setattr(broken.snapshots, "restore", never)
             else:
                 monkeypatch.setattr(wallet.connections["a"], "restore_queue", faulty)
-            wallet.server.publish(journal_subject(broken.party), b"no frame at all")
-            if broken.party in range(PARTITIONS):
-                await wallet.open_account(broken.party)
+            wallet.server.publish(journal_subject(broken.partition), b"no frame at all")
+            if broken.partition in range(PARTITIONS):
+                await wallet.open_account(broken.partition)
             async with asyncio.timeout(0.1):
                 await standby.is_leading.wait()
 
@@ -52,14 +54,14 @@ async def test_a_writer_that_fails_does_not_take_the_party_again_before_it_has_r
 ) -> None:
     async with wallet.writer("a") as a, wallet.writer("b") as b:
         await wallet.until_even()
-        led = next(each for each in b.parties if each.is_leading.is_set())
-        (heir,) = (each for each in a.parties if each.party == led.party)
-        await wallet.until(lambda: a.leading.mandates[led.party].is_ready)
+        led = next(each for each in b.all_partitions if each.is_leading.is_set())
+        (heir,) = (each for each in a.all_partitions if each.partition == led.partition)
+        await wallet.until(lambda: a.leading.leaderships[led.partition].is_ready)
         monkeypatch.setattr(led.snapshots, "restore", never)
-        wallet.server.publish(journal_subject(led.party), b"no frame at all")
-        await wallet.open_account(led.party)
+        wallet.server.publish(journal_subject(led.partition), b"no frame at all")
+        await wallet.open_account(led.partition)
         await wallet.until(heir.is_leading.is_set)
-        assert not b.leading.mandates[led.party].granted.is_set()
+        assert not b.leading.leaderships[led.partition].granted.is_set()
 
 
 async def test_a_writer_that_reads_a_journal_again_gets_no_party_meanwhile(
@@ -67,15 +69,15 @@ async def test_a_writer_that_reads_a_journal_again_gets_no_party_meanwhile(
 ) -> None:
     async with wallet.writer("a") as a, wallet.writer("b") as b:
         await wallet.until_even()
-        led = next(each for each in b.parties if each.is_leading.is_set())
-        before = {each.party for each in b.parties if each.is_leading.is_set()}
-        (heir,) = (each for each in a.parties if each.party == led.party)
+        led = next(each for each in b.all_partitions if each.is_leading.is_set())
+        before = {each.partition for each in b.all_partitions if each.is_leading.is_set()}
+        (heir,) = (each for each in a.all_partitions if each.partition == led.partition)
         monkeypatch.setattr(led.snapshots, "restore", never)
-        wallet.server.publish(journal_subject(led.party), b"no frame at all")
-        await wallet.open_account(led.party)
+        wallet.server.publish(journal_subject(led.partition), b"no frame at all")
+        await wallet.open_account(led.partition)
         await wallet.until(heir.is_leading.is_set)
         await asyncio.sleep(3)
-        assert {each.party for each in b.parties if each.is_leading.is_set()} < before
+        assert {each.partition for each in b.all_partitions if each.is_leading.is_set()} < before
 
 
 async def test_a_writer_that_still_reads_journals_only_gets_parties_without_a_leader(
@@ -85,7 +87,7 @@ async def test_a_writer_that_still_reads_journals_only_gets_parties_without_a_le
     async with wallet.writer("a"):
         await wallet.until_even()
         async with wallet.writer("b") as b:
-            last = b.parties[-2]
+            last = b.all_partitions[-2]
             restore = last.snapshots.restore
 
             async def slow(fresh: Callable[[], Any]) -> Any:
@@ -93,9 +95,9 @@ async def test_a_writer_that_still_reads_journals_only_gets_parties_without_a_le
                 return await restore(fresh)
 
             monkeypatch.setattr(last.snapshots, "restore", slow)
-            others = [each for each in b.leading.mandates if each != last.party]
-            mandates = b.leading.mandates
-            await wallet.until(lambda: all(mandates[each].is_ready for each in others))
+            others = [each for each in b.leading.leaderships if each != last.partition]
+            leaderships = b.leading.leaderships
+            await wallet.until(lambda: all(leaderships[each].is_ready for each in others))
             await asyncio.sleep(2.0)
             assert wallet.load()["b"] == 0
             wallet.connections["a"].die()
@@ -132,7 +134,7 @@ async def test_a_leader_that_comes_back_while_another_one_begins_does_not_stop_b
     async with wallet.writer("a") as former, wallet.writer("b") as heir:
         await wallet.until_even()
         await wallet.until(lambda: not heir.leading.present.is_new)
-        led = [each.party for each in former.parties if each.leader]
+        led = [each.partition for each in former.all_partitions if each.leader]
         before, append = wallet.epochs_of("a"), wallet.connections["b"].append
 
         async def slow(*arguments: Any, **options: Any) -> asyncio.Future[int]:
@@ -149,9 +151,9 @@ async def test_a_leader_that_comes_back_while_another_one_begins_does_not_stop_b
         await is_begun.wait()
         wallet.connections["a"].mend()
         if first == "the old one":
-            for party in led:
-                await wallet.open_account(party)
+            for partition in led:
+                await wallet.open_account(partition)
         await asyncio.sleep(0.6)
         leader = former if first == "the old one" else heir
-        assert {each.party for each in leader.parties if each.leader} >= {*led}
+        assert {each.partition for each in leader.all_partitions if each.leader} >= {*led}
         assert wallet.epochs_of("a") == before

@@ -132,7 +132,7 @@ class AsyncWalletClient:
         request = Write("POST", "/wallet/transfer", body, coordination=coordination)
         return await self._transport.write(request, document_with("transaction_id"))
 
-    def transfer_many(
+    def transfer_batch(
         self, transfers: Transfers, *, coordination: str | None = None
     ) -> AsyncIterator[TransferOutcome]:
         """Send any number of transfers in batches, and yield their outcomes in the same order.
@@ -235,7 +235,7 @@ class AsyncWalletClient:
 
 def warn_when_dropped(outcomes: object) -> "weakref.finalize[..., object]":
     """Warn about a forgotten loop, as Python does about a forgotten `await`, unless detached."""
-    message = "transfer_many() sent nothing, because its outcomes were never iterated over"
+    message = "transfer_batch() sent nothing, because its outcomes were never iterated over"
     return weakref.finalize(outcomes, warnings.warn, message, RuntimeWarning, 2)
 
 

@@ -94,12 +94,12 @@ class WalletClient:
     entries = _blocking(AsyncWalletClient.entries)
     status = _blocking(AsyncWalletClient.status)
 
-    def transfer_many(
+    def transfer_batch(
         self, transfers: Transfers, *, coordination: str | None = None
     ) -> Iterator[TransferOutcome]:
         """Send any number of transfers in batches, and yield their outcomes in the same order.
 
-        Batches are sent as you iterate. See `AsyncWalletClient.transfer_many`.
+        Batches are sent as you iterate. See `AsyncWalletClient.transfer_batch`.
         """
 
         def outcomes() -> Iterator[TransferOutcome]:

@@ -96,8 +96,8 @@ def _find(table: Any) -> dict[str, int]:
     names = [name.strip().lower() for name in table.column_names]
     found = {name: index for index, name in enumerate(names) if name in _COLUMNS}
     has = f"Its columns are {', '.join(table.column_names)}"
-    if repeated := [name for name in found if names.count(name) > 1]:
-        raise _rejected(f"it has more than one column {repeated[0]}. {has}")
+    if duplicate := [name for name in found if names.count(name) > 1]:
+        raise _rejected(f"it has more than one column {duplicate[0]}. {has}")
     if missing := [name for name in _REQUIRED if name not in found]:
         advice = ". For a pandas index, call reset_index()" if table.schema.pandas_metadata else ""
         raise _rejected(f"it lacks {', '.join(missing)}. {has}{advice}")

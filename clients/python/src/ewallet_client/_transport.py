@@ -25,7 +25,7 @@ WAIT_S_MAX: Final = 60
 
 CLOSED: Final = "This client is closed. Create a new one."
 
-_ACCESS_DENIED: Final = frozenset({"unauthenticated", "not_allowed", "host_not_allowed"})
+_ACCESS_DENIED: Final = frozenset({"unauthenticated", "insufficient_scope", "host_not_allowed"})
 """Rejections that come before the idempotency check, and so say nothing about earlier attempts."""
 
 

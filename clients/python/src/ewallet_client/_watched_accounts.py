@@ -20,7 +20,7 @@ MESSAGE_ACCOUNTS_MAX: Final = 200
 ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
 """Checked here because one malformed id makes the wallet reject a whole message."""
 
-AT_CAPACITY: Final = "no_room_to_watch"
+AT_CAPACITY: Final = "too_many_subscriptions"
 NOT_REACHED: Final = "sequence_not_reached"
 
 

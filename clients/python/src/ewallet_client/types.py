@@ -115,7 +115,7 @@ class TransferOutcome(TypedDict):
     """
 
     transaction_id: str | None
-    status: Literal["completed", "refused", "pending"]
+    status: Literal["completed", "rejected", "pending"]
     replayed: NotRequired[bool]
     code: NotRequired[str]
     detail: NotRequired[str]

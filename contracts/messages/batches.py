@@ -1,0 +1,239 @@
+"""Lists of transfers as columns, so that a process can handle thousands of them at once.
+
+A list is another encoding of a `CommandFrame` with transfers only. A decided list is another
+encoding of the `EventFrame` with their events, which `DecidedBatch.expanded` returns. Transfer n of
+a list has the list's first request number plus n. Its event has the first sequence plus n.
+
+All transfers of a list are within one partition and have one currency and one caller. Numbers in
+columns are little-endian.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import repeat
+from typing import Annotated, Any, Final, NamedTuple
+
+import numpy as np
+from msgspec import Meta
+from numpy.typing import NDArray
+
+from contracts import legacy_formats
+from contracts.identifiers import has_id_characters
+from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
+from contracts.messages.commands import Caller, Currency, Id, Reference, Transfer
+from contracts.messages.events import (
+    Event,
+    TransferCompleted,
+    TransferDeduplicated,
+    TransferRejected,
+)
+from contracts.messages.exact import Exact
+from contracts.rejections import Rejection
+
+COMPLETED: Final = 0
+"""Outcome of a transfer that moved money. A rejected one has the number of its `Rejection`."""
+DUPLICATE: Final = 255
+"""Outcome of a transfer that was decided before."""
+
+Numbers = NDArray[np.int64]
+Texts = NDArray[np.bytes_]
+"""Texts of ASCII, each in as many bytes as the longest one, rounded up to a multiple of 4."""
+
+
+class TransferBatch(Exact, frozen=True):
+    """Ask for many transfers. `columns_of` checks what the types can't."""
+
+    sender_id: Id
+    first_number: Annotated[int, Meta(ge=1, le=2**53)]
+    """Request number of the first transfer. The others follow."""
+    caller: Caller | None
+    """None if the wallet runs without authentication."""
+    currency: Currency
+    account_ids: str
+    """The accounts that take part, each once, in any order, with spaces between them."""
+    payers: bytes
+    """For each transfer the payer's place among the accounts, 32 bits."""
+    payees: bytes
+    """The same for the payee."""
+    amounts_minor: bytes
+    """64 bits each."""
+    transaction_ids: str
+    """All transaction ids, one after the other. They are ASCII."""
+    id_ends: bytes
+    """For each transfer the end of its id in `transaction_ids`, 32 bits."""
+    references: Annotated[tuple[Reference, ...], Meta(max_length=BATCH_FRAME_TRANSFERS_MAX)] = ()
+    """One for each transfer; empty if none has any."""
+
+    @property
+    def count(self) -> int:
+        """Number of transfers."""
+        return len(self.id_ends) // 4
+
+
+class Columns(NamedTuple):
+    """The columns of a valid list."""
+
+    account_ids: Texts
+    """The accounts that take part. This is no column."""
+    payers: Numbers
+    """Places in `account_ids`."""
+    payees: Numbers
+    amounts_minor: Numbers
+    transaction_ids: Texts
+
+
+class InvalidBatchError(Exception):
+    """The columns of a list contradict each other, or an amount or id is not valid."""
+
+
+def columns_of(transfers: TransferBatch) -> Columns:
+    """Return the columns of a list. Raise InvalidBatchError."""
+    count = transfers.count
+    sizes = [
+        len(transfers.payers),
+        len(transfers.payees),
+        len(transfers.amounts_minor) // 2,
+        len(transfers.id_ends),
+    ]
+    if not 0 < count <= BATCH_FRAME_TRANSFERS_MAX or sizes != [4 * count] * 4:
+        raise InvalidBatchError(f"columns of {sizes} bytes")
+    if len(transfers.amounts_minor) % 8 or len(transfers.references) not in {0, count}:
+        raise InvalidBatchError("columns of different length")
+    payers = np.frombuffer(transfers.payers, "<u4").astype(np.int64)
+    payees = np.frombuffer(transfers.payees, "<u4").astype(np.int64)
+    amounts_minor = np.frombuffer(transfers.amounts_minor, "<i8").astype(np.int64)
+    if not transfers.currency.isascii():
+        raise InvalidBatchError("a currency that is not ASCII")
+    account_ids = accounts_of(transfers)
+    if max(payers.max(), payees.max()) >= len(account_ids):
+        raise InvalidBatchError("an account that is not in the list")
+    if amounts_minor.min() < 1:
+        raise InvalidBatchError("an amount below 1")
+    ends = np.frombuffer(transfers.id_ends, "<u4").astype(np.int64)
+    transaction_ids = _ids_in(transfers.transaction_ids, np.diff(ends, prepend=np.int64(0)))
+    return Columns(account_ids, payers, payees, amounts_minor, transaction_ids)
+
+
+def accounts_of(transfers: TransferBatch) -> Texts:
+    """Return the accounts of a list. Raise InvalidBatchError."""
+    text = transfers.account_ids
+    spaces = np.flatnonzero(np.frombuffer(text.encode("ascii", "replace"), np.uint8) == ord(" "))
+    if len(spaces) >= 2 * BATCH_FRAME_TRANSFERS_MAX:
+        raise InvalidBatchError("more accounts than transfers can have")
+    return _ids_in(text.replace(" ", ""), np.diff(spaces, prepend=-1, append=len(text)) - 1)
+
+
+def _ids_in(text: str, lengths: Numbers) -> Texts:
+    """Return ids that stand one after the other. Raise InvalidBatchError."""
+    if lengths.min() < 1 or lengths.max() > ID_LENGTH_MAX or lengths.sum() != len(text):
+        raise InvalidBatchError("ids that are not separated, or too long")
+    # As in single commands: two transfers must not get one fingerprint.
+    if not has_id_characters(text):
+        raise InvalidBatchError("an id with other characters")
+    return texts_in(text.encode(), lengths)
+
+
+def transfers_of(transfers: TransferBatch) -> list[Transfer]:
+    """Return the transfers of a list as commands. Raise InvalidBatchError."""
+    return commands_of(transfers, columns_of(transfers), range(transfers.count))
+
+
+def commands_of(
+    transfers: TransferBatch, columns: Columns, places: Sequence[int]
+) -> list[Transfer]:
+    """Return the commands at some places of a list."""
+    ids, references = columns.account_ids, transfers.references
+    payers, payees = ids[columns.payers[places]], ids[columns.payees[places]]
+    texts = (payers, payees, columns.transaction_ids[places])
+    return [
+        Transfer(
+            from_account_id=payer,
+            to_account_id=payee,
+            amount_minor=amount_minor,
+            currency=transfers.currency,
+            transaction_id=transaction_id,
+            reference=references[place] if references else "",
+            caller=transfers.caller,
+        )
+        for place, amount_minor, payer, payee, transaction_id in zip(
+            places,
+            columns.amounts_minor[places].tolist(),
+            *(map(bytes.decode, column.tolist()) for column in texts),
+            strict=True,
+        )
+    ]
+
+
+class Outcomes(Exact, frozen=True):
+    """The outcomes of the transfers of a list."""
+
+    codes: bytes = b""
+    """For each transfer COMPLETED, REPEATED or the number of its `Rejection`. Empty if all were
+    completed."""
+    first_sequences: bytes = b""
+    """For each repeated transfer the sequence of its first outcome, 64 bits."""
+    first_codes: bytes = b""
+    """For each repeated transfer the code of its first outcome."""
+    accounts: bytes = b""
+    """For each of the list's accounts its number, 32 bits. See `numbers_of`."""
+
+    @property
+    def final_codes(self) -> bytes:
+        """The codes. A repeated transfer has that of its first outcome."""
+        if not self.first_codes:
+            return self.codes
+        codes = np.frombuffer(self.codes, np.uint8).copy()
+        codes[codes == DUPLICATE] = np.frombuffer(self.first_codes, np.uint8)
+        return codes.tobytes()
+
+    @property
+    def replayed(self) -> bytes:
+        """One byte per transfer: 1 if it was decided earlier, else 0. Empty if none was."""
+        if not self.first_codes:
+            return b""
+        is_replayed: NDArray[np.bool_] = np.frombuffer(self.codes, np.uint8) == DUPLICATE
+        return is_replayed.tobytes()
+
+
+def texts_in(letters: bytes, lengths: NDArray[Any]) -> Texts:
+    """Split letters into texts of these lengths."""
+    size = 4 * -(-int(lengths.max(initial=1)) // 4)
+    if len(letters) < size * len(lengths):  # some are shorter
+        padded = np.zeros((len(lengths), size), np.uint8)
+        padded[np.arange(size) < lengths[:, None]] = np.frombuffer(letters, np.uint8)
+        letters = padded.tobytes()
+    return np.frombuffer(letters, f"S{size}")
+
+
+def numbers_of(transfers: TransferBatch, known: Mapping[str, int], outcomes: Outcomes) -> Numbers:
+    """Return the number of each account of a decided list, -1 for one that was never opened.
+
+    A partition numbers its accounts from 0, in the order of their opening. `known` has all numbers.
+    """
+    if not outcomes.accounts:
+        return legacy_formats.look_up_account_numbers(accounts_of(transfers), known)
+    return np.frombuffer(outcomes.accounts, "<i4").astype(np.int64)
+
+
+def events_of(transfers: TransferBatch, outcomes: Outcomes) -> Iterator[Event]:
+    """Yield the events of a decided list in order."""
+    first_sequences = iter(np.frombuffer(outcomes.first_sequences, "<i8").tolist())
+    commands = transfers_of(transfers)
+    codes = outcomes.codes or repeat(COMPLETED, len(commands))
+    for command, code in zip(commands, codes, strict=True):
+        yield event_of(command, code, next(first_sequences) if code == DUPLICATE else 0)
+
+
+def event_of(command: Transfer, code: int, first_sequence: int = 0) -> Event:
+    """Return the event of a transfer with this outcome. Repeated ones have a first sequence."""
+    if code == DUPLICATE:
+        return TransferDeduplicated(command.from_account_id, command.transaction_id, first_sequence)
+    content = (
+        command.from_account_id,
+        command.to_account_id,
+        command.amount_minor,
+        command.currency,
+        command.transaction_id,
+    )
+    if code == COMPLETED:
+        return TransferCompleted(*content, command.reference)
+    return TransferRejected(*content, Rejection(code), command.reference)

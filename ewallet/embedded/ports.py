@@ -1,0 +1,65 @@
+"""The ports on which the wallet listens, and its URL."""
+
+import errno
+import socket
+
+from infra.runtime.process import FatalError
+from infra.runtime.settings import resolve
+
+
+def reserve_http_port(host: str, port: int) -> int:
+    """Return `port` if it is free at `host`, or any free port for 0. Raise Unfit.
+
+    The proxies share the port with SO_REUSEPORT. The probe binds without it, so it also fails if
+    another wallet's proxies listen. A second socket keeps the port until this process ends, so that
+    no outgoing connection gets it while no proxy listens.
+    """
+    family, address = resolve(host)[0]
+    with (
+        socket.socket(family, socket.SOCK_STREAM) as probe,
+        socket.socket(family, socket.SOCK_STREAM) as kept,
+    ):
+        for each in (probe, kept):
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        try:
+            probe.bind((address, port))
+            probe.listen(1)
+            taken = int(probe.getsockname()[1])
+            probe.close()
+            kept.bind((address, taken))
+        except OSError as fault:
+            raise FatalError(_why_not(host, port, fault)) from fault
+        kept.detach()  # open until the process ends
+        return taken
+
+
+def free_loopback_ports(count: int) -> list[int]:
+    """Return `count` free TCP ports of 127.0.0.1, which no other program gets by chance.
+
+    They are kept until this process ends. With SO_REUSEADDR, as nats-server sets it, a server can
+    still listen there.
+    """
+    ports = []
+    for _ in range(count):
+        with socket.socket() as kept:
+            kept.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            kept.bind(("127.0.0.1", 0))
+            ports.append(int(kept.getsockname()[1]))
+            kept.detach()  # open until the process ends
+    return ports
+
+
+def http_url(host: str, port: int, *, is_https: bool = False) -> str:
+    """Return the URL that a client on this machine types."""
+    name = f"[{host}]" if ":" in host else host
+    return f"{'https' if is_https else 'http'}://{name}:{port}"
+
+
+def _why_not(host: str, port: int, fault: OSError) -> str:
+    if fault.errno == errno.EADDRINUSE:
+        return (
+            f"Port {port} on {host} is in use by another program: "
+            "stop that program, or choose another port with --http-port or EWALLET_HTTP_PORT"
+        )
+    return f"Port {port} on {host} cannot be listened on: {fault.strerror}"

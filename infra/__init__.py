@@ -1,0 +1,1 @@
+"""Infrastructure that the services share: the broker, local storage and the process runtime."""

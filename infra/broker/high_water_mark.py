@@ -1,0 +1,104 @@
+"""Witness files: the newest durable frame of a journal, remembered outside the broker's store.
+
+A nats-server that finds its files damaged cuts them, and starts as if nothing was missing. The
+witness shows that a journal ends too early or has another history, before anything is appended.
+
+A write is not synced: it survives the death of the process, but maybe not a power cut. Then the
+witness is old, never wrong. A damaged file counts as empty: the other service has a witness of its
+own, and each snapshot names the last frame that it includes.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+from contextlib import suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from contracts.messages.frames import HASH_BYTES
+from contracts.partitions import partition_name
+
+_MAGIC: Final = b"witness\x01"
+_BODY: Final = struct.Struct(f"<8sqq{HASH_BYTES}s")  # magic, sequence, stream sequence, hash
+_CHECKSUM_BYTES: Final = 24
+
+
+class HighWaterMark(NamedTuple):
+    """A durable frame."""
+
+    sequence: int
+    """The sequence of its last event."""
+    hash: bytes
+    stream_sequence: int
+
+
+class HighWaterMarkInUseError(Exception):
+    """Another process has the file open."""
+
+
+def high_water_mark_path(data_dir: Path, partition: int, keeper: str) -> Path:
+    """Return the path of a keeper's ("writer" or "reader") witness of a partition's journal."""
+    return data_dir / "witness" / f"{partition_name(partition)}-{keeper}.witness"
+
+
+def read_high_water_mark(path: Path) -> HighWaterMark | None:
+    """Return the newest witnessed frame, None if there is none or the file is damaged."""
+    record = path.read_bytes()[: _BODY.size + _CHECKSUM_BYTES] if path.exists() else b""
+    if len(record) < _BODY.size:
+        return None
+    _, sequence, stream_sequence, frame_hash = _BODY.unpack_from(record)
+    high_water_mark = HighWaterMark(sequence, frame_hash, stream_sequence)
+    return high_water_mark if _packed(high_water_mark) == record else None
+
+
+def newest_high_water_mark_path(data_dir: Path, partition: int) -> Path | None:
+    """Return the witness of a partition that reaches furthest, among all keepers in a data folder."""
+    reached = dict[Path, int]()
+    pattern = high_water_mark_path(data_dir, partition, "*")
+    with suppress(PermissionError):  # a command may run as another user than the services
+        for path in pattern.parent.glob(pattern.name):
+            if mark := read_high_water_mark(path):
+                reached[path] = mark.stream_sequence
+    return max(reached, key=reached.__getitem__, default=None)
+
+
+class HighWaterMarkFile:
+    """One witness file, open for writing. Only one process at a time may open it."""
+
+    def __init__(self, path: Path) -> None:
+        """Open the file, or create an empty one. Raise HighWaterMarkInUseError."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        try:
+            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError as error:
+            os.close(self._fd)
+            raise HighWaterMarkInUseError(
+                f"{path} is used by another process: run one writer and one reader on a data folder"
+            ) from error
+        self.newest = read_high_water_mark(path)
+
+    def record(self, sequence: int, frame_hash: bytes, stream_sequence: int) -> None:
+        """Write a durable frame: its last event's sequence, its hash and its stream sequence.
+
+        Ignore a frame that is not newer than the newest one, as when a journal is read again.
+        """
+        if self.newest is not None and stream_sequence <= self.newest.stream_sequence:
+            return
+        self.newest = HighWaterMark(sequence, frame_hash, stream_sequence)
+        os.pwrite(self._fd, _packed(self.newest), 0)
+
+    def close(self) -> None:
+        """Sync and close the file."""
+        os.fdatasync(self._fd)
+        os.close(self._fd)
+
+
+def _packed(high_water_mark: HighWaterMark) -> bytes:
+    body = _BODY.pack(
+        _MAGIC, high_water_mark.sequence, high_water_mark.stream_sequence, high_water_mark.hash
+    )
+    return body + blake2b(body, digest_size=_CHECKSUM_BYTES).digest()

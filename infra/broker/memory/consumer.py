@@ -1,0 +1,127 @@
+"""Following a stream in memory: the consumer at the server, and the buffer at the client."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+from infra.broker.memory.jetstream import JetStream, Stream
+from infra.broker.memory.link import TcpConnection
+from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+
+_RETRY_S: Final = 0.2
+_YIELDED_MESSAGES_MAX: Final = 64
+
+
+class MemoryConsumer:
+    """See the port. The connection calls `attach` at the server for each session."""
+
+    def __init__(
+        self,
+        server: JetStream,
+        stream: str,
+        *,
+        after: StoredMessage | None,
+        may_rewind: bool,
+        on_close: Callable[["MemoryConsumer"], None],
+    ) -> None:
+        self._server = server
+        self._name = stream
+        self._last = after
+        self._may_rewind = may_rewind
+        self._on_close = on_close
+        self._stream: Stream | None = None
+        """The stream that delivers to it now."""
+        self._session: TcpConnection | None = None
+        self._sent_sequence = 0
+        self._buffer: list[StoredMessage] = []
+        self._arrived = asyncio.Event()
+        self._fault: BrokerError | None = None
+        self._is_closed = False
+
+    @property
+    def backlog(self) -> int:
+        """See the port."""
+        return len(self._buffer)
+
+    async def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
+        """See the port."""
+        while True:
+            while not self._buffer:
+                if self._fault is not None:
+                    raise self._fault
+                if self._is_closed:
+                    return
+                self._arrived.clear()
+                await self._arrived.wait()
+            messages = self._buffer[:_YIELDED_MESSAGES_MAX]
+            del self._buffer[:_YIELDED_MESSAGES_MAX]
+            yield messages
+
+    async def close(self) -> None:
+        """See the port."""
+        self._is_closed = True
+        self.detach()
+        self._on_close(self)
+        self._arrived.set()
+
+    # --- at the server ---
+
+    def attach(self, session: TcpConnection) -> None:
+        """Deliver to this session. Raise FatalBrokerError if the stream lost messages."""
+        self.detach()
+        if self._is_closed:
+            return
+        if self._may_rewind:
+            self._server.restore(self._name)
+        stream = self._server.stream(self._name)
+        stream.reject_truncated(1 if self._last is None else self._last.sequence)
+        if self._last is not None and not stream.holds(self._last):
+            if not self._may_rewind:
+                raise FatalBrokerError(
+                    f"{self._name} no longer holds message {self._last.sequence}"
+                )
+            self._last = None
+        self._session, self._stream = session, stream
+        self._sent_sequence = 0 if self._last is None else self._last.sequence
+        stream.readings.append(self)
+        self.deliver()
+
+    def attach_again(self, session: TcpConnection) -> None:
+        """Attach after a reconnect. Retry after a fault, but end the iteration if it is unfit."""
+        try:
+            self.attach(session)
+        except FatalBrokerError as fault:
+            self._fault = fault
+            self._arrived.set()
+        except BrokerError:
+            asyncio.get_running_loop().call_later(
+                _RETRY_S, session.up.send, self.attach_again, session
+            )
+
+    def detach(self) -> None:
+        """Stop delivering. Messages that are still on their way don't count."""
+        if self._stream is not None:
+            self._stream.readings.remove(self)
+            self._stream = self._session = None
+
+    def deliver(self) -> None:
+        """See `StreamConsumer`."""
+        if self._stream is None or self._session is None:
+            return
+        messages = self._stream.not_read(self._sent_sequence)
+        if messages:
+            self._sent_sequence = len(self._stream.messages)
+            self._session.down.send(self._arrive, self._session, messages)
+
+    def look_again(self) -> None:
+        """See `StreamConsumer`."""
+        if self._session is not None:
+            self.attach_again(self._session)
+
+    # --- at the client ---
+
+    def _arrive(self, session: TcpConnection, messages: list[StoredMessage]) -> None:
+        if session is self._session:
+            self._last = messages[-1]
+            self._buffer += messages
+            self._arrived.set()

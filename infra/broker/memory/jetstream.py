@@ -1,0 +1,247 @@
+"""Streams in memory that behave like JetStream's.
+
+An append names the last sequence that it expects. Appends that are not durable yet count as well.
+An append is first durable, then readable, then acknowledged. A crash loses memory streams or their
+tails. Of a journal it loses only appends that were never acknowledged.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from contracts.subjects import JOURNAL_STREAM_PREFIX, SLOT_MAP_SUBJECT, WALLET_STREAM
+from infra.broker.memory.link import DelayedActions, NetworkModel
+from infra.broker.port import (
+    AppendRejectedError,
+    BrokerError,
+    Extent,
+    JournalLostError,
+    JournalTruncatedError,
+    NotAcceptedError,
+    StoredMessage,
+)
+
+Settle = Callable[[int | BrokerError], None]
+
+
+class StreamConsumer(Protocol):
+    """A consumer of a stream."""
+
+    def deliver(self) -> None:
+        """Deliver new messages."""
+        ...
+
+    def look_again(self) -> None:
+        """Start again after messages were lost."""
+        ...
+
+
+@dataclass(eq=False)
+class Stream:
+    """One stream. Its messages are numbered from 1 without gaps."""
+
+    name: str
+    subjects: tuple[str, ...]
+    disk: DelayedActions
+    """Appends on their way to being durable, in order."""
+    messages: list[StoredMessage] = field(default_factory=list)
+    first: int = 1
+    """Sequence of the first message that clients get. Those before stay here for audits."""
+    readings: list[StreamConsumer] = field(default_factory=list)
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def not_read(self, sequence: int) -> list[StoredMessage]:
+        """Return the messages after a sequence. Of a bucket (no subjects), the last of each key."""
+        messages = self.messages[sequence:]
+        if self.subjects:
+            return messages
+        last = {message.subject: message for message in messages}
+        return sorted(last.values(), key=lambda message: message.sequence)
+
+    def reject_truncated(self, sequence: int) -> None:
+        """Raise JournalTruncatedError if a message was moved to the archive."""
+        if sequence < self.first:
+            raise JournalTruncatedError(self.name)
+
+    def notify(self) -> None:
+        """Wake all tasks that wait for a change."""
+        self.changed.set()
+        self.changed = asyncio.Event()
+
+    def holds(self, message: StoredMessage) -> bool:
+        """Return whether the stream has a message, which sequence and time identify.
+
+        A bucket has only the last value of each key.
+        """
+        self.reject_truncated(message.sequence)
+        there = self.messages[message.sequence - 1 : message.sequence]
+        if not there or there[0].at_ns != message.at_ns:
+            return False
+        later = self.messages[message.sequence :]
+        return bool(self.subjects) or all(each.subject != message.subject for each in later)
+
+
+class JetStream:
+    """All streams of a server."""
+
+    def __init__(self, now_ns: Callable[[], int], network_model: NetworkModel | None) -> None:
+        self.now_ns = now_ns
+        self.network_model = network_model
+        self.streams: dict[str, Stream] = {}
+        self.on_stored: Callable[[Stream, StoredMessage], None] | None = None
+        """Called with every stored message, before any consumer gets it."""
+        self._subjects: dict[str, tuple[str, ...]] = {}
+        self._by_subject: dict[str, Stream] = {}
+        self.leaderless: set[str] = set()
+        """Queues that accept nothing now, like streams without a leader."""
+
+    def add_stream(self, name: str, *subjects: str) -> None:
+        """Create a stream with these subjects, unless there is one."""
+        self._subjects[name] = subjects
+        if name not in self.streams:
+            stream = self.streams[name] = Stream(name, subjects, DelayedActions(self.network_model))
+            self._by_subject.update(dict.fromkeys(subjects, stream))
+
+    def lose_stream(self, name: str) -> None:
+        """Delete a stream, as a restarted server lacks those in memory."""
+        stream = self.streams.pop(name)
+        for subject in stream.subjects:
+            del self._by_subject[subject]
+        stream.notify()
+
+    def restore(self, name: str) -> None:
+        """Create a stream again that was there before."""
+        if name not in self.streams:
+            self.add_stream(name, *self._subjects[name])
+
+    def lose_tail(self, name: str, count: int) -> None:
+        """Delete the last messages of a stream, whose sequences will be used again."""
+        stream = self.streams[name]
+        del stream.messages[len(stream.messages) - count :]
+        for reading in list(stream.readings):
+            reading.look_again()
+        stream.notify()
+
+    @property
+    def is_wallet(self) -> bool:
+        """Whether there is a slot map, so that no journal may be missing."""
+        return self.value(WALLET_STREAM, SLOT_MAP_SUBJECT) is not None
+
+    def stream(self, name: str) -> Stream:
+        """Return the stream. Raise JournalLostError, or BrokerError if there is none."""
+        if name not in self.streams:
+            if self.is_wallet and name.startswith(JOURNAL_STREAM_PREFIX):
+                raise JournalLostError(name)
+            raise BrokerError(f"{name}: stream not found")
+        return self.streams[name]
+
+    def stored_message(self, name: str, sequence: int) -> StoredMessage | None:
+        """Return a message of a stream, None if there is none. Raise JournalTruncatedError."""
+        stream = self.stream(name)
+        if not 1 <= sequence <= len(stream.messages):
+            return None
+        stream.reject_truncated(sequence)
+        return stream.messages[sequence - 1]
+
+    def extent(self, name: str) -> Extent:
+        """Return which messages a stream has."""
+        stream = self.stream(name)
+        messages = stream.messages[stream.first - 1 :]
+        return Extent(
+            stream.first,
+            len(stream.messages),
+            sum(len(each.data) for each in messages),
+            messages[-1].at_ns - messages[0].at_ns if messages else 0,
+            may_truncate=True,
+            archived_as=name,
+        )
+
+    def truncate(self, name: str, first: int) -> None:
+        """Let a journal begin later."""
+        stream = self.stream(name)
+        stream.first = max(stream.first, first)
+
+    def crash(self, memory_streams: Iterable[str], network_model: NetworkModel) -> None:
+        """Lose as much as the weather says. Cut the server's connections first."""
+        for stream in list(self.streams.values()):
+            stream.disk.close(network_model.survivors(len(stream.disk)))
+            stream.disk.finish()
+            stream.disk = DelayedActions(self.network_model)
+        for name in memory_streams:
+            if name in self.streams:
+                self._lose_some(name, network_model)
+
+    def _lose_some(self, name: str, network_model: NetworkModel) -> None:
+        count = len(self.streams[name].messages)
+        left = network_model.queue_survivors(count)
+        if left is None:
+            self.lose_stream(name)
+        else:
+            self.lose_tail(name, count - left)
+
+    def store(self, subject: str, data: bytes) -> None:
+        """Store a published message if a stream accepts it."""
+        stream = self._taker(subject)
+        if stream is not None:
+            self._store(stream, subject, data)
+
+    def _taker(self, subject: str) -> Stream | None:
+        """Return the stream that accepts messages on a subject now, if there is one."""
+        stream = self._by_subject.get(subject)
+        return None if stream is None or stream.name in self.leaderless else stream
+
+    def put(self, name: str, subject: str, data: bytes, expected: int | None) -> int:
+        """Store the value of a bucket's key, and return its revision.
+
+        Raise AppendRejectedError if the present value doesn't have the expected revision.
+        """
+        stream = self.stream(name)
+        if expected is not None:
+            found = self.value(name, subject)
+            present = 0 if found is None else found.sequence
+            if present != expected:
+                raise AppendRejectedError(f"{subject}: revision {present}, not {expected}")
+        return self._store(stream, subject, data).sequence
+
+    def value(self, name: str, subject: str) -> StoredMessage | None:
+        """Return the present value of a bucket's key, None without one."""
+        messages = self.streams[name].messages if name in self.streams else []
+        return next((each for each in reversed(messages) if each.subject == subject), None)
+
+    def offer(self, subject: str, data: bytes) -> None:
+        """Store a published message, or raise NotAcceptedError."""
+        if self._taker(subject) is None:
+            raise NotAcceptedError(f"no stream takes {subject}")
+        self.store(subject, data)
+
+    def append(self, subject: str, data: bytes, expected: int, settle: Settle) -> None:
+        """Store a message if the stream ends at the expected sequence.
+
+        Call `settle` with a rejection at once, or with the new sequence when the message is durable.
+        """
+        stream = self._by_subject.get(subject)
+        if stream is None:
+            settle(AppendRejectedError(f"no stream stores {subject}"))
+            return
+        last = len(stream.messages) + len(stream.disk)
+        if last != expected:
+            settle(AppendRejectedError(f"{subject}: last sequence {last}, not {expected}"))
+            return
+        disk_s = 0.0 if self.network_model is None else self.network_model.disk_s()
+        stream.disk.push(disk_s, self._make_durable, stream, subject, data, settle)
+
+    def _make_durable(self, stream: Stream, subject: str, data: bytes, settle: Settle) -> None:
+        message = self._store(stream, subject, data)
+        if self.network_model is None or not self.network_model.loses_acknowledgement():
+            settle(message.sequence)
+
+    def _store(self, stream: Stream, subject: str, data: bytes) -> StoredMessage:
+        message = StoredMessage(len(stream.messages) + 1, self.now_ns(), subject, data)
+        stream.messages.append(message)
+        if self.on_stored is not None:
+            self.on_stored(stream, message)
+        for reading in list(stream.readings):
+            reading.deliver()
+        stream.notify()
+        return message

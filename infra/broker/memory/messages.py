@@ -1,0 +1,231 @@
+"""Messages and requests in memory: the server that routes them, and its connections."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from infra.broker.memory.jetstream import JetStream
+from infra.broker.memory.link import NetworkModel, TcpConnection
+from infra.broker.port import DisconnectedError, NoResponseError
+
+_log = logging.getLogger(__name__)
+
+Handler = Callable[[bytes], None]
+Responder = Callable[[bytes], Awaitable[bytes | None]]
+
+
+class OpenRequest:
+    """One request, and the answers so far."""
+
+    def __init__(self, *, wanted: int | None) -> None:
+        self.responses: list[bytes] = []
+        self.enough = asyncio.Event()
+        self._wanted = wanted
+        """Number of answers to wait for. None: one from each service."""
+
+    def sent_to(self, count: int) -> None:
+        """Note the number of services that got the request."""
+        self._wanted = min(count, self._wanted or count)
+        if not count:
+            self.enough.set()
+
+    def answered(self, response: bytes) -> None:
+        """Add an answer."""
+        self.responses.append(response)
+        if len(self.responses) >= (self._wanted or 0):
+            self.enough.set()
+
+
+@dataclass(eq=False)
+class Subscription:
+    """A handler of the messages on a subject, or of requests that it answers."""
+
+    connection: "MemoryMessages"
+    handler: Callable[[bytes], Any]
+    queue: str = ""
+    is_ended: bool = False
+
+    async def end(self) -> None:
+        """See the port."""
+        self.is_ended = True
+
+
+class Exchange(JetStream):
+    """A server's streams, subscriptions and services."""
+
+    def __init__(
+        self, now_ns: Callable[[], int], network_model: NetworkModel | None = None
+    ) -> None:
+        """Stamp stored messages with the Unix time that `now_ns` returns."""
+        super().__init__(now_ns, network_model)
+        self.subscriptions: dict[str, list[Subscription]] = {}
+        self.services: dict[str, list[Subscription]] = {}
+        self._turns: dict[str, int] = {}
+
+    def publish(self, subject: str, data: bytes) -> None:
+        """Store a message if a stream accepts it, and hand it to the subscribers."""
+        self.store(subject, data)
+        subscriptions = self.subscriptions.get(subject, [])
+        subscriptions[:] = [each for each in subscriptions if not each.is_ended]
+        for subscription in subscriptions:
+            subscription.connection.session.down.publish(
+                subscription.connection.deliver, subscription.handler, data
+            )
+
+    def route(
+        self, requester: TcpConnection, request: OpenRequest, subject: str, data: bytes
+    ) -> None:
+        """Hand a request to the services that answer it."""
+        services = self._responders(subject)
+        request.sent_to(len(services))
+        for service in services:
+            connection = service.connection
+            connection.session.down.send(
+                connection.start_response, service.handler, requester, request, data
+            )
+
+    def _responders(self, subject: str) -> list[Subscription]:
+        """Return every service without a group, and one member of each group."""
+        chosen, groups = [], dict[str, list[Subscription]]()
+        for service in self.services.get(subject, []):
+            if service.is_ended or not service.connection.is_connected:
+                continue
+            if service.queue:
+                groups.setdefault(service.queue, []).append(service)
+            else:
+                chosen.append(service)
+        for queue, members in groups.items():
+            turn = self._turns.get(f"{subject} {queue}", 0)
+            self._turns[f"{subject} {queue}"] = turn + 1
+            chosen.append(members[turn % len(members)])
+        return chosen
+
+    def forget(self, connection: "MemoryMessages") -> None:
+        """Drop the subscriptions and services of a closed connection."""
+        for subscriptions in (*self.subscriptions.values(), *self.services.values()):
+            subscriptions[:] = [each for each in subscriptions if each.connection is not connection]
+
+
+class MemoryMessages:
+    """The part of `MemoryBroker` that needs no stream."""
+
+    def __init__(self, server: Exchange) -> None:
+        self._server = server
+        self.session = TcpConnection(server.network_model)
+        """The present TCP connection. Each cut is followed by a new one."""
+        self._is_cut = False
+        self._closed = asyncio.Event()
+        self._bug: Exception | None = None
+        self._mended = asyncio.Event()
+        self._dispatcher: dict[asyncio.Task[None], None] = {}
+
+    @property
+    def is_connected(self) -> bool:
+        """See the port."""
+        return not self._is_cut and not self._closed.is_set()
+
+    async def publish(self, subject: str, data: bytes) -> None:
+        """See the port."""
+        self._check_connected()
+        self.session.up.publish(self._server.publish, subject, data)
+
+    async def subscribe(self, subject: str, handler: Handler) -> Subscription:
+        """See the port."""
+        self._check_connected()
+        subscription = Subscription(self, handler)
+        self._server.subscriptions.setdefault(subject, []).append(subscription)
+        return subscription
+
+    async def serve(self, subject: str, handler: Responder, *, queue: str = "") -> Subscription:
+        """See the port."""
+        self._check_connected()
+        service = Subscription(self, handler, queue)
+        self._server.services.setdefault(subject, []).append(service)
+        return service
+
+    async def request(self, subject: str, data: bytes, *, timeout_s: float) -> bytes:
+        """See the port."""
+        responses = await self._ask(subject, data, timeout_s, wanted=1)
+        if not responses:
+            raise NoResponseError(f"{subject}: no answer")
+        return responses[0]
+
+    async def request_all(self, subject: str, data: bytes, *, timeout_s: float) -> list[bytes]:
+        """See the port. Return early when all services have answered."""
+        return await self._ask(subject, data, timeout_s, wanted=None)
+
+    async def connected(self) -> None:
+        """See the port."""
+        while not self.is_connected:
+            await self._mended.wait()
+
+    async def closed(self) -> None:
+        """See the port."""
+        await self._closed.wait()
+        if self._bug is not None:
+            raise self._bug
+
+    # --- requests ---
+
+    async def _ask(
+        self, subject: str, data: bytes, timeout_s: float, *, wanted: int | None
+    ) -> list[bytes]:
+        self._check_reachable()
+        request = OpenRequest(wanted=wanted)
+        self.session.up.send(self._server.route, self.session, request, subject, data)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await request.enough.wait()
+        return request.responses[:wanted]
+
+    def start_response(
+        self, responder: Responder, requester: TcpConnection, request: OpenRequest, data: bytes
+    ) -> None:
+        """Answer a request of another connection in a task of its own."""
+        if self._closed.is_set():
+            return
+        task = asyncio.ensure_future(self._respond(responder, requester, request, data))
+        self._dispatcher[task] = None
+        task.add_done_callback(lambda done: self._dispatcher.pop(done, None))
+
+    async def _respond(
+        self, responder: Responder, requester: TcpConnection, request: OpenRequest, data: bytes
+    ) -> None:
+        try:
+            response = await responder(data)
+        except Exception:  # noqa: BLE001  # as over a network: no answer, and a log line
+            _log.exception("a request was not answered")
+            return
+        if response is not None and self.is_connected:
+            self.session.up.send(requester.down.send, request.answered, response)
+
+    # --- inside ---
+
+    def deliver(self, handler: Handler, data: bytes) -> None:
+        """Call a subscriber's handler with a published message."""
+        if self._server.network_model is not None:
+            self._handle(handler, data)
+        else:  # not within the publisher's call
+            asyncio.get_running_loop().call_soon(self._deliver_soon, handler, data)
+
+    def _deliver_soon(self, handler: Handler, data: bytes) -> None:
+        if self.is_connected:
+            self._handle(handler, data)
+
+    def _handle(self, handler: Handler, data: bytes) -> None:
+        try:
+            handler(data)
+        except Exception as bug:  # noqa: BLE001  # raised by `closed`
+            self._bug = bug
+            self._closed.set()
+
+    def _check_connected(self) -> None:
+        if not self.is_connected:
+            raise DisconnectedError("there is no connection")
+
+    def _check_reachable(self) -> None:
+        if not self.is_connected:
+            raise NoResponseError("there is no connection")

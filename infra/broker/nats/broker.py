@@ -1,0 +1,307 @@
+"""The broker port over nats-py: the connection, and its streams."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+from random import shuffle
+from typing import Any, Final, Self
+from urllib.parse import urlsplit
+
+import msgspec
+import nats
+import nats.errors
+from nats.aio.msg import Msg
+
+from contracts.subjects import (
+    JOURNAL_STREAM_PREFIX,
+    LEADER_ELECTED,
+    SLOT_MAP_SUBJECT,
+    WALLET_STREAM,
+    inbox_prefix,
+    journal_subject_of,
+)
+from infra.broker.archive import Archive
+from infra.broker.archived import ArchivedJournals
+from infra.broker.nats.appends import Appends
+from infra.broker.nats.messages import NatsMessages
+from infra.broker.nats.monitoring import has_gap
+from infra.broker.nats.ordered_consumer import NatsConsumer
+from infra.broker.nats.streams import (
+    check_version,
+    is_missing,
+    provide_stream,
+    provide_streams,
+    stored_message,
+    unix_ns,
+)
+from infra.broker.nats.wire import Client, ended_within, trusting
+from infra.broker.port import (
+    APPEND_S_MAX,
+    BrokerError,
+    DisconnectedError,
+    Extent,
+    FatalBrokerError,
+    JournalLostError,
+    JournalTruncatedError,
+    NoResponseError,
+    NotAcceptedError,
+    StoredMessage,
+)
+
+_log = logging.getLogger(__name__)
+
+_CONNECT_TIMEOUT_S: Final = 10.0
+_RECONNECT_WAIT_S: Final = 0.1
+_OFFER_TIMEOUT_S: Final = 0.5
+_FLUSH_S_MAX: Final = 2
+"""Timeout for sending the last messages. If the connection is lost, closing takes this long."""
+_STORE_FAILED: Final = 10077
+_PING_S: Final = 1
+_PINGS_MAX: Final = 2
+"""The client leaves a server that is silent for 3 s: sooner than the others elect new leaders."""
+_ABSENT_RETRY_S: Final = (0.1, 0.4, 1.0, 1.0)
+"""Pauses before a missing message is read again. A former leader may lack it. Within a heartbeat of
+1 s it notices that it was replaced."""
+
+
+class NatsBroker(ArchivedJournals, NatsMessages):
+    """See the port. `connect` makes one. It reconnects until it is closed."""
+
+    def __init__(self, client: Client, *, replicas: int, append_timeout_s: float) -> None:
+        super().__init__(client)
+        self._replicas = replicas
+        self._appends = Appends(client, timeout_s=append_timeout_s)
+        self._consumers: set[NatsConsumer] = set()
+        self._reconnected = asyncio.Event()
+        self._told = ""
+        """The last error in the log."""
+        self._queue_configs: dict[str, dict[str, Any]] = {}
+
+    @classmethod
+    async def connect(
+        cls,
+        url: str,
+        *,
+        name: str,
+        role: str,
+        password: str | None = None,
+        replicas: int = 1,
+        append_timeout_s: float = APPEND_S_MAX,
+        ca_file: str | None = None,
+        archive: Archive | None = None,
+    ) -> Self:
+        """Connect as a role, which has an inbox of its own. Raise BrokerError after some seconds.
+
+        `url` has the addresses of one cluster's servers, separated by commas. The role is also the
+        name of the user, unless the addresses hold name and password. `replicas` is the
+        number of copies of each stream that this connection creates. After `append_timeout_s`
+        without an answer, the outcome of an append is unknown. `ca_file` names the authorities of
+        the certificates at tls:// addresses, if they are not the system's. `archive` holds what the
+        journals no longer have.
+        """
+        client = Client()
+        broker = cls(client, replicas=replicas, append_timeout_s=append_timeout_s)
+        broker.archive = archive
+        servers = [each.strip() for each in url.split(",")]
+        shuffle(servers)  # here, not after each loss: so a lost server is tried last
+        try:
+            connecting = client.connect(
+                servers,
+                dont_randomize=True,
+                name=name,
+                user=role if password else None,
+                password=password,
+                tls=trusting(ca_file),
+                inbox_prefix=inbox_prefix(role),
+                pending_size=-1,  # buffer nothing: a deposed writer's frame must not leave late
+                allow_reconnect=True,
+                max_reconnect_attempts=-1,
+                reconnect_time_wait=_RECONNECT_WAIT_S,  # type: ignore[arg-type] # takes floats
+                connect_timeout=2,
+                ping_interval=_PING_S,
+                max_outstanding_pings=_PINGS_MAX,
+                error_cb=broker._on_error,
+                disconnected_cb=broker._on_disconnected,
+                reconnected_cb=broker._on_reconnected,
+                closed_cb=broker._on_closed,
+            )
+            await ended_within(_CONNECT_TIMEOUT_S, connecting)
+        except (OSError, nats.errors.Error, TimeoutError) as error:
+            where = ", ".join(urlsplit(each).netloc.rpartition("@")[2] for each in servers)
+            reason = client.last_error or error  # after a timeout, why the last try failed
+            await client.close()
+            raise BrokerError(
+                f"No NATS server answers at {where}, or the password is wrong ({reason!r}). Start"
+                " the wallet or its NATS servers, or correct EWALLET_NATS_URL."
+            ) from error
+        check_version(client.connected_server_version)
+        await broker._appends.start()
+        await client.subscribe(f"{LEADER_ELECTED}.*", cb=broker._on_leader_elected)
+        return broker
+
+    async def offer(self, subject: str, data: bytes) -> None:
+        """See the port. Only a stream's leader subscribes to its subjects."""
+        if not self._client.is_connected:
+            raise DisconnectedError(f"not sent to {subject}: there is no connection")
+        try:
+            response = await self.request(subject, data, timeout_s=_OFFER_TIMEOUT_S)
+        except NoResponseError as fault:
+            if isinstance(fault.__cause__, nats.errors.NoRespondersError):
+                raise NotAcceptedError(f"no stream takes {subject} now") from fault
+            raise
+        error = msgspec.json.decode(response).get("error")
+        if error and error.get("err_code") == _STORE_FAILED:  # other servers may have stored it
+            raise NoResponseError(f"{subject}: {error.get('description')}")
+        if error:
+            raise NotAcceptedError(f"{subject} is not taken now: {error.get('description')}")
+
+    async def append(
+        self, subject: str, data: bytes, *, expected_last_sequence: int
+    ) -> asyncio.Future[int]:
+        """See the port."""
+        try:
+            return await self._appends.send(subject, data, expected_last_sequence)
+        except nats.errors.Error as error:
+            raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
+
+    async def provide_streams(self, partition_count: int) -> None:
+        """See the port."""
+        is_new = await self.value(SLOT_MAP_SUBJECT) is None
+        self._queue_configs = await provide_streams(
+            self.api, partition_count, self._replicas, is_new=is_new, archive=self.archive
+        )
+
+    async def restore_queue(self, stream: str) -> None:
+        """See the port. A stream in memory doesn't survive a restart of its server."""
+        await provide_stream(self.api, self._queue_configs[stream])
+
+    async def _follow(
+        self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
+    ) -> NatsConsumer:
+        if stream.startswith(JOURNAL_STREAM_PREFIX):
+            extent = await self.extent(stream)  # raises JournalLostError
+            _reject_truncated(stream, extent, 1 if after is None else after.sequence)
+            if extent.has_lost and after is not None:  # a reading from the start finds the gap
+                raise FatalBrokerError(
+                    f"{stream}: the server lost stored messages. Stop it and check its files, or"
+                    " restore the newest backup."
+                )
+        consumer = NatsConsumer(
+            self._client,
+            self.api,
+            self._message_now,
+            stream,
+            after=after,
+            restore=partial(self.restore_queue, stream) if may_rewind else None,
+            on_close=self._consumers.discard,
+        )
+        await consumer.start()
+        self._consumers.add(consumer)
+        return consumer
+
+    async def extent(self, stream: str) -> Extent:
+        """See the port."""
+        response = await self.api(f"STREAM.INFO.{stream}")
+        await self._reject_lost_journal(stream, response)
+        if "error" in response:
+            raise BrokerError(f"{stream}: {response['error'].get('description')}")
+        state, config = response["state"], response["config"]
+        return Extent(
+            state["first_seq"],
+            state["last_seq"],
+            state["bytes"],
+            unix_ns(state["last_ts"]) - unix_ns(state["first_ts"]),
+            may_truncate=not config.get("deny_purge"),
+            archived_as=f"{stream}-{unix_ns(response['created'])}",
+            has_lost=has_gap(response) and not response.get("cluster", {}).get("replicas"),
+        )
+
+    async def truncate(self, stream: str, first: int) -> None:
+        """See the port."""
+        response = await self.api(f"STREAM.PURGE.{stream}", {"seq": first})
+        if "error" in response:
+            raise BrokerError(f"{stream} is not shortened: {response['error'].get('description')}")
+
+    async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
+        message = await self._message_now(stream, sequence)
+        for pause_s in _ABSENT_RETRY_S:
+            if message is not None or not await self._may_be_stale(stream, sequence):
+                break
+            await asyncio.sleep(pause_s)
+            message = await self._message_now(stream, sequence)
+        return message
+
+    async def _message_now(self, stream: str, sequence: int) -> StoredMessage | None:
+        if sequence < 1:
+            return None
+        response = await self.api(f"STREAM.MSG.GET.{stream}", {"seq": sequence})
+        await self._reject_lost_journal(stream, response)
+        message = stored_message(response, f"{stream} {sequence}")
+        if message is None and stream.startswith(JOURNAL_STREAM_PREFIX):
+            _reject_truncated(stream, await self.extent(stream), sequence)
+        return message
+
+    async def _reject_lost_journal(self, stream: str, response: dict[str, Any]) -> None:
+        """Raise JournalLostError if a journal is missing although the wallet has its slot map."""
+        if is_missing(response) and stream.startswith(JOURNAL_STREAM_PREFIX):
+            wallet = await self.api(f"STREAM.INFO.{WALLET_STREAM}")
+            if wallet.get("state", {}).get("messages"):
+                raise JournalLostError(stream)
+
+    async def _may_be_stale(self, stream: str, sequence: int) -> bool:
+        """Return whether the sequence is after the end of a journal that has other copies."""
+        if not stream.startswith(JOURNAL_STREAM_PREFIX):
+            return False
+        response = await self.api(f"STREAM.INFO.{stream}")
+        has_copies = bool(response.get("cluster", {}).get("replicas"))
+        return has_copies and response["state"]["last_seq"] < sequence
+
+    async def close(self) -> None:
+        """See the port."""
+        for consumer in list(self._consumers):
+            await consumer.close()
+        with suppress(nats.errors.Error):
+            await self._client.flush(_FLUSH_S_MAX)
+        await self._client.close()
+
+    async def connected(self) -> None:
+        """See the port."""
+        while not self._client.is_connected:
+            self._reconnected.clear()
+            await self._reconnected.wait()
+
+    async def _on_leader_elected(self, message: Msg) -> None:
+        stream = message.subject.rpartition(".")[2]
+        self._appends.note_new_leader(journal_subject_of(stream))
+        self._doubt_memory(stream)
+
+    def _doubt_memory(self, stream: str | None) -> None:
+        """Follow a stream in memory again, or all of them. It may have lost messages."""
+        for consumer in self._consumers:
+            if consumer.may_rewind and stream in (None, consumer.stream):
+                consumer.reset()
+
+    async def _on_error(self, error: Exception) -> None:
+        if repr(error) != self._told:  # all tries to connect may fail alike, ten in a second
+            self._told = repr(error)
+            _log.warning("the NATS client reports %s", self._told)
+
+    async def _on_disconnected(self) -> None:
+        if not self._client.is_closed:
+            _log.warning("the connection to NATS is lost, and is made again as soon as possible")
+        self._appends.fail_all("the connection was lost")
+
+    async def _on_reconnected(self) -> None:
+        _log.warning("connected to NATS again")
+        self._reconnected.set()
+        self._doubt_memory(None)
+
+    async def _on_closed(self) -> None:
+        self._closed.set()
+
+
+def _reject_truncated(stream: str, extent: Extent, sequence: int) -> None:
+    """Raise JournalTruncatedError if a message was moved to the archive."""
+    if extent.may_truncate and sequence < extent.first:
+        raise JournalTruncatedError(stream)

@@ -1,0 +1,214 @@
+"""An ordered, gapless reading of one stream over ephemeral push consumers.
+
+nats-py's own ordered consumer doesn't notice a stream that lost messages, and answers flow control
+late. So its small protocol is implemented here (ADR-17 of NATS): count the consumer's messages, and
+make a new consumer after a gap or a silence.
+
+A consumer reads the copy of one server. This module replaces a consumer that is silent or whose
+copy lags. `OrderedBuffer` asks for another one when a message is missing.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
+
+import nats.errors
+from nats.aio.client import Client
+
+from infra.broker.nats.buffer import OrderedBuffer
+from infra.broker.nats.push_consumer import HEARTBEAT_S, PushConsumer
+from infra.broker.nats.streams import JetStreamApi, stored_message
+from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+
+_log = logging.getLogger(__name__)
+
+_SILENCE_S: Final = 3 * HEARTBEAT_S
+_RETRY_S: Final = 0.2
+_LAG_S: Final = 1.0
+"""How long a message may take from the stream's leader. Also the shortest pause between checks."""
+_LAG_CHECK_S_MAX: Final = 8.0
+"""The longest pause between checks. An idle wallet of many partitions must not keep NATS busy."""
+
+
+class NatsConsumer:
+    """See the port.
+
+    After a reconnect, or when the stream has a new leader, the connection calls `reset` only if
+    messages may be lost. Otherwise the consumer is kept, unless its server is gone: making all
+    consumers again at once would overload busy servers.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        api: JetStreamApi,
+        message_now: Callable[[str, int], Awaitable[StoredMessage | None]],
+        stream: str,
+        *,
+        after: StoredMessage | None,
+        restore: Callable[[], Awaitable[None]] | None,
+        on_close: Callable[["NatsConsumer"], None],
+    ) -> None:
+        """Read a stream that must not vanish or rewind, unless `restore` creates it again."""
+        self.stream = stream
+        self._api = api
+        self._message_now = message_now
+        self._restore = restore
+        self._on_close = on_close
+        self._buffer = OrderedBuffer(client, stream, after=after, may_rewind=restore is not None)
+        self._consumer = PushConsumer(client, api, stream, self._buffer)
+        self._clock = asyncio.get_running_loop().time
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def start(self) -> None:
+        """Make the first consumer. Raise BrokerError, and leave nothing behind then."""
+        try:
+            await self._find_rewind()
+            await self._consumer.make()
+        except BaseException:
+            await self._consumer.unsubscribe()
+            raise
+        works = [self._replace_consumers()]
+        if self._buffer.has_copies:
+            works.append(self._find_lag())
+        self._tasks = [asyncio.create_task(work) for work in works]
+        for task in self._tasks:
+            task.add_done_callback(self._ended)
+
+    def reset(self) -> None:
+        """Make another consumer as soon as possible."""
+        self._buffer.needs_consumer.set()
+
+    @property
+    def may_rewind(self) -> bool:
+        """Whether the stream is in memory, so that it may lose messages."""
+        return self._restore is not None
+
+    @property
+    def backlog(self) -> int:
+        """See the port."""
+        return self._buffer.count
+
+    def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
+        """See the port."""
+        return self._buffer.groups()
+
+    async def close(self) -> None:
+        """See the port."""
+        self._on_close(self)
+        for task in self._tasks:
+            task.cancel()
+        self._buffer.close()
+        await self._consumer.drop()
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """End the iteration if a task failed, so that its reader doesn't wait for ever."""
+        if not task.cancelled() and task.exception() is not None:
+            self._buffer.fail(BrokerError(f"{self.stream} is not followed: {task.exception()!r}"))
+
+    async def _replace_consumers(self) -> None:
+        while self._buffer.fault is None:
+            self._buffer.hear()
+            await self._until_consumer_is_needed()
+            await self._replace_consumer()
+
+    async def _until_consumer_is_needed(self) -> None:
+        while True:
+            try:
+                async with asyncio.timeout_at(self._buffer.heard_s + _SILENCE_S):
+                    await self._buffer.needs_consumer.wait()
+            except TimeoutError:
+                await asyncio.sleep(0)  # what came while the loop was busy counts as heard
+                if self._buffer.is_full:
+                    self._buffer.hear()  # heartbeats wait until there is room
+                if self._clock() < self._buffer.heard_s + _SILENCE_S:
+                    continue
+                _log.warning("%s: no heartbeat for %s s, reconnecting", self.stream, _SILENCE_S)
+            return
+
+    async def _replace_consumer(self) -> None:
+        logged: type[BaseException] | None = None
+        while True:
+            try:
+                if self._restore is not None:
+                    await self._restore()
+                if self._buffer.copies_left:
+                    await asyncio.sleep(_RETRY_S)
+                    # Raises JournalTruncatedError if the message was moved to the archive.
+                    await self._message_now(self.stream, max(self._read_sequence, 1))
+                    if self._buffer.lack:
+                        _log.error("%s, reading another one", self._buffer.lack)
+                        self._buffer.lack = ""
+                await self._find_rewind()
+                await self._consumer.drop()
+                self._buffer.needs_consumer.clear()  # not before: the old one still delivers
+                await self._consumer.make()
+            except FatalBrokerError as fault:
+                self._buffer.fail(fault)
+                return
+            except (BrokerError, nats.errors.Error, OSError) as fault:
+                if logged is not type(fault):  # an outage is logged once, not five times a second
+                    logged = type(fault)
+                    _log.warning("%s: can't be followed now: %s", self.stream, fault)
+                await asyncio.sleep(_RETRY_S)
+            else:
+                return
+
+    async def _find_rewind(self) -> None:
+        """Start a stream that may rewind from its beginning if the last message read is gone."""
+        last = self._buffer.last
+        if last is None or self._restore is None:
+            return
+        there = await self._message_now(self.stream, last.sequence)
+        if there is not None and there.at_ns == last.at_ns:
+            return  # the old consumer may have brought later ones meanwhile
+        _log.warning("%s: the last message read is gone, reading from the start", self.stream)
+        self._buffer.last = None
+
+    async def _find_lag(self) -> None:
+        """Replace a consumer that gets nothing though the stream's leader has more.
+
+        nats-server repairs a stalled copy only after 30 s. Until then its consumers send
+        heartbeats. The pauses between checks grow while nothing is missing.
+        """
+        pause_s = _LAG_S
+        while True:
+            before = self._progress
+            await asyncio.sleep(pause_s)
+            is_due = self._consumer.is_made and not self._buffer.is_full
+            if not is_due or self._progress != before:
+                pause_s = _LAG_S
+                continue
+            try:
+                leader_has_more = await self._leader_has_more()
+            except BrokerError:  # no leader: copies often lag after an election
+                pause_s = _LAG_S
+                continue
+            if not leader_has_more:
+                pause_s = min(2 * pause_s, _LAG_CHECK_S_MAX)
+                continue
+            await asyncio.sleep(_LAG_S)
+            if self._progress == before:
+                _log.warning("%s: this server's copy lags, reading another one", self.stream)
+                self.reset()
+
+    @property
+    def _read_sequence(self) -> int:
+        """Stream sequence of the last message read, 0 before the first."""
+        return 0 if self._buffer.last is None else self._buffer.last.sequence
+
+    @property
+    def _progress(self) -> tuple[int, int]:
+        """Changes with each message and with each consumer."""
+        return self._read_sequence, self._consumer.count
+
+    async def _leader_has_more(self) -> bool:
+        """Return whether a message follows the last one read. Raise BrokerError without a leader.
+
+        The stream's state would not tell: it counts messages that a queue has already dropped.
+        """
+        read = self._read_sequence
+        body = {"seq": read + 1, "next_by_subj": ">"}
+        response = await self._api(f"STREAM.MSG.GET.{self.stream}", body, timeout_s=_LAG_S)
+        return stored_message(response, f"{self.stream} after {read}") is not None

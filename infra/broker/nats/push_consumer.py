@@ -1,0 +1,149 @@
+"""The ephemeral push consumer of a following, on the server's side.
+
+Each new consumer has its own name and inbox. Late messages of an old consumer don't count.
+"""
+
+import asyncio
+import logging
+from contextlib import suppress
+from secrets import token_hex
+from typing import Any, Final
+
+import nats.errors
+from nats.aio.client import Client
+from nats.aio.msg import Msg
+from nats.aio.subscription import Subscription
+
+from infra.broker.nats.buffer import OrderedBuffer
+from infra.broker.nats.streams import JetStreamApi
+from infra.broker.port import BrokerError, NoResponseError
+
+_log = logging.getLogger(__name__)
+
+HEARTBEAT_S: Final = 0.5
+"""How often a consumer sends a heartbeat while it has nothing to deliver."""
+REQUEST_S: Final = 0.5
+"""After this time without an answer, the same consumer is requested again."""
+_ELECTION_S: Final = 8.0
+"""How long requests may stay without an answer."""
+_TIMEOUT_S: Final = 0.25
+_TIMEOUT_S_MAX: Final = 8.0
+_CONSUMER_EXISTS: Final = 10148
+"""The cluster has accepted an earlier request for this consumer."""
+
+
+def consumer_request(stream: str, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
+    """Return the request for a consumer that delivers to an inbox.
+
+    No two requests are equal. So the cluster rejects a repeated one at once, and doesn't place the
+    consumer again, which would cost its servers ten times as much.
+    """
+    config = {
+        "name": name,
+        "description": token_hex(4),
+        "deliver_subject": inbox,
+        "deliver_policy": "by_start_sequence",
+        "opt_start_seq": first_sequence,
+        "ack_policy": "none",
+        "max_deliver": 1,
+        "flow_control": True,
+        "idle_heartbeat": int(HEARTBEAT_S * 1e9),
+        "mem_storage": True,
+        "num_replicas": 1,
+    }
+    return {"stream_name": stream, "config": config, "action": "create"}
+
+
+class PushConsumer:
+    """The consumers of one following, one at a time."""
+
+    def __init__(
+        self, client: Client, api: JetStreamApi, stream: str, buffer: OrderedBuffer
+    ) -> None:
+        """Deliver the stream's messages into the buffer."""
+        self._client = client
+        self._api = api
+        self._stream = stream
+        self._buffer = buffer
+        self._name = client.new_inbox().rpartition(".")[2]
+        self.count = 0
+        """Consumers that were requested so far."""
+        self.is_made = False
+        """Whether the present consumer delivers, as far as is known."""
+        self._timeout_s = _TIMEOUT_S
+        """How long a consumer that was accepted may take until it is heard."""
+        self._subscription: Subscription | None = None
+
+    async def make(self) -> None:
+        """Make a consumer. Raise BrokerError if the servers can't.
+
+        NATS may accept a consumer and place it on a dead or an overloaded server. So another one is
+        made if it is not heard, and each gets twice the time of the one before. With the same time
+        for all, overloaded servers get more requests than they can handle, and never recover.
+        """
+        self.is_made = False
+        while not await self._create():
+            await self.unsubscribe()
+            if self._timeout_s >= _TIMEOUT_S_MAX:
+                raise NoResponseError(f"{self._stream} can't be followed: no server delivers it")
+            self._timeout_s *= 2
+        self._timeout_s = _TIMEOUT_S
+        self.is_made = True
+
+    async def _create(self) -> bool:
+        """Return whether the next consumer was made in time."""
+        inbox = self._client.new_inbox()
+        self.count += 1
+        count = self.count
+        first_sequence = self._buffer.begin()
+
+        async def received(message: Msg) -> None:
+            await self._buffer.wait_for_capacity()
+            if count == self.count:  # else it comes from the consumer before
+                await self._buffer.receive(message)
+
+        self._subscription = await self._client.subscribe(inbox, cb=received)
+        response = await self._request(f"{self._name}_{count}", inbox, first_sequence)
+        error = response.get("error")
+        self._buffer.has_copies = error is not None or "cluster" in response  # an error doesn't say
+        if error is None:
+            return True
+        if error.get("err_code") != _CONSUMER_EXISTS:
+            raise BrokerError(f"{self._stream} can't be followed: {error}")
+        return await self._buffer.is_heard_within(self._timeout_s)
+
+    async def _request(self, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
+        """Return the answer to a request for a consumer, repeated during an election."""
+        verb = f"CONSUMER.CREATE.{self._stream}.{name}"
+        clock = asyncio.get_running_loop().time
+        give_up_s = clock() + _ELECTION_S
+        while True:
+            body = consumer_request(self._stream, name, inbox, first_sequence)
+            try:
+                return await self._api(verb, body, timeout_s=REQUEST_S)
+            except NoResponseError as fault:
+                if clock() > give_up_s or not isinstance(fault.__cause__, TimeoutError):
+                    # Without the consumer's name, so that callers who try again log it only once.
+                    reason = str(fault).partition(": ")[2]
+                    raise NoResponseError(f"{self._stream} can't be followed: {reason}") from fault
+
+    async def unsubscribe(self) -> None:
+        """Give up a consumer that may or may not have been made. The server ends it by itself."""
+        subscription, self._subscription = self._subscription, None
+        if subscription is not None:
+            with suppress(nats.errors.Error):
+                await subscription.unsubscribe()
+
+    async def drop(self) -> None:
+        """End the present consumer without waiting for an answer.
+
+        During an election no server answers, and a writer that hands over must not wait for that.
+        """
+        if self._subscription is None:
+            return
+        await self.unsubscribe()
+        name = f"{self._name}_{self.count}"
+        with suppress(nats.errors.Error):
+            await self._client.publish(
+                f"$JS.API.CONSUMER.DELETE.{self._stream}.{name}", reply=self._client.new_inbox()
+            )

@@ -1,0 +1,213 @@
+"""The streams of a wallet: their configurations, and checks of existing streams and servers."""
+
+import base64
+import datetime as dt
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from nats.aio.client import ServerVersion
+
+from contracts.limits import COMMAND_AGE_MS_MAX, COMMAND_QUEUE_BYTES_MAX, FRAME_BYTES_MAX
+from contracts.partitions import all_partitions
+from contracts.subjects import (
+    LEASES_STREAM,
+    LEASES_SUBJECTS,
+    WALLET_STREAM,
+    WALLET_SUBJECTS,
+    journal_stream,
+    journal_subject,
+    queue_stream,
+    queue_subjects,
+)
+from infra.broker.archive import Archive
+from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+
+API_TIMEOUT_S: Final = 5.0
+
+SERVER_VERSION_MIN: Final = (2, 12)
+
+NO_MESSAGE: Final = 10037
+NO_SUCH_STREAM: Final = 10059
+WRONG_LAST_SEQUENCE: Final = 10071
+_NO_CLUSTER: Final = 10074
+
+
+JetStreamApi = Callable[..., Awaitable[dict[str, Any]]]
+"""Sends a request to `$JS.API.…`, and returns the answer. See `NatsMessages.api`."""
+
+
+def journal_config(partition: int, replicas: int, *, may_truncate: bool = False) -> dict[str, Any]:
+    """Return the configuration of a journal: no message expires or is discarded.
+
+    None can be deleted either, unless the old ones may go once they are archived.
+    """
+    return {
+        "name": journal_stream(partition),
+        "subjects": [journal_subject(partition)],
+        "storage": "file",
+        "retention": "limits",
+        "discard": "new",
+        "max_msg_size": FRAME_BYTES_MAX,
+        "num_replicas": replicas,
+        "allow_direct": False,  # a direct read may be stale
+        "deny_delete": True,
+        "deny_purge": not may_truncate,  # True can't be taken back
+    }
+
+
+def queue_config(partition: int, replicas: int) -> dict[str, Any]:
+    """Return the configuration of a queue. It is in memory: proxies and writers repeat messages."""
+    return {
+        "name": queue_stream(partition),
+        "subjects": queue_subjects(partition),
+        "storage": "memory",
+        "retention": "limits",
+        "discard": "old",
+        "max_age": COMMAND_AGE_MS_MAX * 1_000_000,
+        "max_bytes": COMMAND_QUEUE_BYTES_MAX,
+        "max_msg_size": FRAME_BYTES_MAX,
+        "duplicate_window": 100_000_000,  # unused; the least that the server accepts
+        "num_replicas": replicas,
+        "allow_direct": False,
+    }
+
+
+def leases_config(replicas: int) -> dict[str, Any]:
+    """Return the configuration of the bucket of leases: the last value of each key, in memory.
+
+    Values may have a time to live (allow_msg_ttl), so that former writers leave no keys behind.
+    """
+    return {
+        "name": LEASES_STREAM,
+        "subjects": [LEASES_SUBJECTS],
+        "storage": "memory",
+        "retention": "limits",
+        "discard": "new",
+        "max_msgs_per_subject": 1,
+        "allow_msg_ttl": True,
+        "num_replicas": replicas,
+        "allow_direct": False,
+    }
+
+
+def wallet_config(replicas: int) -> dict[str, Any]:
+    """Return the configuration of the bucket of the slot map and the API keys, on disk."""
+    return {
+        "name": WALLET_STREAM,
+        "subjects": [WALLET_SUBJECTS],
+        "storage": "file",
+        "retention": "limits",
+        "discard": "new",
+        "max_msgs_per_subject": 1,
+        "num_replicas": replicas,
+        "allow_direct": False,  # a direct read may be stale
+        "deny_delete": True,
+        "deny_purge": True,
+    }
+
+
+async def provide_streams(
+    api: JetStreamApi,
+    partition_count: int,
+    replicas: int = 1,
+    *,
+    is_new: bool = True,
+    archive: Archive | None = None,
+) -> dict[str, dict[str, Any]]:
+    """Create the missing streams, and return the configurations of those in memory.
+
+    Journals are created for a new wallet only. Raise FatalBrokerError if a stream is misconfigured.
+    """
+    leases = leases_config(replicas)
+    await provide_stream(api, leases)
+    await provide_stream(api, wallet_config(replicas))
+    configs = {LEASES_STREAM: leases}
+    for partition in all_partitions(partition_count):
+        if is_new or not is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
+            config = journal_config(partition, replicas, may_truncate=bool(archive))
+            _check_journal(await provide_stream(api, config), archive)
+        queue = queue_config(partition, replicas)
+        await provide_stream(api, queue)
+        configs[queue["name"]] = queue
+    return configs
+
+
+def is_missing(response: dict[str, Any]) -> bool:
+    """Return whether the answer to a request says that there is no such stream."""
+    return bool(response.get("error", {}).get("err_code") == NO_SUCH_STREAM)
+
+
+async def provide_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, Any]:
+    """Create the stream if it is missing, and return its configuration.
+
+    Raise FatalBrokerError if it has another number of copies, or the servers can't keep as many.
+    """
+    response = await api(f"STREAM.INFO.{config['name']}")
+    if is_missing(response):
+        response = await api(f"STREAM.CREATE.{config['name']}", config)
+    error = response.get("error", {})
+    if error.get("err_code") == _NO_CLUSTER:
+        raise FatalBrokerError(
+            f"EWALLET_REPLICAS={config['num_replicas']} asks for more copies of each stream than "
+            "one nats-server can keep: name a cluster in EWALLET_NATS_URL, or unset it."
+        )
+    if error:
+        why = error.get("description")
+        raise BrokerError(f"Stream {config['name']} is not available now: {why}")
+    found: dict[str, Any] = response["config"]
+    _check_replicas(found, config["num_replicas"])
+    return found
+
+
+def _check_journal(config: dict[str, Any], archive: Archive | None) -> None:
+    kept = config["storage"] == "file" and config["discard"] == "new" and not config.get("max_age")
+    if not (kept and config.get("deny_delete") and (config.get("deny_purge") or archive)):
+        raise FatalBrokerError(
+            f"Stream {config['name']} is not configured as a journal (file storage, discard new, "
+            "no max_age, deny_delete, deny_purge). If this wallet was made with EWALLET_ARCHIVE, "
+            "set it. If not, correct the stream."
+        )
+
+
+def _check_replicas(found: dict[str, Any], replicas: int) -> None:
+    kept = found.get("num_replicas", 1)
+    if kept != replicas:
+        raise FatalBrokerError(
+            f"Stream {found['name']} has {kept} replicas and EWALLET_REPLICAS is {replicas}. Set "
+            f"EWALLET_REPLICAS={kept}, or change each stream of this wallet first, as an operator: "
+            f"nats stream edit {found['name']} --replicas {replicas}"
+        )
+
+
+def check_version(version: ServerVersion) -> None:
+    """Raise FatalBrokerError for a server that is too old, or whose version is unknown."""
+    least = ".".join(map(str, SERVER_VERSION_MIN))
+    try:
+        found = version.major, version.minor
+    except ValueError as error:
+        raise FatalBrokerError(
+            f"nats-server's version {error}: install {least} or newer."
+        ) from None
+    if found < SERVER_VERSION_MIN:
+        raise FatalBrokerError(
+            f"nats-server {found[0]}.{found[1]} is too old: install {least} or newer."
+        )
+
+
+def stored_message(response: dict[str, Any], what: str) -> StoredMessage | None:
+    """Return the message in an answer to STREAM.MSG.GET, None without one. Raise BrokerError."""
+    error = response.get("error")
+    if error is not None:
+        if error.get("err_code") == NO_MESSAGE:
+            return None
+        raise BrokerError(f"{what}: {error.get('description')}")
+    message = response["message"]
+    data = base64.b64decode(message.get("data", ""))
+    return StoredMessage(message["seq"], unix_ns(message["time"]), message["subject"], data)
+
+
+def unix_ns(rfc3339: str) -> int:
+    """Return the Unix ns of "2026-01-02T03:04:05.123456789Z". datetime has only µs."""
+    whole, _, fraction = rfc3339.removesuffix("Z").partition(".")
+    seconds = dt.datetime.fromisoformat(f"{whole}+00:00").timestamp()
+    return int(seconds) * 1_000_000_000 + int(fraction.ljust(9, "0") or 0)

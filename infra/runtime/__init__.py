@@ -1,0 +1,1 @@
+"""The parts that all service processes share: settings, start, rejections and end."""

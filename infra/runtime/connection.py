@@ -1,0 +1,26 @@
+"""Connects a process to the NATS servers that its settings name."""
+
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import APPEND_S_MAX
+from infra.runtime.settings import ServerSettings
+
+
+async def connect(
+    settings: ServerSettings,
+    *,
+    name: str,
+    role: str,
+    replicas: int = 1,
+    append_timeout_s: float = APPEND_S_MAX,
+) -> NatsBroker:
+    """See NatsBroker.connect."""
+    return await NatsBroker.connect(
+        settings.nats_url,
+        name=name,
+        role=role,
+        password=settings.nats_password,
+        replicas=replicas,
+        append_timeout_s=append_timeout_s,
+        ca_file=settings.nats_ca_file,
+        archive=settings.archive,
+    )

@@ -1,0 +1,65 @@
+"""Checks, before a journal is followed, that it still holds the frames that were read before."""
+
+from pathlib import Path
+
+from contracts.messages.frames import frame_hash
+from contracts.partitions import partition_title
+from contracts.subjects import journal_stream
+from infra.broker.high_water_mark import (
+    HighWaterMark,
+    newest_high_water_mark_path,
+    read_high_water_mark,
+)
+from infra.broker.port import Broker, StoredMessage
+from infra.runtime.process import FatalError
+
+
+class JournalMismatchError(FatalError):
+    """The journal contradicts what was read from it before."""
+
+
+async def checked_mark(
+    broker: Broker, partition: int, data_dir: Path | None
+) -> HighWaterMark | None:
+    """Return a journal's high-water mark for a command, which keeps none of its own.
+
+    It is the newest one of the services that use a data folder, None if there is none. Raise
+    JournalMismatchError if the journal lacks its frame.
+    """
+    path = None if data_dir is None else newest_high_water_mark_path(data_dir, partition)
+    if path is None:
+        return None
+    mark = read_high_water_mark(path)
+    await check_journal(broker, partition, mark, str(path))
+    return mark
+
+
+async def journal_end(broker: Broker, partition: int, mark: HighWaterMark | None) -> int:
+    """Return the stream sequence of a journal's last message, given its checked high-water mark."""
+    last = await broker.last_sequence(journal_stream(partition))
+    # A NATS server that has just lost its leadership may lack the end.
+    return last if mark is None else max(last, mark.stream_sequence)
+
+
+async def check_journal(
+    broker: Broker, partition: int, known: HighWaterMark | None, what: str
+) -> StoredMessage | None:
+    """Return the message of a frame that was read before, None if no frame was.
+
+    `what` names the file or folder that remembers it. Raise JournalMismatchError if the journal does not
+    hold the frame in its place.
+    """
+    if known is None or not known.stream_sequence:
+        return None
+    stream = journal_stream(partition)
+    message = await broker.stored_message(stream, known.stream_sequence)
+    if message is not None and frame_hash(message.data) == known.hash:
+        return message
+    now = "gone" if message is None else "another one"
+    raise JournalMismatchError(
+        f"{partition_title(partition)}: message {known.stream_sequence} of the journal {stream} held "
+        f"events up to sequence {known.sequence}, as {what} shows. Now it is {now}. Nothing is "
+        "served. Stop the wallet, and keep a copy of its data. Then restore the journal from a "
+        "copy that holds these events, or the newest backup into a new folder. Only if you know "
+        f"that the journal is right, remove {what}."
+    )

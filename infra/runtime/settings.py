@@ -1,0 +1,241 @@
+"""Settings of the services. Each is a field of a class, and a variable of the environment.
+
+    port: int = setting("EWALLET_HTTP_PORT", "Port to listen on.", number(1, 65_535), default=8080)
+
+`make docs` writes docs/reference/settings.md from these fields.
+"""
+
+import re
+import socket
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import MISSING, Field, dataclass, field, fields
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeVar
+
+from contracts.limits import PARTITION_COUNT_MAX
+from infra.broker.archive import Archive
+from infra.runtime.process import FatalError
+
+SNAPSHOT_EVENTS_DEFAULT: Final = 100_000
+"""A recovery replays this many in one to two seconds."""
+
+_ADDRESS: Final = re.compile(
+    r"(nats|tls)://([^@,\s]+@)?([^:/@,\s]+|\[[0-9A-Fa-f:]+\])(:[0-9]{1,5})?"
+)
+"""The address of a NATS server, perhaps with a user and a password."""
+
+_COPIES: Final = 2
+
+
+class Setting(NamedTuple):
+    """The variable of a field, what it means, and the function that reads its text.
+
+    That function raises ValueError with what the text must be.
+    """
+
+    variable: str
+    means: str
+    read: Callable[[str], Any]
+
+
+def setting(
+    variable: str, means: str, read: Callable[[str], Any] = str, *, default: Any = MISSING
+) -> Any:
+    """Return the field of a data class that is read from a variable. See Setting."""
+    return field(default=default, metadata={"setting": Setting(variable, means, read)})
+
+
+def settings_of(kind: type) -> Iterator[tuple[Field[Any], Setting]]:
+    """Yield the fields of a class that are settings."""
+    return ((each, each.metadata["setting"]) for each in fields(kind) if each.metadata)
+
+
+S = TypeVar("S")
+
+
+def read_settings(kind: type[S], environment: Mapping[str, str]) -> S:
+    """Read settings. Raise Unfit with a sentence that names a wrong or missing variable."""
+    found = {}
+    for each, (variable, means, read) in settings_of(kind):
+        text = environment.get(variable)
+        if text:
+            try:
+                found[each.name] = read(text)
+            except ValueError as error:
+                raise FatalError(f"{variable} must {error}, not {text!r}.") from error
+        elif each.default is MISSING:
+            raise FatalError(f"{variable} must be set. {means}")
+    return kind(**found)
+
+
+# --- what texts must be ---
+
+
+def number(least: int, most: int) -> Callable[[str], int]:
+    """Return the function that reads a whole number within bounds."""
+
+    def read(text: str) -> int:
+        if not (text.isascii() and text.isdigit()) or not least <= int(text) <= most:
+            raise ValueError(f"be a whole number from {least} to {most}")
+        return int(text)
+
+    return read
+
+
+def one_of(*names: str) -> Callable[[str], str]:
+    """Return the function that reads one of several names."""
+
+    def read(text: str) -> str:
+        if text not in names:
+            raise ValueError(f"be one of {', '.join(names)}")
+        return text
+
+    return read
+
+
+def texts(expected: str, is_valid: Callable[[str], object]) -> Callable[[str], tuple[str, ...]]:
+    """Return the function that reads texts between commas. `expected` says what they are."""
+
+    def read(text: str) -> tuple[str, ...]:
+        found = tuple(each.strip() for each in text.split(",")) if text.strip() else ()
+        if not all(map(is_valid, found)):
+            raise ValueError(f"list {expected}, separated by commas")
+        return found
+
+    return read
+
+
+def switch(text: str) -> bool:
+    """Read whether something is switched on."""
+    if text not in {"0", "1"}:
+        raise ValueError("be 1 to switch it on, or 0")
+    return text == "1"
+
+
+def matching(pattern: str) -> Callable[[str], str]:
+    """Return the function that reads a text of this form."""
+
+    def read(text: str) -> str:
+        if not re.fullmatch(pattern, text):
+            raise ValueError(f"match {pattern}")
+        return text
+
+    return read
+
+
+def _addresses(text: str) -> str:
+    if not all(_ADDRESS.fullmatch(each.strip()) for each in text.split(",")):
+        # Without the text, because it may hold a password.
+        raise FatalError(
+            "EWALLET_NATS_URL must list nats:// or tls:// addresses, such as nats://a:4222,"
+            "nats://b:4222."
+        )
+    return text
+
+
+def _secret(path: str) -> str:
+    try:
+        secret = Path(path).read_text(encoding="utf-8").removesuffix("\n")
+    except (OSError, UnicodeDecodeError) as fault:
+        raise ValueError(f"name a file that can be read ({fault})") from fault
+    if not secret:
+        raise ValueError("name a file that is not empty")
+    return secret
+
+
+def _archive(text: str) -> Archive:
+    folders = tuple(map(Path, text.split(":")))
+    disks = {folder.stat().st_dev if folder.is_dir() else folder for folder in folders}
+    if not len(folders) == len(disks) == _COPIES:
+        raise ValueError("name two folders on different disks, such as /mnt/a:/mnt/b")
+    return Archive(folders)
+
+
+# --- the settings that all services share ---
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerSettings:
+    """How to reach the NATS servers, and the archive of their journals."""
+
+    nats_url: str = setting(
+        "EWALLET_NATS_URL",
+        "Addresses of all NATS servers: nats://host:port,… or tls://host:port,…",
+        _addresses,
+        default="nats://127.0.0.1:4222",
+    )
+    """Secret, because it may hold the password."""
+    nats_password: str | None = setting(
+        "EWALLET_NATS_PASSWORD_FILE", "File with the service's password.", _secret, default=None
+    )
+    nats_ca_file: str | None = setting(
+        "EWALLET_NATS_CA_FILE",
+        "PEM file of the authorities of tls:// servers, if the system lacks them.",
+        default=None,
+    )
+    archive: Archive | None = setting(
+        "EWALLET_ARCHIVE",
+        "Two folders on different disks for the old parts of the journals: /mnt/a:/mnt/b.",
+        _archive,
+        default=None,
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServiceSettings(ServerSettings):
+    """The settings that every service needs."""
+
+    has_authentication: bool = setting(
+        "EWALLET_AUTH",
+        "1: let clients in only with an API key or a token. All proxies and writers need it.",
+        switch,
+        default=False,
+    )
+    ready_file: str | None = setting(
+        "EWALLET_READY_FILE",
+        "File to touch every second while ready, for health checks.",
+        default=None,
+    )
+    """Read by `infra.runtime.process`, before there are settings."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class JournalSettings(ServiceSettings):
+    """The settings of writers and readers, which follow journals and store files.
+
+    A proxy has no files, and reads the number of partitions from the wallet's slot map.
+    """
+
+    partition_count: int = setting(
+        "EWALLET_PARTITIONS", "Number of partitions of the wallet.", number(1, PARTITION_COUNT_MAX)
+    )
+    data_dir: Path = setting(
+        "EWALLET_DATA_DIR",
+        "Folder of the history and the witnesses.",
+        Path,
+        default=Path(".ewallet"),
+    )
+    snapshot_events: int = setting(
+        "EWALLET_SNAPSHOT_EVENTS",
+        "New events until a writer or reader stores its next snapshot.",
+        number(1, 10**9),
+        default=SNAPSHOT_EVENTS_DEFAULT,
+    )
+
+
+# --- hosts ---
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether only this machine can reach the host. Raise Unfit if it does not resolve."""
+    return all(ip_address(address).is_loopback for _, address in resolve(host))
+
+
+def resolve(host: str) -> list[tuple[socket.AddressFamily, str]]:
+    """Return the (family, address) pairs of a host, at least one, or raise Unfit."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as fault:
+        raise FatalError(f"The HTTP host {host!r} is not known: {fault.strerror}") from fault
+    return [(family, str(address[0]).split("%")[0]) for family, _, _, _, address in found]

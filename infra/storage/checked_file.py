@@ -1,0 +1,210 @@
+"""Files that notice damage when they are read, and repair it.
+
+    block     4,092 bytes of content, and their checksum
+    stripe    up to 1,008 such blocks, then 16 blocks of parity
+
+Every 16th block of a stripe is in the same parity block, which is their XOR. If one of them is
+lost, the others restore it. So a stripe survives the loss of 64 KiB in a row.
+
+After a power cut, a disk may hold an older file's block in the place of a new one. So all checksums
+depend on the file's salt, which comes from its first block. A block of another file is damage.
+"""
+
+import logging
+import os
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from errno import EACCES, EROFS
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import numpy as np
+
+_log = logging.getLogger(__name__)
+
+_BLOCK_BYTES: Final = 4_096
+_CHECKSUM_BYTES: Final = 4
+_CONTENT_BYTES: Final = _BLOCK_BYTES - _CHECKSUM_BYTES
+_PARITY_BLOCKS: Final = 16
+_CONTENT_BLOCKS: Final = 63 * _PARITY_BLOCKS
+"""Blocks of content in a whole stripe."""
+_STRIPE_BLOCKS: Final = _CONTENT_BLOCKS + _PARITY_BLOCKS
+
+
+def sync_folder(folder: Path) -> None:
+    """Fsync a folder, so that the names in it survive a power cut."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+class CorruptFileError(Exception):
+    """A part of a file is lost, and parity can't restore it. The message names the file."""
+
+
+@contextmanager
+def new_file(path: Path) -> Iterator[BinaryIO]:
+    """Open a file for writing. It gets its name when all of it is on the disk."""
+    draft = path.with_name(f"{path.name}.new")
+    try:
+        with draft.open("wb") as file:
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+    except BaseException:
+        draft.unlink(missing_ok=True)  # it may have filled the disk
+        raise
+    draft.replace(path)
+    sync_folder(path.parent)
+
+
+def write_file(path: Path, content: Iterable[bytes]) -> None:
+    """Write a new file with checksums and parity."""
+    salt = 0
+    with new_file(path) as file:
+        for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * _CONTENT_BYTES)):
+            if number == 0:
+                salt = zlib.crc32(part[:_CONTENT_BYTES].ljust(_CONTENT_BYTES, b"\0"))
+            file.write(_stripe(part, number * _CONTENT_BLOCKS, salt))
+            file.flush()
+            os.fsync(file.fileno())  # part by part, because NATS may wait for the same disk
+
+
+class CheckedFile:
+    """A file of `write_file`, open for reading. Several threads may read it.
+
+    It stays readable after it was deleted, and is closed with its last reference.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Open the file. Raise Damaged if it is missing or can't be read."""
+        self.path = path
+        try:
+            self._descriptor = _opened(path)
+        except FileNotFoundError as error:
+            raise CorruptFileError(f"{path} is missing") from error
+        self.size = os.fstat(self._descriptor).st_size
+        stripes, rest = divmod(self.size // _BLOCK_BYTES, _STRIPE_BLOCKS)
+        self._block_count = stripes * _CONTENT_BLOCKS + max(rest - _PARITY_BLOCKS, 0)
+        self.salt = 0
+        """Tells the file from others. The first block is read without it."""
+        self.salt = zlib.crc32(self.read(0, _CONTENT_BYTES))
+
+    def __del__(self) -> None:
+        with suppress(AttributeError):  # it was never opened
+            os.close(self._descriptor)
+
+    def read(self, at: int, size: int) -> bytes:
+        """Return `size` bytes from a place on. Raise Damaged if they can't be read."""
+        first, end = at // _CONTENT_BYTES, -(-(at + size) // _CONTENT_BYTES)
+        if end > self._block_count:
+            raise CorruptFileError(f"{self.path} ends too early")
+        content = b"".join(self._contents(first, end))
+        start = at - first * _CONTENT_BYTES
+        return content[start : start + size]
+
+    def prefetch(self, at: int, size: int) -> None:
+        """Ask the system to read some bytes ahead, if it can."""
+        if hasattr(os, "posix_fadvise"):
+            stripe, place = divmod(at // _CONTENT_BYTES, _CONTENT_BLOCKS)
+            start = (stripe * _STRIPE_BLOCKS + place) * _BLOCK_BYTES
+            size += _BLOCK_BYTES  # it may begin at the end of a block
+            os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
+
+    def _contents(self, first: int, end: int) -> Iterator[bytes]:
+        """Yield the contents of the blocks from first to before end."""
+        while first < end:
+            count = min(end - first, _CONTENT_BLOCKS - first % _CONTENT_BLOCKS)
+            blocks = self._raw(first, count)
+            for number in range(count):
+                at = number * _BLOCK_BYTES
+                content = blocks[at : at + _CONTENT_BYTES]
+                checksum = blocks[at + _CONTENT_BYTES : at + _BLOCK_BYTES]
+                is_intact = _checksum(content, first + number, self.salt) == checksum
+                yield content if is_intact else self._restored(first + number)
+            first += count
+
+    def _raw(self, number: int, count: int = 1) -> bytes:
+        """Return consecutive blocks of one stripe as they are on the disk."""
+        stripe, place = divmod(number, _CONTENT_BLOCKS)
+        return self._pread(stripe * _STRIPE_BLOCKS + place, count)
+
+    def _pread(self, place: int, count: int) -> bytes:
+        try:
+            blocks = os.pread(self._descriptor, count * _BLOCK_BYTES, place * _BLOCK_BYTES)
+        except OSError as error:
+            _log.warning("%s can't be read in full: %s", self.path, error)
+            if count > 1:  # one bad sector must not hide the others
+                return b"".join(self._pread(place + number, 1) for number in range(count))
+            blocks = b""
+        return blocks.ljust(count * _BLOCK_BYTES, b"\0")
+
+    def _restored(self, number: int) -> bytes:
+        """Restore a damaged block, write it, and return its content. Raise Damaged."""
+        stripe, place = divmod(number, _CONTENT_BLOCKS)
+        start = stripe * _STRIPE_BLOCKS
+        count = min(_CONTENT_BLOCKS, self._block_count - stripe * _CONTENT_BLOCKS)
+        parity_block = place % _PARITY_BLOCKS
+        restored = np.zeros(_BLOCK_BYTES, np.uint8)
+        for other in (*range(parity_block, count, _PARITY_BLOCKS), count + parity_block):
+            if other != place:
+                restored ^= np.frombuffer(self._pread(start + other, 1), np.uint8)
+        block = restored.tobytes()
+        content = block[:_CONTENT_BYTES]
+        if _checksum(content, number, self.salt) != block[_CONTENT_BYTES:]:
+            raise CorruptFileError(
+                f"{self.path} is damaged at byte {(start + place) * _BLOCK_BYTES}"
+            )
+        with suppress(OSError):
+            os.pwrite(self._descriptor, block, (start + place) * _BLOCK_BYTES)
+        _log.warning(
+            "%s was damaged at byte %s, and is repaired. Check this disk.",
+            self.path,
+            (start + place) * _BLOCK_BYTES,
+        )
+        return content
+
+
+def _opened(path: Path) -> int:
+    """Open a file for reading, and for repairs if that is allowed."""
+    try:
+        return os.open(path, os.O_RDWR | os.O_CLOEXEC)
+    except OSError as error:
+        if error.errno not in (EACCES, EROFS):
+            raise
+        return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+
+def _parts(content: Iterable[bytes], size: int) -> Iterator[bytearray]:
+    """Yield the content in parts of one size. The last one may be shorter."""
+    gathered = bytearray()
+    for some in content:
+        gathered += some
+        while len(gathered) >= size:
+            yield gathered[:size]
+            del gathered[:size]
+    if gathered:
+        yield gathered
+
+
+def _stripe(content: bytearray, first: int, salt: int) -> memoryview:
+    """Return the blocks of a stripe with their parity. `first` is the number of its first block."""
+    count = -(-len(content) // _CONTENT_BYTES)
+    stripe = np.zeros((count + _PARITY_BLOCKS, _BLOCK_BYTES), np.uint8)
+    blocks, parity = stripe[:count], stripe[count:]
+    padded = np.frombuffer(content.ljust(count * _CONTENT_BYTES, b"\0"), np.uint8)
+    blocks[:, :_CONTENT_BYTES] = padded.reshape(count, _CONTENT_BYTES)
+    sums = (_checksum(each[:_CONTENT_BYTES].data, n, salt) for n, each in enumerate(blocks, first))
+    blocks[:, _CONTENT_BYTES:] = np.frombuffer(b"".join(sums), np.uint8).reshape(count, -1)
+    for n, block in enumerate(parity):
+        np.bitwise_xor.reduce(blocks[n::_PARITY_BLOCKS], axis=0, out=block)
+    return stripe.data
+
+
+def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
+    """Return the checksum of a block. It depends on the file and on the block's place there."""
+    seed = number + salt if number else 0
+    return zlib.crc32(content, seed & 0xFFFF_FFFF).to_bytes(_CHECKSUM_BYTES, "little")

@@ -1,0 +1,221 @@
+"""The calls that make transfers, and show them."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
+from contracts.messages.queries import (
+    CreditStepsQuery,
+    StepRecord,
+    TransferQuery,
+    TransferResponse,
+    TransfersQuery,
+)
+from proxy import problems
+from proxy.access.identity import Scope
+from proxy.access.rights import check_reads_all
+from proxy.http.app import App, Request
+from proxy.http.batches import submit_batch
+from proxy.http.bodies import read_body
+from proxy.http.endpoints.endpoint import (
+    DONE_HEADERS,
+    PENDING,
+    PENDING_HEADERS,
+    Endpoint,
+    EndpointGroup,
+    Reply,
+)
+from proxy.http.responses import WholeResponse, json_response
+from proxy.http.submission import ask, credit_steps, submit
+from proxy.problems import TRANSFER_NOT_EXECUTED, TRANSFER_NOT_FOUND, Problem
+from proxy.requests.fields import COORDINATION_HEADER
+from proxy.requests.parameters import (
+    TransferParameters,
+    TransfersParameters,
+    choose_coordination,
+)
+from proxy.requests.schemas import TransferRequest, parse_transfer
+from proxy.responses.outcomes import TransferOutcome
+from proxy.responses.recorded import (
+    RecordedCompleted,
+    RecordedPending,
+    RecordedRejected,
+    TransferPage,
+    transfer_list,
+    transfer_record,
+)
+from proxy.responses.representations import TransferCompleted, TransferPending
+
+
+async def transfer(app: App, request: Request) -> WholeResponse:
+    """Move an amount from one account to another.
+
+    Repeats are safe: if an answer gets lost, send the same request again. The payer and the
+    transaction id name the transfer for ever. A repeat moves nothing and gets the first answer,
+    completed or rejected, with `Idempotent-Replayed: true`. If the accounts live in different
+    partitions, `Wallet-Coordination` tells how they were coordinated.
+    """
+    body = await read_body(request.http, timeout_s=app.body_timeout_s)
+    coordination = _coordination(app, request.http)
+    return await submit(app, request, parse_transfer(body, coordination, request.identity.caller))
+
+
+async def transfer_batch(app: App, request: Request) -> WholeResponse:
+    """Make thousands of transfers with one request.
+
+    The body is a JSON array of up to 10,000 transfers, or has a line for each
+    (`application/x-ndjson`). The answer has the same form, and the outcomes are in the same order.
+    Each transfer is made or rejected on its own. Repeats are safe: a transfer that was sent before,
+    here or alone, gets its first outcome.
+
+    An Arrow stream may have 100,000 transfers and is quicker. Instead of `amount` it has
+    `amount_minor` (int64), such as cents. The answer has the columns `transaction_id`, `status` and
+    `code`.
+    """
+    return await submit_batch(app, request, _coordination(app, request.http))
+
+
+async def transfers(app: App, request: Request) -> WholeResponse:
+    """List the transfers of all accounts, the newest first.
+
+    The list holds every transfer that was completed or rejected. It needs the scope
+    `every-account`.
+    """
+    check_reads_all(request.identity)
+    query = TransfersQuery(**request.values)
+    return json_response(200, transfer_list(await app.gateway.transfers(query), query.limit))
+
+
+async def recorded_transfer(app: App, request: Request) -> WholeResponse:
+    """Show the outcome of a transfer, and its steps.
+
+    The owner of the payer's account may read it, and so may the owner at the time of the transfer.
+    """
+    query = TransferQuery(**request.values, owner=request.identity.owner)
+    if query.at_ms is not None and query.at_ms > app.now_ms():
+        query = replace(query, at_ms=None)  # it may still happen
+    try:
+        response = await ask(app, query, TransferResponse)
+    except Problem as problem:
+        if problem.kind is TRANSFER_NOT_FOUND and query.at_ms is not None:
+            raise Problem(TRANSFER_NOT_EXECUTED) from None
+        raise
+    steps: Sequence[StepRecord] = ()
+    if response.coordination is not Coordination.NONE:
+        is_paid = response.is_finished and response.rejection is None
+        names = (response.to_account_id, query.account_id, query.transaction_id)
+        steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=is_paid))
+    to_partition = app.gateway.slots.partition_of(response.to_account_id)
+    return json_response(200, transfer_record(response, steps, to_partition))
+
+
+def _coordination(app: App, request: web.BaseRequest) -> Coordination:
+    """Return the way that the client has chosen, or that of the wallet."""
+    headers = request.headers
+    if COORDINATION_HEADER not in headers:
+        return app.coordination
+    return choose_coordination(headers.getall(COORDINATION_HEADER), app.choices)
+
+
+_REJECTED_TRANSFERS: Final = (
+    problems.NOT_YOUR_ACCOUNT,
+    problems.FROM_ACCOUNT_NOT_FOUND,
+    problems.TO_ACCOUNT_NOT_FOUND,
+    problems.FROM_ACCOUNT_NOT_OPEN,
+    problems.TO_ACCOUNT_CLOSED,
+    problems.IDEMPOTENCY_CONFLICT,
+    problems.SAME_ACCOUNT,
+    problems.CURRENCY_MISMATCH,
+    problems.INSUFFICIENT_FUNDS,
+    problems.BALANCE_LIMIT_EXCEEDED,
+    problems.HOLD_EXPIRED,
+    problems.COORDINATION_TIMED_OUT,
+)
+
+TRANSFERS: Final = EndpointGroup(
+    "Transfers",
+    "Send the same request again until you know the outcome: the money moves once. The Python"
+    " client does this by itself (`from ewallet_client import WalletClient`).",
+    (
+        Endpoint(
+            "POST",
+            "/wallet/transfer",
+            transfer,
+            Scope.TRANSFER,
+            body=TransferRequest,
+            examples={
+                "bank": {
+                    "from_account_id": "bank",
+                    "to_account_id": "alice",
+                    "amount": "10.50",
+                    "currency": "USD",
+                    "transaction_id": "order-4711",
+                },
+            },
+            headers=("Prefer", COORDINATION_HEADER),
+            replies=(
+                Reply(
+                    201,
+                    "The payee has the amount, durably.",
+                    (TransferCompleted,),
+                    (*DONE_HEADERS, COORDINATION_HEADER),
+                ),
+                Reply(202, PENDING, (TransferPending,), PENDING_HEADERS),
+            ),
+            problems=_REJECTED_TRANSFERS,
+        ),
+        Endpoint(
+            "POST",
+            "/wallet/transfers",
+            transfer_batch,
+            Scope.TRANSFER,
+            body=TransferRequest,
+            is_batch=True,
+            examples={
+                name: {
+                    "from_account_id": "bank",
+                    "to_account_id": "alice",
+                    "amount": amount,
+                    "currency": "USD",
+                    "transaction_id": name,
+                }
+                for name, amount in (("salary-may", "20.00"), ("bonus-may", "2.50"))
+            },
+            headers=("Prefer", COORDINATION_HEADER),
+            replies=(Reply(200, "An outcome for each transfer.", (TransferOutcome,)),),
+            problems=(problems.INVALID_ARROW,),
+        ),
+        Endpoint(
+            "GET",
+            "/wallet/transfers",
+            transfers,
+            Scope.READ,
+            parameters=TransfersParameters,
+            replies=(Reply(200, "A page of transfers.", (TransferPage,)),),
+            problems=(problems.SEQUENCE_NOT_REACHED, problems.HISTORY_REPLACED),
+        ),
+        Endpoint(
+            "GET",
+            "/wallet/accounts/{account_id}/transfers/{transaction_id}",
+            recorded_transfer,
+            Scope.READ,
+            parameters=TransferParameters,
+            replies=(
+                Reply(
+                    200,
+                    "The outcome, or `pending`.",
+                    (RecordedCompleted, RecordedRejected, RecordedPending),
+                ),
+            ),
+            problems=(
+                problems.TRANSFER_NOT_FOUND,
+                problems.TRANSFER_NOT_EXECUTED,
+                problems.TRANSFER_NOT_VISIBLE,
+                problems.TIMESTAMP_IN_FUTURE,
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,142 @@
+"""Submit the commands of clients, and answer with their outcomes."""
+
+from collections.abc import Sequence
+from typing import Final, TypeVar
+
+from aiohttp import web
+
+from contracts.coordination import COORDINATION_NAMES, Coordination
+from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
+from contracts.messages.commands import ChangeAccount, ClientCommand, OpenAccount, Transfer
+from contracts.messages.queries import (
+    AccountQuery,
+    AccountResponse,
+    CreditStepsQuery,
+    CreditStepsResponse,
+    EntriesResponse,
+    NotFound,
+    StepRecord,
+    TransferResponse,
+)
+from contracts.messages.results import Result
+from infra.runtime.wall_clock import unix_us
+from proxy.gateway.gateway import OneAccountQuery
+from proxy.http.app import App, Request
+from proxy.http.responses import WholeResponse, json_response, problem_response
+from proxy.problems import BY_MISSING, BY_REJECTION, Problem
+from proxy.requests.fields import COORDINATION_HEADER
+from proxy.requests.instants import format_instant
+from proxy.requests.preferences import Preferences, parse_preferences
+from proxy.responses.recorded import credited_at
+from proxy.responses.representations import (
+    AccountOpened,
+    AccountState,
+    TransferCompleted,
+    account_opened,
+    account_pending,
+    account_state,
+    transfer_completed,
+    transfer_pending,
+)
+from proxy.responses.timing import Timing
+
+_FINAL_AFTER_MS: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
+"""Time after a 202 in which the command may still be carried out.
+
+The proxy sends it again for WAIT_MS_DEFAULT, the queue keeps it for COMMAND_AGE_MS_MAX, and then it
+may wait for a locked account for WAIT_MS_DEFAULT. The rest allows for clocks that differ.
+"""
+
+_WAIT_MS_MIN: Final = 100
+"""Time in which a command certainly leaves, unless the broker is away."""
+
+_Response = TypeVar("_Response", AccountResponse, EntriesResponse, TransferResponse)
+
+
+async def ask(app: App, query: OneAccountQuery, kind: type[_Response]) -> _Response:
+    """Ask a reader about an account. Raise Problem if it does not find what the query names."""
+    response = await app.gateway.ask(query)
+    if isinstance(response, NotFound):
+        missing = BY_MISSING[response.missing]
+        where = f"Partition {response.partition} is at sequence {response.sequence}."
+        raise Problem(missing, f"{missing.detail} {where}")
+    assert isinstance(response, kind)
+    return response
+
+
+async def submit(app: App, request: Request, command: ClientCommand) -> WholeResponse:
+    """Submit a command, and answer with its outcome, or with 202 if it is not known in time."""
+    preferences = preferences_of(request.http)
+    wait_ms = WAIT_MS_DEFAULT
+    if preferences.wait_ms is not None:
+        wait_ms = max(preferences.wait_ms, _WAIT_MS_MIN)
+    timing = Timing(unix_us) if preferences.is_timed else None
+    result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
+    if result is None:
+        return _pending(app, command)
+    headers = []
+    try:
+        body = None if result.rejection is not None else await _done(app, command, result)
+    except Problem:  # the change was made, so a 503 would be wrong
+        return _pending(app, command)
+    if timing is not None:
+        headers.append(("Server-Timing", timing.header()))
+    if result.duplicate:
+        headers.append(("Idempotent-Replayed", "true"))
+    if isinstance(command, Transfer):
+        headers.append((COORDINATION_HEADER, COORDINATION_NAMES[result.coordination]))
+    if result.rejection is not None:
+        return problem_response(Problem(BY_REJECTION[result.rejection], headers=headers))
+    headers.append(("Location", _location(command)))
+    return json_response(200 if isinstance(command, ChangeAccount) else 201, body, headers)
+
+
+async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord]:
+    """Return the steps that the payee's partition took for a transfer."""
+    found = await app.gateway.ask(query)
+    return found.steps if isinstance(found, CreditStepsResponse) else ()
+
+
+def _pending(app: App, command: ClientCommand) -> WholeResponse:
+    final_at = format_instant(app.now_ms() + _FINAL_AFTER_MS)
+    location = _location(command)
+    if isinstance(command, Transfer):
+        headers = [("Location", f"{location}?final_at={final_at}")]
+        return json_response(202, transfer_pending(command, final_at), headers)
+    return json_response(202, account_pending(command, final_at), [("Location", location)])
+
+
+async def _done(
+    app: App, command: ClientCommand, result: Result
+) -> TransferCompleted | AccountOpened | AccountState:
+    """Return the document that describes the effect of a command."""
+    partition = app.gateway.slots.partition_of(command.routing_account_id)
+    match command:
+        case Transfer():
+            to_partition = partition
+            to_sequence: int | None = result.sequence
+            if result.coordination is not Coordination.NONE:
+                to_partition = app.gateway.slots.partition_of(command.to_account_id)
+                to_sequence = result.to_sequence
+            if not to_sequence:  # a repeat, or a reader that has just started
+                names = (command.to_account_id, command.from_account_id, command.transaction_id)
+                steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
+                to_sequence = credited_at(steps)
+            return transfer_completed(command, result, partition, to_partition, to_sequence)
+        case OpenAccount():
+            return account_opened(command, result, partition)
+        case ChangeAccount():
+            query = AccountQuery(command.account_id, min_sequence=result.sequence)
+            return account_state(command.account_id, await ask(app, query, AccountResponse))
+
+
+def _location(command: ClientCommand) -> str:
+    """Return the address that shows the outcome of a command."""
+    if isinstance(command, Transfer):
+        return f"/wallet/accounts/{command.from_account_id}/transfers/{command.transaction_id}"
+    return f"/wallet/accounts/{command.account_id}"
+
+
+def preferences_of(request: web.BaseRequest) -> Preferences:
+    """Return the preferences of a request."""
+    return parse_preferences(", ".join(request.headers.getall("Prefer", ())))

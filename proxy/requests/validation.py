@@ -1,0 +1,67 @@
+"""Check what a client sent against the fields of a form, in a path, a query or a body."""
+
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import Any
+
+from msgspec import UNSET, Struct
+from msgspec.structs import FieldInfo, fields
+
+from contracts.limits import ID_LENGTH_MAX
+from proxy.problems import FieldProblem
+from proxy.requests.fields import RULES, InvalidValue, invalid
+
+Values = Mapping[str, Any]
+"""Values of a request's fields by name, valid, and None for one that was not given."""
+
+
+def validate(
+    form: type[Struct], pairs: Iterable[tuple[str, object]]
+) -> tuple[dict[str, Any], list[FieldProblem]]:
+    """Check the given names and values against the fields of a form.
+
+    Return the valid values, with the form's defaults for those that were not given. Return an error
+    for each field that is invalid, unknown, missing, given twice, or not a text.
+    """
+    known = _fields_of(form)
+    values = {
+        field.name: None if field.default is UNSET else field.default
+        for field in known.values()
+        if not field.required
+    }
+    problems: list[FieldProblem] = []
+    seen: set[str] = set()
+    for name, value in pairs:
+        key = known[name].name if name in known else ""
+        found = _validate_one(key, value, is_duplicate=name in seen)
+        seen.add(name)
+        if isinstance(found, InvalidValue):
+            values.pop(key, None)
+            problems.append(found.of(printable(name)))
+        else:
+            values[key] = found
+    missing = (name for name, field in known.items() if field.required and name not in seen)
+    problems += [invalid("missing_field").of(name) for name in missing]
+    return values, problems
+
+
+@cache
+def _fields_of(form: type[Struct]) -> dict[str, FieldInfo]:
+    """Return the fields of a form by their names in requests."""
+    return {field.encode_name: field for field in fields(form)}
+
+
+def _validate_one(key: str, value: object, *, is_duplicate: bool) -> object:
+    if not key:
+        return invalid("unknown_field")
+    if is_duplicate:
+        return invalid("duplicate_field")
+    if not isinstance(value, str):
+        return invalid("wrong_type")
+    return RULES[key](value)
+
+
+def printable(name: str) -> str:
+    """Return a client's field name as short ASCII text, which is safe to show in an answer."""
+    text = name.encode("ascii", "backslashreplace").decode("ascii")
+    return text if len(text) <= ID_LENGTH_MAX else text[: ID_LENGTH_MAX - 1] + "~"

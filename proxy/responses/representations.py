@@ -1,0 +1,282 @@
+"""The bodies of successful answers: their types, and functions that fill them.
+
+The OpenAPI document takes its schemas from these types, so it always describes the real answers.
+Amounts are decimal strings. Times are in the form of RFC 3339.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated, Literal, TypedDict
+
+from msgspec import Meta
+
+from contracts.coordination import COORDINATION_NAMES
+from contracts.cursors import EventCursor
+from contracts.messages.commands import ChangeAccount, OpenAccount, Transfer
+from contracts.messages.queries import (
+    AccountResponse,
+    EntriesQuery,
+    EntriesResponse,
+    TransferResponse,
+    UnfinishedTransfer,
+)
+from contracts.messages.results import Result
+from contracts.money import format_amount
+from proxy.requests.fields import Owner, Reference, Status
+from proxy.requests.instants import format_instant
+
+AccountId = Annotated[str, Meta(examples=["alice"])]
+TransactionId = Annotated[str, Meta(examples=["order-4711"])]
+Currency = Annotated[str, Meta(examples=["USD"])]
+Text = Annotated[
+    str,
+    Meta(description="Decimal string with all decimals of the currency.", examples=["10.50"]),
+]
+Timestamp = Annotated[
+    str,
+    Meta(
+        description="RFC 3339, UTC, milliseconds.",
+        examples=["2031-02-03T04:05:06.789Z"],
+        extra_json_schema={"format": "date-time"},
+    ),
+]
+PartitionNumber = Annotated[int, Meta(description="Partition of the account.")]
+PayeePartition = Annotated[int, Meta(description="Partition of the payee.")]
+CoordinationName = Annotated[
+    str,
+    Meta(
+        description=(
+            "The way in which the partitions were coordinated; `none` if one partition was enough."
+        ),
+        extra_json_schema={"enum": list(COORDINATION_NAMES.values())},
+    ),
+]
+Number = Annotated[int, Meta(description="Sequence of the partition at which this was true.")]
+
+FinalTimestamp = Annotated[
+    str,
+    Meta(
+        description=(
+            "After this time the request can no longer take effect. If it has not done so, send it"
+            " again. Sending it again earlier is safe too."
+        ),
+        examples=["2031-02-03T04:07:26.789Z"],
+        extra_json_schema={"format": "date-time"},
+    ),
+]
+
+
+class AccountOpened(TypedDict):
+    """An opened account."""
+
+    account_id: AccountId
+    currency: Currency
+    overdraft_limit: Text
+    owner: Owner
+    partition: PartitionNumber
+    sequence: Annotated[int, Meta(description="Sequence of the opening.")]
+    opened_at: Timestamp
+
+
+class AccountPending(TypedDict):
+    """An opening or a change whose outcome is not known yet."""
+
+    status: Literal["pending"]
+    account_id: AccountId
+    final_at: FinalTimestamp
+
+
+class TransferFields(TypedDict):
+    """The content of a transfer."""
+
+    transaction_id: TransactionId
+    from_account_id: Annotated[AccountId, Meta(examples=["bank"])]
+    to_account_id: AccountId
+    amount: Text
+    currency: Currency
+    reference: Reference
+
+
+class TransferCompleted(TransferFields):
+    """A transfer whose amount has moved, durably."""
+
+    status: Literal["completed"]
+    balance: Annotated[Text, Meta(description="Posted balance of the payer just after it.")]
+    coordination: CoordinationName
+    partition: PartitionNumber
+    sequence: Annotated[int, Meta(description="Sequence of the deciding event.")]
+    to_partition: PayeePartition
+    to_sequence: Annotated[
+        int | None,
+        Meta(
+            description=(
+                "Sequence in `to_partition` from which on the payee has the amount. Use it as"
+                " `min_sequence` to read the payee's account. null if it was not known in time: ask"
+                " at the address in `Location`."
+            )
+        ),
+    ]
+    completed_at: Timestamp
+
+
+class TransferPending(TransferFields):
+    """A transfer whose outcome is not known yet. Ask for it at the address in `Location`."""
+
+    status: Literal["pending"]
+    final_at: FinalTimestamp
+
+
+class AccountState(TypedDict):
+    """An account at one sequence of its partition."""
+
+    account_id: AccountId
+    currency: Currency
+    balance: Annotated[Text, Meta(description="Posted balance.")]
+    held: Annotated[Text, Meta(description="Sum of all holds.")]
+    available: Annotated[Text, Meta(description="`balance` - `held` + `overdraft_limit`.")]
+    overdraft_limit: Text
+    owner: Owner
+    status: Status
+    partition: PartitionNumber
+    sequence: Number
+    as_of: Annotated[Timestamp, Meta(description="Time of that sequence's event.")]
+
+
+NextPage = Annotated[
+    str | None, Meta(description="null on the last page, which has fewer items than the limit.")
+]
+
+
+class AccountPage(TypedDict):
+    """A page of accounts."""
+
+    accounts: Annotated[list[AccountState], Meta(description="In the order of their ids.")]
+    next_page_token: NextPage
+
+
+class StatementEntry(TypedDict):
+    """A line of a statement: one change of the posted balance."""
+
+    sequence: int
+    at: Timestamp
+    transaction_id: TransactionId
+    counterparty_id: AccountId
+    direction: Literal["debit", "credit"]
+    amount: Text
+    balance: Annotated[Text, Meta(description="Posted balance just after it.")]
+    reference: Reference
+
+
+class Statement(TypedDict):
+    """A page of a statement, newest entries first."""
+
+    account_id: AccountId
+    currency: Currency
+    partition: PartitionNumber
+    sequence: Number
+    entries: list[StatementEntry]
+    next_page_token: Annotated[str | None, Meta(description="null on the last page.")]
+
+
+def account_opened(command: OpenAccount, result: Result, partition: int) -> AccountOpened:
+    """Describe an opened account."""
+    return {
+        "account_id": command.account_id,
+        "currency": command.currency,
+        "overdraft_limit": format_amount(command.overdraft_limit_minor, command.currency),
+        "owner": command.owner,
+        "partition": partition,
+        "sequence": result.sequence,
+        "opened_at": format_instant(result.at_ms),
+    }
+
+
+def account_pending(command: OpenAccount | ChangeAccount, final_at: str) -> AccountPending:
+    """Describe an opening or a change whose outcome is not known yet."""
+    return {"status": "pending", "account_id": command.account_id, "final_at": final_at}
+
+
+def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) -> TransferFields:
+    """Describe the content of a transfer."""
+    return {
+        "transaction_id": transfer.transaction_id,
+        "from_account_id": transfer.from_account_id,
+        "to_account_id": transfer.to_account_id,
+        "amount": format_amount(transfer.amount_minor, transfer.currency),
+        "currency": transfer.currency,
+        "reference": transfer.reference,
+    }
+
+
+def transfer_completed(
+    command: Transfer, result: Result, partition: int, to_partition: int, to_sequence: int | None
+) -> TransferCompleted:
+    """Describe a completed transfer."""
+    return {
+        "status": "completed",
+        **transfer_fields(command),
+        "balance": format_amount(result.balance_minor, command.currency),
+        "coordination": COORDINATION_NAMES[result.coordination],
+        "partition": partition,
+        "sequence": result.sequence,
+        "to_partition": to_partition,
+        "to_sequence": to_sequence,
+        "completed_at": format_instant(result.at_ms),
+    }
+
+
+def transfer_pending(command: Transfer, final_at: str) -> TransferPending:
+    """Describe a transfer whose outcome is not known yet."""
+    return {"status": "pending", **transfer_fields(command), "final_at": final_at}
+
+
+def account_state(account_id: str, found: AccountResponse) -> AccountState:
+    """Describe an account."""
+    currency, limit_minor = found.currency, found.overdraft_limit_minor
+    available_minor = found.posted_minor - found.held_minor + limit_minor
+    return {
+        "account_id": account_id,
+        "currency": currency,
+        "balance": format_amount(found.posted_minor, currency),
+        "held": format_amount(found.held_minor, currency),
+        "available": format_amount(available_minor, currency),
+        "overdraft_limit": format_amount(limit_minor, currency),
+        "owner": found.owner,
+        "status": found.status.name.lower(),
+        "partition": found.partition,
+        "sequence": found.sequence,
+        "as_of": format_instant(found.at_ms),
+    }
+
+
+def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
+    """Describe a page of a statement."""
+    currency, token = response.currency, None
+    if response.next_before_sequence is not None:
+        token = str(EventCursor(response.entries[-1].sequence, response.entries[-1].at_ms))
+    return {
+        "account_id": query.account_id,
+        "currency": currency,
+        "partition": response.partition,
+        "sequence": response.sequence,
+        "entries": [
+            {
+                "sequence": entry.sequence,
+                "at": format_instant(entry.at_ms),
+                "transaction_id": entry.transaction_id,
+                "counterparty_id": entry.counterparty_id,
+                "direction": "debit" if entry.amount_minor < 0 else "credit",
+                "amount": format_amount(abs(entry.amount_minor), currency),
+                "balance": format_amount(entry.balance_minor, currency),
+                "reference": entry.reference,
+            }
+            for entry in response.entries
+        ],
+        "next_page_token": token,
+    }
+
+
+def account_list(found: Mapping[str, AccountResponse], limit: int) -> AccountPage:
+    """Describe a page of accounts."""
+    accounts = [account_state(account_id, response) for account_id, response in found.items()]
+    token = accounts[-1]["account_id"] if len(accounts) == limit else None
+    return {"accounts": accounts, "next_page_token": token}

@@ -1,1 +1,0 @@
-"""The parts that all service processes share: settings, start, refusals and end."""

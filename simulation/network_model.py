@@ -1,0 +1,84 @@
+"""The weather of one run: delays and losses, drawn from its seed.
+
+Every run has its own climate: from nearly calm to one in which a tenth of all pushes is lost.
+When the faults are over only short delays are left.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+_CALM_COPY: Final = (0.0,)
+
+
+class SeededNetworkModel:
+    """Port `NetworkModel` of the broker in memory."""
+
+    def __init__(self, rng: Random, faults: Counter[str]) -> None:
+        self._rng = rng
+        self._faults = faults
+        self._hop_s = rng.choice((0.0002, 0.001, 0.005, 0.02))
+        self._disk_s = rng.choice((0.0002, 0.002, 0.01))
+        self._slow_hops = rng.choice((0.0, 0.005, 0.03))
+        self._lost = rng.choice((0.0, 0.01, 0.05, 0.12))
+        self._doubled = rng.choice((0.0, 0.02, 0.10))
+        self._late = rng.choice((0.0, 0.03, 0.15))
+        self._late_s_max = rng.choice((0.05, 1.0, 8.0))
+        self._unacknowledged = rng.choice((0.0, 0.0, 0.01))
+        self.is_over = False
+        """Whether messages are no longer lost, late or doubled."""
+
+    def hop_s(self) -> float:
+        """See the port: between half and twice the climate's, now and then a hundred times."""
+        rng = self._rng
+        seconds = self._hop_s * (0.5 + 1.5 * rng.random())
+        if not self.is_over and rng.random() < self._slow_hops:
+            self._faults["slow hop"] += 1
+            seconds += rng.random() * 100 * self._hop_s
+        return seconds
+
+    def disk_s(self) -> float:
+        """See the port."""
+        return self._disk_s * (0.5 + self._rng.random())
+
+    def copies_s(self) -> Sequence[float]:
+        """See the port."""
+        if self.is_over:
+            return _CALM_COPY
+        rng = self._rng
+        if rng.random() < self._lost:
+            self._faults["push lost"] += 1
+            return ()
+        copies = [self._lateness_s()]
+        if rng.random() < self._doubled:
+            self._faults["push doubled"] += 1
+            copies.append(rng.random() * self._late_s_max)
+        return copies
+
+    def loses_acknowledgement(self) -> bool:
+        """See the port."""
+        is_lost = not self.is_over and self._rng.random() < self._unacknowledged
+        self._faults["acknowledgement lost"] += is_lost
+        return is_lost
+
+    def survivors(self, count: int) -> int:
+        """See the port."""
+        left = self._rng.randint(0, count)
+        self._faults["unacknowledged append lost"] += count - left
+        return left
+
+    def queue_survivors(self, count: int) -> int | None:
+        """See the port."""
+        if self._rng.random() < 0.5:  # as likely as not
+            self._faults["queue lost"] += 1
+            return None
+        left = self._rng.randint(max(0, count - 20), count)
+        self._faults["queue tail lost"] += left < count
+        return left
+
+    def _lateness_s(self) -> float:
+        if self._rng.random() >= self._late:
+            return 0.0
+        self._faults["push late"] += 1
+        return self._rng.random() * self._late_s_max

@@ -1,0 +1,68 @@
+"""Fixtures: connections to every kind of broker."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from infra.broker.nats import broker as nats_broker
+from infra.broker.nats import messages, monitoring
+from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.messages import NatsMessages
+from infra.broker.port import Broker
+from tests.connecting import DEADLINE_S
+from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect, over_nats
+from tests.infra.broker.nats.copies_of_journal import WHOLE, Copies
+
+
+@pytest.fixture(autouse=True)
+def _timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let requests wait for a slow server. Services would soon give up, and ask again."""
+    defaults = NatsMessages.api.__kwdefaults__
+    assert defaults is not None
+    monkeypatch.setitem(defaults, "timeout_s", DEADLINE_S)
+    monkeypatch.setattr(messages, "API_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(nats_broker, "_OFFER_TIMEOUT_S", DEADLINE_S)
+    monkeypatch.setattr(monitoring, "_TIMEOUT_S", DEADLINE_S)
+
+
+@pytest.fixture(
+    params=[
+        pytest.param("memory", marks=pytest.mark.virtual_time),
+        pytest.param("weather", marks=pytest.mark.virtual_time),
+        pytest.param("nats", marks=pytest.mark.server),
+    ]
+)
+async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Connect]:
+    """Return a function that connects. All connections are closed after the test."""
+    connections: list[Broker] = []
+    async with IMPLEMENTATIONS[request.param](tmp_path) as connect_to:
+
+        async def connect() -> Broker:
+            connections.append(await connect_to())
+            return connections[-1]
+
+        try:
+            await (await connect()).provide_streams(1)
+            async with asyncio.timeout(2 * DEADLINE_S):
+                yield connect
+        finally:
+            for connection in connections:
+                await connection.close()
+
+
+@pytest.fixture
+async def copies(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Copies]:
+    """A journal of five messages, and a complete copy of it."""
+    monkeypatch.setattr(nats_following, "_RETRY_S", 0.0)
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.provide_streams(1)
+        copies = Copies(broker)
+        for last in range(5):
+            await copies.append(last)
+        await copies.make(WHOLE)
+        yield copies

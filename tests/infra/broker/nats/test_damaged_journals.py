@@ -1,0 +1,84 @@
+"""A server that lost messages of a journal is found, though it reports itself healthy."""
+
+import asyncio
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from contracts.subjects import journal_stream
+from ewallet.nats.binary import find_nats_server
+from infra.broker.nats.monitoring import damaged_journals
+from infra.broker.port import Consumer, FatalBrokerError
+from tests.connecting import DEADLINE_S, connected
+from tests.infra.broker.nats.test_sync import free_address
+from tests.written_journal import write_journal
+
+pytestmark = pytest.mark.server
+
+FRAMES = [b"one", b"two", b"three"]
+
+
+@contextmanager
+def server(store: Path) -> Iterator[tuple[str, str]]:
+    """Run a nats-server on a store, and yield its addresses for clients and for monitoring."""
+    listen, monitor = free_address(), free_address()
+    conf = store.parent / "again.conf"
+    conf.write_text(
+        f'listen: "{listen}"\nhttp: "{monitor}"\n'
+        f'jetstream {{ store_dir: "{store}", sync_interval: always }}\n'
+    )
+    process = subprocess.Popen([find_nats_server(None), "-c", conf], stderr=subprocess.DEVNULL)
+    try:
+        yield f"nats://{listen}", f"http://{monitor}"
+    finally:
+        process.kill()
+        process.wait(DEADLINE_S)
+
+
+async def read_on(consumer: Consumer, read: list[int]) -> None:
+    async with asyncio.timeout(2 * DEADLINE_S):
+        async for messages in consumer:
+            read += [message.sequence for message in messages]
+
+
+async def test_archived_messages_are_not_missing(tmp_path: Path) -> None:
+    store, settings = tmp_path / "store", {"deny_purge": False}
+    for partition, frames, first in ((0, FRAMES, 3), (1, [], None)):
+        await asyncio.to_thread(
+            write_journal, store, partition, frames, settings=settings, truncate_to=first
+        )
+    with server(store) as (url, monitor_url):
+        async with connected(url):
+            assert await asyncio.to_thread(damaged_journals, monitor_url) == []
+
+
+@pytest.mark.parametrize("lost", [1, 2])
+async def test_nothing_after_lost_messages_is_read_and_the_loss_is_reported(
+    tmp_path: Path, lost: int
+) -> None:
+    store = tmp_path / "store"
+    await asyncio.to_thread(
+        write_journal, store, 0, FRAMES, settings={"deny_delete": False}, delete=lost
+    )
+    with server(store) as (url, monitor_url):
+        async with connected(url) as broker:
+            assert await asyncio.to_thread(damaged_journals, monitor_url) == [journal_stream(0)]
+            consumer = await broker.follow(journal_stream(0), after=None)
+            read: list[int] = []
+            with pytest.raises(FatalBrokerError, match=f"EVT_0: messages {lost} to {lost}"):
+                await read_on(consumer, read)
+            last = await broker.stored_message(journal_stream(0), len(FRAMES))
+            with pytest.raises(FatalBrokerError, match="EVT_0: the server lost stored messages"):
+                await broker.follow(journal_stream(0), after=last)
+        assert read == list(range(1, lost))
+
+
+async def test_a_whole_journal_lacks_nothing(tmp_path: Path) -> None:
+    store = tmp_path / "store"
+    await asyncio.to_thread(write_journal, store, 0, FRAMES)
+    with server(store) as (url, monitor_url):
+        async with connected(url):
+            assert await asyncio.to_thread(damaged_journals, monitor_url) == []

@@ -1,0 +1,126 @@
+"""After the server that leads a journal is lost or stopped, another one takes over."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from typing import Final
+
+import nats.errors
+import pytest
+from nats.aio.client import Client
+
+from contracts.subjects import command_subject, inbox_prefix, journal_stream, journal_subject
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError
+from tests.connecting import connected
+from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
+from writer.bootstrap import provide
+
+pytestmark = [pytest.mark.server, pytest.mark.faults, pytest.mark.xdist_group("cluster")]
+
+HANG_S: Final = 60.0
+"""Only ends a test that hangs."""
+STREAM, SUBJECT = journal_stream(0), journal_subject(0)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NatsCluster]:
+    with clustered(tmp_path_factory.mktemp("cluster"), partitions=1) as servers:
+        yield servers
+
+
+@pytest.fixture
+async def leader(cluster: NatsCluster) -> int:
+    """The number of the server that leads the journal, while all servers run."""
+    await asyncio.to_thread(cluster.restore)
+    urls = ",".join(cluster.nats_urls("writer"))
+    async with connected(urls, replicas=SERVERS) as broker:
+        await provide(broker, 1)
+        await append(broker, b"0")
+        return await leader_of(STREAM, broker)
+
+
+@pytest.fixture(params=[APPEND_S_MAX])
+async def broker(
+    cluster: NatsCluster, leader: int, request: pytest.FixtureRequest
+) -> AsyncIterator[NatsBroker]:
+    """A connection to the other servers, with a timeout for appends."""
+    urls = [url for number, url in enumerate(cluster.nats_urls("writer")) if number != leader]
+    options = {"replicas": SERVERS, "append_timeout_s": request.param}
+    async with connected(",".join(urls), **options) as broker:
+        yield broker
+
+
+async def append(broker: NatsBroker, data: bytes) -> int:
+    """Try until it is stored, and return its sequence."""
+    while True:
+        try:
+            last = await broker.last_sequence(STREAM)
+            return await (await broker.append(SUBJECT, data, expected_last_sequence=last))
+        except BrokerError:
+            await asyncio.sleep(RETRY_S)
+
+
+async def test_no_answer_to_a_proxy_is_stored_on_any_server(
+    cluster: NatsCluster, broker: NatsBroker
+) -> None:
+    """Proxies have an account of their own on every server."""
+    before = await broker.last_sequence(STREAM)
+    for url in cluster.nats_urls("proxy"):
+        async with asyncio.timeout(HANG_S):
+            proxy = await nats.connect(url, inbox_prefix=inbox_prefix("proxy"))
+            try:
+                stored = 0
+                while stored < 2:  # during an election, a command may get lost
+                    last = await send_command(proxy)
+                    await proxy.publish(command_subject(0), b"a command", reply=SUBJECT)
+                    stored = await send_command(proxy) - last
+            finally:
+                await proxy.close()
+    assert await broker.last_sequence(STREAM) == before
+
+
+async def send_command(proxy: Client) -> int:
+    """Try until it is stored, and return its sequence. A server learns slowly what others store."""
+    while True:
+        with suppress(nats.errors.Error):
+            response = await proxy.request(command_subject(0), b"a command")
+            stored = json.loads(response.data)
+            if "error" not in stored:
+                return int(stored["seq"])
+        await asyncio.sleep(RETRY_S)
+
+
+@pytest.mark.parametrize("broker", [HANG_S], indirect=True)
+async def test_an_append_to_a_lost_leader_is_unknown_and_the_next_leader_takes_the_next_one(
+    cluster: NatsCluster, leader: int, broker: NatsBroker
+) -> None:
+    async with asyncio.timeout(HANG_S):
+        consumer = await broker.follow(STREAM, after=None)
+        first = await append(broker, b"first")
+        cluster.pause(leader)
+        with pytest.raises(AppendTimeoutError, match="new leader"):
+            await (await broker.append(SUBJECT, b"lost", expected_last_sequence=first))
+        last = await append(broker, b"last")
+        read: dict[int, bytes] = {}
+        async for messages in consumer:
+            read |= {message.sequence: message.data for message in messages}
+            if last in read:
+                break
+    assert (read[first], read[last]) == (b"first", b"last")
+
+
+async def test_a_server_that_is_stopped_as_planned_hands_its_journal_over_before_it_ends(
+    cluster: NatsCluster, leader: int, broker: NatsBroker
+) -> None:
+    assert await asyncio.to_thread(cluster.retire, leader) == 0
+    await append(broker, b"after")
+    (ended,) = cluster.logged(leader, "Server Exiting")
+    elected = [
+        (at, number)
+        for number in range(SERVERS)
+        for at in cluster.logged(number, f"new stream leader for 'WALLET > {STREAM}'")
+        if at < ended
+    ]
+    assert max(elected)[1] != leader, "it ended first"

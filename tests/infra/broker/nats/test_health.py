@@ -1,0 +1,56 @@
+"""A NATS server that is down or can store nothing is named until it works again."""
+
+import asyncio
+import socket
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from infra.broker.nats import monitoring
+from infra.broker.nats.monitoring import watch_health
+from tests.connecting import DEADLINE_S
+from tests.infra.broker.nats.test_damaged_journals import server
+
+pytestmark = pytest.mark.server
+
+
+async def until(holds: Callable[[], bool]) -> None:
+    async with asyncio.timeout(DEADLINE_S):
+        while not holds():  # noqa: ASYNC110  # nothing tells of a fault
+            await asyncio.sleep(0.01)
+
+
+async def test_a_server_that_stops_answering_is_named_until_it_is_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(monitoring, "_PAUSE_S", 0.01)
+    with server(tmp_path / "store") as (_, url):
+        faults = {url: "It was away."}
+        watching = asyncio.create_task(watch_health(url, faults))
+        await until(lambda: not faults)
+    await until(lambda: "does not answer" in faults.get(url, ""))
+    watching.cancel()
+    await asyncio.gather(watching, return_exceptions=True)
+
+
+async def test_a_server_whose_jetstream_has_ended_is_named_with_its_own_words() -> None:
+    """This happens after its disk was full."""
+    said = b'{"status":"unavailable","error":"JetStream has been disabled"}'
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        head = f"HTTP/1.1 503 Service Unavailable\r\nContent-Length: {len(said)}\r\n\r\n"
+        writer.write(head.encode() + said)
+        await writer.drain()
+        writer.close()
+
+    listening = await asyncio.start_server(respond, "127.0.0.1", 0, family=socket.AF_INET)
+    async with listening:
+        url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
+        faults: dict[str, str] = {}
+        watching = asyncio.create_task(watch_health(url, faults))
+        await until(lambda: bool(faults))
+        watching.cancel()
+        await asyncio.gather(watching, return_exceptions=True)
+    assert "JetStream has been disabled" in faults[url]

@@ -1,0 +1,73 @@
+"""Services and NATS servers encrypt their connections, with certificates that may be replaced."""
+
+import asyncio
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+import pytest
+
+from infra.broker.nats import broker as nats_broker
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.port import BrokerError, FatalBrokerError
+from tests.certificates import make_certificate
+from tests.connecting import connected
+from tests.nats_cluster import SERVERS, clustered
+from writer.bootstrap import provide
+
+pytestmark = pytest.mark.server
+
+
+async def test_a_cluster_with_certificates_takes_new_ones_while_it_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    used, new = make_certificate(tmp_path), make_certificate(tmp_path, "new")
+    old = tmp_path / "old.pem"
+    old.write_bytes(used.certificate.read_bytes())
+    files = {
+        "cert_file": str(used.certificate),
+        "key_file": str(used.key),
+        "ca_file": str(used.certificate),
+    }
+    with clustered(tmp_path / "cluster", 1, files) as cluster:
+        urls = ",".join(cluster.nats_urls("writer"))
+
+        def trusting(ca_file: Path) -> AbstractAsyncContextManager[NatsBroker]:
+            return connected(urls, replicas=SERVERS, ca_file=str(ca_file))
+
+        async with trusting(old) as broker:
+            await provide(broker, 1)  # on three servers, so these speak to each other
+            used.replace_by(new)
+            cluster.reload()
+            async with trusting(new.certificate):
+                await broker.provide_streams(1)
+        monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 2.0)
+        with pytest.raises(BrokerError, match="CERTIFICATE_VERIFY_FAILED"):
+            await NatsBroker.connect(urls, name="test", role="writer", ca_file=str(old))
+
+
+async def test_a_server_without_tls_gets_no_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An attacker on the way could otherwise pretend that the server has no certificate."""
+    monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 0.5)
+    connections = []
+
+    def pretend(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b'INFO {"version": "2.15.0", "auth_required": true}\r\n')
+        connections.append((reader, writer))
+
+    async with await asyncio.start_server(pretend, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        with pytest.raises(BrokerError, match="offers no TLS"):
+            await NatsBroker.connect(
+                f"tls://writer:secret@127.0.0.1:{port}", name="test", role="writer"
+            )
+        for reader, writer in connections:
+            assert await reader.read() == b""
+            writer.close()
+            await writer.wait_closed()
+
+
+async def test_a_missing_authority_is_named(tmp_path: Path) -> None:
+    with pytest.raises(FatalBrokerError, match="EWALLET_NATS_CA_FILE names"):
+        await NatsBroker.connect(
+            "tls://127.0.0.1:1", name="test", role="writer", ca_file=str(tmp_path / "none")
+        )

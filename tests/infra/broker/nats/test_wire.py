@@ -1,0 +1,188 @@
+"""Sending on a broken connection raises nothing. Reading notices the loss.
+
+The tests run on both event loops, because uvloop raises other errors than asyncio.
+"""
+
+import asyncio
+import socket
+import struct
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+from urllib.parse import urlparse
+
+import pytest
+import uvloop
+from nats.aio.client import Client, ServerVersion
+
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.streams import check_version
+from infra.broker.nats.wire import Wire, ended_within
+from infra.broker.port import DisconnectedError, FatalBrokerError
+from tests.connecting import DEADLINE_S
+
+RESET = struct.pack("ii", 1, 0)
+"""SO_LINGER of a socket that is reset when it is closed, as by a process that is killed."""
+INFO = b'INFO {"server_id":"s","version":"2.15.1","max_payload":1048576,"headers":true}\r\n'
+
+Loop = Callable[[Callable[[], Awaitable[None]]], None]
+
+
+def on_asyncio(work: Callable[[], Awaitable[None]]) -> None:
+    with asyncio.Runner() as runner:
+        runner.run(_bounded(work))
+
+
+def on_uvloop(work: Callable[[], Awaitable[None]]) -> None:
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(_bounded(work))
+
+
+async def _bounded(work: Callable[[], Awaitable[None]]) -> None:
+    async with asyncio.timeout(DEADLINE_S):
+        await work()
+
+
+@pytest.fixture(autouse=True)
+def _flush_waits_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a flush that hangs last until the deadline ends the test. nats-py gives up after 10 s."""
+    monkeypatch.setattr(Client.flush, "__defaults__", (10 * int(DEADLINE_S),))
+
+
+class Peer:
+    """A server that speaks enough of the protocol for a connection, until it resets it."""
+
+    def __init__(self) -> None:
+        self.url = ""
+        self.ended = asyncio.Event()
+        """Whether a client has ended a connection."""
+        self._writers: list[asyncio.StreamWriter] = []
+
+    async def start(self) -> asyncio.Server:
+        server = await asyncio.start_server(self._talk, "127.0.0.1", 0)
+        self.url = f"nats://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        return server
+
+    def reset(self) -> None:
+        for writer in self._writers:
+            connection = writer.get_extra_info("socket")
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+            writer.transport.abort()
+
+    async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._writers.append(writer)
+        writer.write(INFO)
+        try:
+            while line := await reader.readline():
+                if line == b"PING\r\n":
+                    writer.write(b"PONG\r\n")
+        except ConnectionError:
+            pass
+        finally:
+            writer.close()
+            self.ended.set()
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_writing_to_a_broken_connection_raises_nothing(run: Loop) -> None:
+    async def work() -> None:
+        peer = Peer()
+        wire: Any = Wire()  # nats-py leaves much of it untyped
+        async with await peer.start():
+            await wire.connect(urlparse(peer.url), 1_024, int(DEADLINE_S))
+            assert await wire.readline() == INFO
+            peer.reset()
+            with pytest.raises(ConnectionResetError):
+                await wire.read(1_024)
+            for _ in range(3):
+                wire.write(b"PUB a 0\r\n\r\n")
+                await wire.drain()
+            wire.close()
+
+    run(work)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_a_connection_that_is_given_up_for_another_one_ends(run: Loop) -> None:
+    """nats-py connects again when a server accepts a connection and then stays silent."""
+
+    async def work() -> None:
+        peer = Peer()
+        wire: Any = Wire()
+        async with await peer.start():
+            for _ in range(2):
+                await wire.connect(urlparse(peer.url), 1_024, int(DEADLINE_S))
+                assert await wire.readline() == INFO
+            await peer.ended.wait()
+            wire.close()
+
+    run(work)
+
+
+def test_writing_before_the_connection_raises_nothing() -> None:
+    wire: Any = Wire()
+    wire.writelines([b"PING\r\n"])
+    wire.close()
+    assert wire
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_a_connection_that_broke_with_unsent_data_can_be_closed(run: Loop) -> None:
+    async def work() -> None:
+        peer = Peer()
+        async with await peer.start():
+            broker = await NatsBroker.connect(peer.url, name="test", role="test")
+            peer.reset()
+            await broker.publish("a", b"")
+            closed = asyncio.create_task(broker.closed())
+            await broker.close()
+            await closed
+
+    run(work)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_publishing_during_a_loss_raises_only_disconnected(run: Loop) -> None:
+    """A failed write closes the transport, which nats-py notices by reading."""
+
+    async def work() -> None:
+        peer = Peer()
+        async with await peer.start():
+            broker = await NatsBroker.connect(peer.url, name="test", role="test")
+            wire: Any = broker._client._transport  # noqa: SLF001  # no other way breaks it unnoticed
+            wire._io_writer.transport.abort()  # noqa: SLF001
+            for _ in range(5):
+                with suppress(DisconnectedError):
+                    await broker.publish("a", b"")
+                await asyncio.sleep(0)
+            await broker.close()
+
+    run(work)
+
+
+async def test_a_connection_attempt_that_swallows_its_cancellation_ends() -> None:
+    """nats-py does so at some points of its endless loop, such as while it closes."""
+    swallowed = 0
+
+    async def connect() -> None:
+        nonlocal swallowed
+        while swallowed < 2:
+            try:
+                await asyncio.Event().wait()
+            except asyncio.CancelledError:
+                swallowed += 1
+        await asyncio.Event().wait()
+
+    with pytest.raises(TimeoutError):
+        await ended_within(0, connect())
+    assert swallowed == 2
+
+
+@pytest.mark.parametrize("version", ["2.9.25", "1.99.0", "unknown"])
+def test_a_server_that_is_too_old_or_of_unknown_version_is_rejected(version: str) -> None:
+    with pytest.raises(FatalBrokerError, match=r"install 2\.\d+ or newer"):
+        check_version(ServerVersion(version))

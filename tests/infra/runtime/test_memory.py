@@ -1,0 +1,38 @@
+"""A process knows how full its container or its machine is."""
+
+from pathlib import Path
+
+import pytest
+
+from infra.runtime.memory import memory_percent
+
+MEMINFO = "MemTotal:  1000 kB\nMemFree:  10 kB\nMemAvailable:  300 kB\nHugePages_Total:  0\n"
+
+
+def machine(root: Path, **files: str) -> Path:
+    for name, text in {"proc/meminfo": MEMINFO, **files}.items():
+        path = root / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    return root
+
+
+@pytest.mark.parametrize("limit", ["max\n", "9223372036854771712\n"])
+def test_without_a_limit_the_machine_counts(tmp_path: Path, limit: str) -> None:
+    assert memory_percent(machine(tmp_path, **{"sys/fs/cgroup/memory.max": limit})) == 70
+
+
+@pytest.mark.parametrize(
+    ("limit", "used"),
+    [("memory.max", "anon"), ("memory/memory.limit_in_bytes", "total_rss")],
+)
+def test_in_a_container_all_its_processes_count(tmp_path: Path, limit: str, used: str) -> None:
+    path = f"sys/fs/cgroup/{limit}"
+    stat = str(Path(path).with_name("memory.stat"))
+    files = {path: "409600\n", stat: f"file 300000\n{used} 204800\nslab 5000\n"}
+    assert memory_percent(machine(tmp_path, **files)) == 50
+
+
+def test_a_system_that_does_not_tell_counts_as_empty(tmp_path: Path) -> None:
+    assert memory_percent(tmp_path) == 0
+    assert 0 < memory_percent() < 100

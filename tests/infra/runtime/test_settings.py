@@ -1,0 +1,76 @@
+"""The settings that every service reads from its environment."""
+
+from pathlib import Path
+
+import pytest
+
+from infra.broker.archive import Archive
+from infra.runtime.process import FatalError
+from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
+
+
+def read(**variables: str) -> JournalSettings:
+    return read_settings(JournalSettings, {"EWALLET_PARTITIONS": "1"} | variables)
+
+
+def test_a_missing_setting_is_named_with_its_meaning() -> None:
+    with pytest.raises(FatalError, match=r"EWALLET_PARTITIONS must be set\. Number of partitions"):
+        read_settings(JournalSettings, {})
+
+
+@pytest.mark.parametrize("password", ["secret", "secret\n"])
+def test_the_password_is_in_a_file(tmp_path: Path, password: str) -> None:
+    (tmp_path / "password").write_text(password)
+    found = read(EWALLET_NATS_PASSWORD_FILE=str(tmp_path / "password"))
+    assert found.nats_password == "secret"  # noqa: S105
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    ["wss://writer:secret@nats-2:443", "nats-2:4222", "nats://nats-2:port", "http://nats-2", ""],
+)
+def test_other_addresses_than_those_of_nats_are_refused_without_their_password(wrong: str) -> None:
+    with pytest.raises(FatalError, match="nats:// or tls:// addresses") as rejection:
+        read(EWALLET_NATS_URL=f"nats://nats-1:4222, {wrong}")
+    assert "secret" not in str(rejection.value)
+
+
+def test_addresses_may_have_a_password_and_no_port() -> None:
+    urls = "nats://writer:a:b/c@nats-1:4222, tls://nats-2,nats://[::1]:4222"
+    assert read(EWALLET_NATS_URL=urls).nats_url == urls
+
+
+def test_authentication_is_off_unless_it_is_switched_on() -> None:
+    said = [read(EWALLET_AUTH=value).has_authentication for value in ("1", "0", "")]
+    assert said == [True, False, False]
+    assert not read().has_authentication
+
+
+@pytest.mark.parametrize("value", ["true", "on", "2", " 1"])
+def test_an_unclear_switch_of_authentication_is_refused(value: str) -> None:
+    """A wallet that is open by mistake is worse than one that doesn't start."""
+    with pytest.raises(FatalError, match="EWALLET_AUTH must be 1 to switch it on, or 0"):
+        read(EWALLET_AUTH=value)
+
+
+def test_a_missing_secret_file_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "empty").write_text("\n")
+    for name in ("empty", "missing"):
+        with pytest.raises(FatalError, match="EWALLET_NATS_PASSWORD_FILE must name a file"):
+            read(EWALLET_NATS_PASSWORD_FILE=str(tmp_path / name))
+
+
+def read_archive(folders: str) -> Archive | None:
+    return read_settings(ServerSettings, {"EWALLET_ARCHIVE": folders}).archive
+
+
+def test_an_archive_has_two_folders_on_different_disks(tmp_path: Path) -> None:
+    here, disks = tmp_path, (Path("/dev/shm"), Path(__file__).parent)  # noqa: S108
+    there = next(each for each in disks if each.stat().st_dev != here.stat().st_dev)
+    assert read_archive("") is None
+    for pair in ((here, there), (there, Path("/not/mounted"))):
+        assert read_archive("{}:{}".format(*pair)) == Archive(pair)
+    same = f"{here}:{here}", f"{here}:{tmp_path.parent}", "/not/mounted:/not/mounted"
+    for folders in (f"{here}", "/a:/b:/c", *same):
+        with pytest.raises(FatalError, match="two folders on different disks"):
+            read_archive(folders)

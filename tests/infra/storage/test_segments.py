@@ -1,0 +1,110 @@
+"""Rows are found in segments as in a plain list, before and after merges."""
+
+from bisect import bisect_right
+from collections import defaultdict
+from pathlib import Path
+from random import Random
+
+import numpy as np
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from contracts.messages.batches import Numbers
+from infra.storage import segments
+from infra.storage.rows import in_groups
+from infra.storage.segments import Segment, due_for_compaction, merge, write_segment
+from tests.infra.storage.notes import Note
+
+KEYS = (0, 1, 2, 700, 1 << 28, segments.KEYS_MAX - 1)
+
+
+class Part:
+    """Rows of consecutive events, and their sequences by key."""
+
+    def __init__(self, rng: Random, first: int, at_ms: int, count: int) -> None:
+        self.rows: list[Note] = []
+        self.sequences: defaultdict[int, list[int]] = defaultdict(list)
+        for _ in range(count):
+            first += rng.choice((1, 1, 1, 5))
+            at_ms += rng.choice((0, 0, 3))
+            self.rows.append(Note(first, at_ms, "x" * rng.randrange(9)))
+            for key in rng.sample(KEYS, rng.randrange(3)):
+                self.sequences[key].append(first)
+
+    def index(self) -> Numbers:
+        """Return the keys of the rows, and the sequence under each."""
+        found = [(key, at) for key, sequences in self.sequences.items() for at in sequences]
+        return np.array(found, np.int64).reshape(-1, 2).T
+
+
+def parts(seed: int, sizes: list[int]) -> list[Part]:
+    rng, made, first, at_ms = Random(seed), list[Part](), 0, 0
+    for size in sizes:
+        made.append(Part(rng, first, at_ms, size))
+        first, at_ms = made[-1].rows[-1].stored[1:3]
+    return made
+
+
+def go_on() -> None:
+    """Let a merge go on."""
+
+
+def check(found: list[Segment], written: list[Part], rng: Random) -> None:
+    """Check that segments, oldest first, have exactly these rows."""
+    rows = [row.stored for part in written for row in part.rows]
+    last, last_ms = rows[-1][1:3]
+    for sequence in {0, 1, last, last + 9, *(rng.randint(0, last) for _ in range(40))}:
+        expected = rows[bisect_right(rows, sequence, key=lambda row: row[1]) - 1]
+        row = next((row for each in found[::-1] if (row := each.until(sequence))), None)
+        assert row == (expected if expected[1] <= sequence else None)
+    for at_ms in {-1, 0, last_ms, *(rng.randint(0, last_ms) for _ in range(40))}:
+        later = next((row[1] for row in rows if row[2] > at_ms), None)
+        firsts = (each.first_after(at_ms) for each in found)
+        assert next((first for first in firsts if first is not None), None) == later
+    for key in (*KEYS, 3):
+        sequences = [at for part in written for at in part.sequences[key]]
+        after, before = rng.randint(-5, last + 5), rng.randint(-5, last + 5)
+        wanted = [at for at in sequences if after < at < before]
+        every = [each.sequences(key, after, before, len(rows)) for each in found]
+        assert [at for each in every for at in each[::-1]] == wanted
+        few = found[-1].sequences(key, after, before, 3)
+        assert few == every[-1][:3]
+
+
+@settings(max_examples=40)
+@given(st.lists(st.integers(1, 300), min_size=1, max_size=5), st.integers(0, 2**32))
+def test_segments_equal_a_list_of_rows(
+    tmp_path_factory: pytest.TempPathFactory, sizes: list[int], seed: int
+) -> None:
+    folder, written = tmp_path_factory.mktemp("segments"), parts(seed, sizes)
+    found = [
+        write_segment(folder / str(number), [*in_groups(part.rows)], part.index())
+        for number, part in enumerate(written)
+    ]
+    check(found, written, Random(seed))
+    check([merge(folder / "merged", found, go_on)], written, Random(seed))
+
+
+def test_many_places_are_merged_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(segments, "_PART_MARKS", 1)
+    monkeypatch.setattr(segments, "_PART_BYTES", 1_000)
+    written = parts(1, [4_000] * 8)
+    found = [
+        write_segment(tmp_path / str(number), [*in_groups(part.rows)], part.index())
+        for number, part in enumerate(written)
+    ]
+    assert due_for_compaction(found[1:]) == []
+    assert due_for_compaction(found) == found
+    merged = merge(tmp_path / "merged", found, go_on)
+    check([merged], written, Random(1))
+    assert merged.memory_bytes < 8_000 * 8
+    assert due_for_compaction([merged, *found[:7]]) == []
+    assert due_for_compaction([merged, *found]) == found
+
+
+def test_a_row_without_a_key_is_found_by_its_sequence(tmp_path: Path) -> None:
+    groups = [*in_groups([Note(7, 1), Note(9, 2)])]
+    segment = write_segment(tmp_path / "one", groups, segments.NO_KEYS)
+    assert segment.until(8) == Note(7, 1).stored
+    assert segment.sequences(0, 0, 99, 9) == []
