@@ -1,4 +1,4 @@
-# Two images: `wallet` for writer, reader, proxy and the preparation of a cluster, and `entry` for the
+# Two images: `wallet` for writer, reader, proxy and cluster configuration, and `entry` for the
 # load balancer in front of the proxies. Neither has a compiler or a secret.
 ARG PYTHON=3.11
 ARG BASE=python:${PYTHON}-slim
@@ -24,14 +24,14 @@ COPY writer writer
 RUN /opt/ewallet/bin/pip install --quiet --no-deps --no-build-isolation . ./clients/python \
     && /opt/ewallet/bin/pip uninstall --quiet --yes setuptools pip
 
-# A named volume takes its owner from the folder of the image that it is first mounted on.
+# A named volume takes its owner from the image directory on which it is first mounted.
 FROM ${BASE} AS unprivileged
 RUN groupadd --system --gid 10001 ewallet \
     && useradd --system --uid 10001 --gid ewallet --no-create-home ewallet \
     && install -d -o ewallet -g ewallet -m 0700 /data
 
 FROM unprivileged AS wallet
-# Python's own images have no compiled modules, and services can't write any. Without this step, each
+# The official Python images ship no bytecode, and services can't write any. Without this step, each
 # start of a service would compile its part of the standard library again.
 RUN python -m compileall -qq -j 0 -x '/(test|tests|idlelib|lib2to3|turtledemo|site-packages)/' \
         "$(python -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')"
@@ -43,7 +43,7 @@ USER ewallet
 WORKDIR /data
 ENTRYPOINT ["ewallet"]
 
-# Unpacked, not installed, so that only the program and its libraries come along.
+# Unpacked, not installed, so that only the program and its libraries are copied.
 FROM ${BASE} AS haproxy
 RUN apt-get update -qq \
     && apt-get install -qq -y --no-install-recommends --download-only haproxy >/dev/null \

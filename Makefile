@@ -1,4 +1,4 @@
-# Everything a developer, the commit hook and CI call. Needs Python >= 3.11, pip and make.
+# Entry points for developers, the commit hook and CI. Needs Python >= 3.11, pip and make.
 PYTHON ?= python3
 TESTS ?= server or not server
 PATHS ?= tests
@@ -10,19 +10,19 @@ BIN    := $(VENV)/bin
 RUN    := $(VENV)/.installed
 DEV    := $(VENV)/.installed-dev
 
-# Every test process would compile all tests again, and every process of a wallet its modules.
+# Allow bytecode caching, or every test and wallet process would recompile its modules.
 export PYTHONDONTWRITEBYTECODE =
 
-# Tests that start no server need no disk where memory has a gigabyte for their files.
+# Tests that start no server keep their files in memory, if a gigabyte is available there.
 IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 { print "TMPDIR=/dev/shm" }')
 
-# Tests with servers wait a third of their time, so more of them run at a time than there are cores.
+# Server tests are idle a third of the time, so they run with more workers than cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 
 .PHONY: up test pytest unit coverage browser docs screenshots e2e chaos lint format sim bench requirements wheels clean
 
 PINNED  = requirements/base.txt
-# pip would compile all modules, one after the other. Python compiles those that are imported.
+# pip would compile every module serially; Python compiles only the imported ones, on demand.
 PIP     = $(BIN)/pip --disable-pip-version-check --quiet install --no-compile
 
 # The pip that comes with an old Python takes twice as long, so it first installs a newer one. Without
@@ -35,7 +35,7 @@ $(RUN): requirements/base.txt pyproject.toml clients/python/pyproject.toml
 	PYTHONWARNINGS=ignore $(PIP) --no-deps --no-build-isolation --editable . --editable clients/python
 	touch $@
 
-# This holds for $(RUN) too when it is made for $(DEV), so that pip installs everything at once.
+# This also applies to $(RUN) when it is a prerequisite of $(DEV), so that pip installs everything at once.
 $(DEV): PINNED = requirements/dev.txt
 $(DEV): $(RUN) requirements/dev.txt
 	$(PIP) --require-hashes -r $(PINNED)
@@ -44,12 +44,12 @@ $(DEV): $(RUN) requirements/dev.txt
 up: $(RUN)              ## install and run the whole wallet on this machine, until Ctrl-C
 	$(BIN)/ewallet up
 
-# Each new process of pytest would compile all tests. So one collects them first, beside mypy.
+# Collect the tests once, in parallel with mypy, so that pytest's workers find them compiled.
 test: $(DEV)          ## everything that needs neither Docker nor a browser; CI runs `make browser e2e` too
 	$(BIN)/pytest --collect-only --quiet >/dev/null & $(MAKE) --no-print-directory lint && wait
 	$(MAKE) --no-print-directory pytest
 
-# CI runs those without a server beside a cluster that depends on the clock, so their priority is low.
+# Tests without a server run at low priority, because CI runs them alongside a timing-sensitive cluster.
 pytest: $(DEV)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
 	nice $(BIN)/pytest -m "not e2e and ($(TESTS))" --ignore tests/browser --numprocesses $$((2 * $(CORES))) --dist loadgroup --durations 10
 
@@ -64,21 +64,21 @@ coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included
 	$(BIN)/coverage report
 	$(BIN)/coverage html
 
-browser: $(DEV)       ## the console in a real browser, which is installed if it is not there
+browser: $(DEV)       ## the console in a real browser, which is installed if missing
 	tests/browser/provide-chromium
 	$(BIN)/pytest -m browser tests/browser --numprocesses $$((3 * $(CORES) / 2)) --dist loadgroup
 
-docs: $(DEV)          ## write docs/reference from the code
+docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate
 
-screenshots: $(DEV)   ## take the pictures in docs/images again
+screenshots: $(DEV)   ## regenerate the screenshots in docs/images
 	tests/browser/provide-chromium
 	$(BIN)/python -m tests.browser.screenshots
 
 e2e: $(DEV)           ## a whole cluster under docker compose, its containers killed and replaced under load
 	$(BIN)/pytest -m e2e -o faulthandler_timeout=900 tests/e2e
 
-chaos: $(DEV)         ## fault after fault on such a cluster: make chaos MINUTES=<at most> SEED=<number>
+chaos: $(DEV)         ## random fault injection on such a cluster: make chaos MINUTES=<at most> SEED=<number>
 	$(BIN)/python -m tests.e2e.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
 lint: $(DEV)          ## style, types, layers
@@ -94,19 +94,19 @@ format: $(DEV)
 sim: $(DEV)           ## run the simulation: make sim SEEDS=<how many> SEED_START=<first>
 	$(BIN)/python -m simulation $(SEEDS) $(SEED_START)
 
-bench: $(DEV)         ## beside the PostgreSQL peer, and the four ways between partitions
+bench: $(DEV)         ## compare with the PostgreSQL peer, and compare the four commit protocols
 	$(BIN)/python -m bench
 	$(BIN)/python -m bench.coordination
 	$(BIN)/python -m bench.document
 
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements
-requirements: $(DEV)  ## pin again, with hashes and without index addresses
+requirements: $(DEV)  ## regenerate the lock files, with hashes and without index URLs
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --output-file requirements/base.txt pyproject.toml
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra dev --constraint requirements/base.txt --output-file requirements/dev.txt pyproject.toml
 	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/arrow.txt -
 
-wheels:                 ## for `docker compose build` where a build reaches no package index
+wheels:                 ## for `docker compose build` without access to a package index
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt
 
-clean:                  ## everything that was installed or cached; never the data
+clean:                  ## remove everything installed or cached, but never the data
 	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels

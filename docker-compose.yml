@@ -1,5 +1,5 @@
-# The whole wallet on one machine: three NATS servers, writers, readers, and proxies behind one entry
-# on 127.0.0.1:8080. `docker compose up --wait` builds and starts it; docs/operate/cluster.md tells more.
+# The whole wallet on one machine: three NATS servers, writers, readers, and proxies behind a load balancer
+# on 127.0.0.1:8080. `docker compose up --wait` builds and starts it; see docs/operate/cluster.md.
 name: ewallet
 
 x-limits: &limits
@@ -7,7 +7,7 @@ x-limits: &limits
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  pids_limit: 256 # each process has 32 threads for looking up names, if it needs any
+  pids_limit: 256 # each process may start 32 threads for DNS lookups
   cpus: 1.0
   stop_grace_period: 20s
   logging:
@@ -20,7 +20,7 @@ x-service: &service
   pull_policy: never # `prepare` builds it
   networks: [core]
   tmpfs: ["/tmp:size=16m,mode=1777", "/run/ewallet:size=64k,uid=10001,gid=10001,mode=0700"]
-  # NATS is left out, because services wait for it by themselves. With it, `docker compose run` would
+  # NATS is left out, because services wait for it themselves. With it, `docker compose run` would
   # replace all three servers at once if the image of `prepare` is newer.
   depends_on: &after_preparation
     prepare: {condition: service_completed_successfully}
@@ -46,8 +46,8 @@ x-nats: &nats
   image: ${EWALLET_NATS_IMAGE:-nats:2.15-alpine}
   user: "10001:10001"
   entrypoint: [nats-server, --config, /run/secrets/nats-server.conf]
-  stop_signal: SIGUSR2 # lame duck mode: the server hands its leaderships over before it ends
-  environment: {GOMEMLIMIT: 1280MiB} # room for the queues of 4 partitions, 128 MiB each at most
+  stop_signal: SIGUSR2 # lame duck mode: the server hands over leadership before it exits
+  environment: {GOMEMLIMIT: 1280MiB} # headroom for the queues of 4 partitions, 128 MiB each at most
   mem_limit: 1536m
   networks: [core]
   depends_on: *after_preparation
@@ -88,9 +88,9 @@ x-proxy: &proxy
     EWALLET_COORDINATION: ${EWALLET_COORDINATION:-choreography}
     EWALLET_COORDINATION_CHOICES: ${EWALLET_COORDINATION_CHOICES:-}
     EWALLET_HTTP_HOST: 0.0.0.0
-    EWALLET_HTTP_HOSTS: ${EWALLET_HTTP_HOSTS:-} # names by which clients call the entry
-    EWALLET_RATE: ${EWALLET_RATE:-} # requests a second of each caller at each proxy
-    EWALLET_INSECURE: "1" # only the entry shares the network `edge` with it
+    EWALLET_HTTP_HOSTS: ${EWALLET_HTTP_HOSTS:-} # host names of the load balancer
+    EWALLET_RATE: ${EWALLET_RATE:-} # requests per second, per caller and proxy
+    EWALLET_INSECURE: "1" # only the load balancer shares the network `edge` with it
   healthcheck: &http_ready
     # Every partition has a writer and a reader, and this proxy reaches them. Python's HTTP clients
     # would take ten times the CPU for it.
@@ -110,7 +110,7 @@ x-proxy: &proxy
     start_period: 60s
 
 services:
-  # Writes the passwords and the configuration of NATS. Only its own user can read each file.
+  # Generates the passwords and the NATS configuration. Each file is readable only by its owner.
   prepare:
     <<: *limits
     build:
@@ -182,18 +182,18 @@ services:
 
 networks:
   core: {internal: true} # NATS and the wallet's services
-  edge: {internal: true} # the entry and the proxies
-  front: {} # the entry's published port
+  edge: {internal: true} # the load balancer and the proxies
+  front: {} # the load balancer's published port
 
 volumes:
   secrets-nats:
   secrets-writer:
   secrets-reader:
   secrets-proxy:
-  nats-1: # the journals, three times: the only truth
+  nats-1: # three replicas of the journals, the source of truth
   nats-2:
   nats-3:
-  writer-1: # witnesses, snapshots and old transaction ids
+  writer-1: # high-water marks, snapshots and idempotency keys
   writer-2:
-  reader-1: # statements; built again from the journals
+  reader-1: # statements; rebuilt from the journals
   reader-2:

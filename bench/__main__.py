@@ -1,6 +1,6 @@
-"""`python -m bench`: load the wallet and its peer in turn, print a table and write JSON.
+"""`python -m bench`: benchmark the wallet against its peer, print a table and write JSON.
 
-The exit status is 0 if every transfer was answered with 201.
+Exits with 0 if every transfer completed.
 """
 
 import sys

@@ -1,7 +1,7 @@
-"""Loads several systems in turn, prints tables and writes JSON.
+"""Benchmarks several systems in interleaved rounds, prints tables and writes JSON.
 
-Each round starts each system in a new folder, so no round depends on another. Only one system runs
-at a time.
+Each round starts each system in a fresh folder, so rounds are independent. Only one system runs at
+a time.
 """
 
 import sys
@@ -21,8 +21,8 @@ from bench.reports.transfers import (
     table,
 )
 from bench.rig import machine
-from bench.rig.leaving import leave_on_signals
 from bench.rig.measurement import Measurement, Subject, measure
+from bench.rig.signals import exit_on_signals
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments
 
 
@@ -39,7 +39,7 @@ def compare(
     `kind` names the result files. `base` is the subject with which the others are compared.
     """
     take_no_arguments(about)
-    leave_on_signals()
+    exit_on_signals()
     try:
         settings = read_settings(default=default)
         require_wrk()

@@ -1,8 +1,7 @@
-"""`python -m bench.coordination`: measure the cost of the four ways between partitions.
+"""`python -m bench.coordination`: measure the cost of the four commit protocols.
 
-Each way has a wallet of its own, in which every transfer goes to another partition. The ratio
-compares with transfers inside one partition. The exit status is 0 if every transfer was answered
-with 201.
+Each protocol gets its own wallet, in which every transfer is cross-partition. The ratio is relative
+to transfers within one partition. Exits with 0 if every transfer returned 201.
 """
 
 import sys
@@ -21,7 +20,7 @@ DEFAULTS: Final = Settings(seconds=4, warmup_seconds=2, rounds=2)
 
 
 def list_subjects(_: Settings) -> list[Subject]:
-    """Return a wallet for each way."""
+    """Return the single-partition baseline and one wallet per protocol."""
     start = partial(wallet, partitions=PARTITIONS)
     return [
         Subject(WITHIN, PARTITIONS, start, batches=()),

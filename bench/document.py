@@ -1,6 +1,6 @@
-"""`python -m bench.document`: puts the newest measurements into docs/benchmarks.md.
+"""`python -m bench.document`: write the latest measurements into docs/benchmarks.md.
 
-Only the text between the markers is replaced. The pictures are drawn again.
+Only the text between the markers is replaced, and the plots are redrawn.
 """
 
 import json
@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 from bench.reports.past import (
     PAST_HEAD,
     STATEMENTS_HEAD,
-    Life,
     Statements,
+    Trial,
     past_plot,
     past_row,
     statements_row,
@@ -80,7 +80,7 @@ def _coordination(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
     return {"coordination": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}"}
 
 
-def _past(run: str, summaries: Sequence[Life]) -> dict[str, str]:
+def _past(run: str, summaries: Sequence[Trial]) -> dict[str, str]:
     return {"past": f"{run}\n\n{markdown(PAST_HEAD, map(past_row, summaries))}"}
 
 
@@ -94,12 +94,12 @@ class Kind(NamedTuple):
     summary: Callable[..., Any]
     """The class of the summaries in a result file."""
     texts: Callable[[str, Sequence[Any]], dict[str, str]]
-    """Returns the texts between the markers, from a line about the run and its summaries."""
+    """Returns the text for each marker, given the run's description and its summaries."""
     picture: Callable[[Sequence[Any]], str] | None
 
 
 def run_line(document: dict[str, Any]) -> str:
-    """Return a line about a run and its machine."""
+    """Return a one-line description of a run and its machine."""
     machine, settings = document["machine"], document["settings"]
     transfers = settings.get("transfers", 0)
     streams = f" {transfers:,} transfers in each load of Arrow streams," if transfers else ""
@@ -119,12 +119,12 @@ def replaced(text: str, name: str, content: str) -> str:
     before, found_begin, rest = text.partition(begin)
     _, found_end, after = rest.partition(end)
     if not (found_begin and found_end):
-        raise BenchError(f"{DOCUMENT} has no place between {begin} and {end}")
+        raise BenchError(f"{DOCUMENT} lacks the markers {begin} and {end}")
     return f"{before}{begin}\n\n{content}\n\n{end}{after}"
 
 
 def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Return a table with the first column to the left and the others to the right."""
+    """Return a Markdown table with the first column left-aligned and the rest right-aligned."""
     rule = ["---", *("---:" for _ in head[1:])]
     return "\n".join(f"| {' | '.join(row)} |" for row in [head, rule, *rows])
 
@@ -132,10 +132,10 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 KINDS: Final = {
     "transfers": Kind(Summary, _transfers, speed_plot),
     "coordination": Kind(Summary, _coordination, protocols_plot),
-    "past": Kind(Life, _past, past_plot),
+    "past": Kind(Trial, _past, past_plot),
     "statements": Kind(Statements, _statements, None),
 }
-"""Each kind by the name of its result files, which its picture has too."""
+"""The kinds of measurement, keyed by the name that their result files and plot share."""
 
 
 if __name__ == "__main__":

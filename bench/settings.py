@@ -9,15 +9,14 @@ from typing import Any
 
 
 class BenchError(Exception):
-    """The run can't go on, or its results would be worthless. The message says what to do."""
+    """The run cannot continue, or its results would be invalid. The message says what to do."""
 
 
 @dataclass(frozen=True)
 class Settings:
     """The settings of a run. `folder` holds the data, so it should be on a real disk.
 
-    `transfers` is the number of transfers in each load of Arrow lists, or 0 to send them for
-    `seconds`.
+    `transfers` is the number of transfers in each Arrow batch load, or 0 to run for `seconds`.
     """
 
     seconds: int = 8
@@ -54,7 +53,7 @@ def take_no_arguments(about: str | None) -> None:
     """Print the program's description for `--help`, and reject all other arguments."""
     argparse.ArgumentParser(
         description=about,
-        epilog="Settings are variables of the environment: see bench/README.md.",
+        epilog="Configure it with environment variables: see bench/README.md.",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     ).parse_args()
 
@@ -71,10 +70,10 @@ def read_settings(
         try:
             values[name] = read(text)
         except ValueError as error:
-            raise BenchError(f"BENCH_{name.upper()}={text!r} is wrong: see bench/README") from error
+            raise BenchError(f"invalid BENCH_{name.upper()}={text!r}: see bench/README") from error
     settings = replace(default or Settings(), **values)
     if settings.seconds < 1 or settings.rounds < 1 or settings.accounts < 2:
-        raise BenchError("BENCH_SECONDS and BENCH_ROUNDS start at 1, BENCH_ACCOUNTS at 2")
+        raise BenchError("BENCH_SECONDS and BENCH_ROUNDS must be >= 1, and BENCH_ACCOUNTS >= 2")
     if not settings.connections:
         raise BenchError("BENCH_CONNECTIONS is empty: name at least one number of connections")
     return settings

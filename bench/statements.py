@@ -1,9 +1,9 @@
-"""`python -m bench.statements`: measure statements and past balances in a long history.
+"""`python -m bench.statements`: measure statements and historical balances in a long history.
 
-The program writes made-up transfers between 2,000 accounts to a reader's files. After each number
-of transfers that BENCH_PAST names, it opens the files as a starting reader does. Then it asks for
-pages of 50 entries and for past balances, at random moments. It measures these answers in real
-time, and the start and the writing in CPU time. This needs 20 GB of disk.
+Writes synthetic transfers between 2,000 accounts to a reader's store. At each size in BENCH_PAST it
+opens the store as a starting reader would, then queries pages of 50 entries and balances at random
+points in time. Queries are measured in wall-clock time, startup and writing in CPU time. Needs 20
+GB of disk.
 """
 
 import os
@@ -35,12 +35,12 @@ from reader.core.memtable import Memtable
 from reader.queries.history import History, store
 
 ACCOUNTS: Final = 2_000
-LIST: Final = 5_000
-"""Transfers of a list."""
-LIST_MS: Final = 200
-"""Time between two lists."""
+BATCH_SIZE: Final = 5_000
+"""Transfers per batch."""
+BATCH_INTERVAL_MS: Final = 200
+"""Time between two batches."""
 SEGMENT_BATCHES: Final = 20
-"""Lists of a segment. It has as many transfers as in a reader."""
+"""Batches per segment, chosen so that a segment is as large as in a real reader."""
 LOOKUPS: Final = 2_000
 PAGE: Final = 50
 STATE: Final = [b"no state"]
@@ -74,12 +74,12 @@ def main() -> int:
 
 
 def synthetic_batches() -> Iterator[BatchRows]:
-    """Yield decided lists for ever."""
+    """Yield an endless sequence of decided batches."""
     rng, fingerprints = np.random.default_rng(1), KeyFingerprints()
     posted_minor = np.zeros(ACCOUNTS, np.int64)
     for number in range(sys.maxsize):
-        payers = rng.integers(ACCOUNTS, size=LIST, dtype="<u4")
-        others = rng.integers(1, ACCOUNTS, size=LIST, dtype="<u4")
+        payers = rng.integers(ACCOUNTS, size=BATCH_SIZE, dtype="<u4")
+        others = rng.integers(1, ACCOUNTS, size=BATCH_SIZE, dtype="<u4")
         transfers = TransferBatch(
             sender_id="bench",
             first_number=1,
@@ -88,12 +88,12 @@ def synthetic_batches() -> Iterator[BatchRows]:
             account_ids=" ".join(f"user-{each}" for each in range(ACCOUNTS)),
             payers=payers.tobytes(),
             payees=((payers + others) % ACCOUNTS).tobytes(),
-            amounts_minor=rng.integers(1, 10_000, size=LIST, dtype="<i8").tobytes(),
-            transaction_ids=rng.bytes(8 * LIST).hex(),
-            id_ends=np.arange(16, 16 * LIST + 1, 16, dtype="<u4").tobytes(),
+            amounts_minor=rng.integers(1, 10_000, size=BATCH_SIZE, dtype="<i8").tobytes(),
+            transaction_ids=rng.bytes(8 * BATCH_SIZE).hex(),
+            id_ends=np.arange(16, 16 * BATCH_SIZE + 1, 16, dtype="<u4").tobytes(),
         )
         decided = DecidedBatch(
-            1, 1 + number * LIST, b"", 1, LIST_MS * number, transfers, Outcomes()
+            1, 1 + number * BATCH_SIZE, b"", 1, BATCH_INTERVAL_MS * number, transfers, Outcomes()
         )
         group = BatchRows(decided, np.arange(ACCOUNTS), posted_minor, fingerprints)
         posted_minor = posted_minor + group.changes_minor
@@ -101,20 +101,20 @@ def synthetic_batches() -> Iterator[BatchRows]:
 
 
 def write(files: PartitionStore, batches: Iterator[BatchRows], transfers: int) -> float:
-    """Add transfers to a history, and return the CPU time for each in µs."""
+    """Append transfers to a store and return the CPU time per transfer in µs."""
     used_s = 0.0
-    for _ in range(transfers // LIST // SEGMENT_BATCHES):
+    for _ in range(transfers // BATCH_SIZE // SEGMENT_BATCHES):
         groups = list(islice(batches, SEGMENT_BATCHES))
         began = process_time()
         store(files, groups, STATE)
         files.merge()
         used_s += process_time() - began
-    store(files, [], STATE)  # deletes merged files
+    store(files, [], STATE)  # deletes the compacted files
     return used_s / transfers * 1e6
 
 
 def measure(folder: Path, transfers: int, storing_us: float) -> Statements:
-    """Measure the start of a reader with such files, and its look-ups."""
+    """Measure a reader's startup time and lookup latency on these files."""
     began = process_time()
     files = PartitionStore(folder)
     files.load()
@@ -125,7 +125,7 @@ def measure(folder: Path, transfers: int, storing_us: float) -> Statements:
         history.page(rng.randrange(ACCOUNTS), rng.randrange(transfers), 0, PAGE)
 
     def balance() -> None:
-        at_ms = rng.randrange(transfers // LIST * LIST_MS)
+        at_ms = rng.randrange(transfers // BATCH_SIZE * BATCH_INTERVAL_MS)
         history.posted_at(rng.randrange(ACCOUNTS), history.sequence_at(at_ms, transfers))
 
     return Statements(
@@ -138,12 +138,12 @@ def measure(folder: Path, transfers: int, storing_us: float) -> Statements:
     )
 
 
-def percentiles(look_up: Callable[[], None]) -> tuple[float, float]:
-    """Return the median and the 99th percentile of a look-up's milliseconds."""
+def percentiles(lookup: Callable[[], None]) -> tuple[float, float]:
+    """Return the median and 99th percentile of a lookup's latency in milliseconds."""
     times = []
     for _ in range(LOOKUPS):
         began = perf_counter()
-        look_up()
+        lookup()
         times.append((perf_counter() - began) * 1e3)
     steps = quantiles(times, n=100)
     return steps[49], steps[98]

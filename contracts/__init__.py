@@ -1,4 +1,5 @@
-"""The language that proxy, writer and reader share: pure types, codecs, names and bounds.
+"""Contracts shared by the proxy, writer and reader: pure types, codecs, names and limits.
 
-It imports none of the services, and nothing that knows a clock, a network or an environment.
+This package imports none of the services, and nothing that touches a clock, the network or the
+environment.
 """

@@ -1,9 +1,7 @@
-"""The accounts of one partition: a column for each attribute, indexed by the account's number.
+"""The accounts of one partition, stored as columns indexed by account number.
 
-Accounts are numbered from 0 in the order of their opening.
-
-Writers and readers both keep their balances here, and change them only by applying postings
-(`contracts.postings`).
+Accounts are numbered from 0 in the order they were opened. Writers and readers both keep their
+balances here, and change them only by applying double-entry postings (`contracts.postings`).
 """
 
 from array import array
@@ -25,18 +23,18 @@ _CHUNK_ACCOUNTS: Final = 1_024
 
 
 class AccountSettings(Struct, frozen=True, array_like=True):
-    """The part of an account that can be changed."""
+    """The mutable attributes of an account."""
 
     owner: str
     """Name of the caller who may debit it; empty for none."""
     overdraft_limit_minor: int
     status: AccountStatus
     sequence: int
-    """Sequence of the account's opening or newest change."""
+    """Sequence of the event that opened the account or last changed its settings."""
 
 
 class _Columns(Struct, frozen=True, array_like=True):
-    """Some accounts in the order of their numbers. Most columns are the bytes of arrays.
+    """A snapshot chunk of consecutive accounts. Most columns are raw array bytes.
 
     When this changes, increase the tags of both the writer's and the reader's snapshots.
     """
@@ -53,21 +51,22 @@ class _Columns(Struct, frozen=True, array_like=True):
     opened_at_ms: bytes
     owners: list[str]
     changed: dict[int, AccountSettings]
-    """Present terms of the accounts that were changed since their opening."""
+    """Current settings of the accounts that have changed since they were opened."""
 
 
 class Accounts:
-    """Columns that an account's number indexes. `numbers` has the number of each id."""
+    """Account columns, indexed by account number. `numbers` maps ids to numbers."""
 
     def __init__(self, *, checks_limits: bool = True) -> None:
         """With `checks_limits`, assert after each posting that its account is within its limits."""
         self._checks_limits = checks_limits
         self.numbers: dict[str, int] = {}
         self.account_ids: list[str] = []
-        """Values of this column, currency, owner, limit, opened sequence and time never change.
-        They say how the account was opened."""
+        """This column is append-only, as are those for currency, owner, overdraft limit, and
+        opening sequence and time: they describe the account as it was opened.
+        """
         self.currencies: list[str] = []
-        """All currencies, in the order in which they occur."""
+        """All currencies, in order of first appearance."""
         self.currency_numbers = array("H")
         """For each account an index into `currencies`."""
         self.owner: list[str] = []
@@ -76,12 +75,12 @@ class Accounts:
         self.held_minor = array("q")
         """Amounts on hold."""
         self.incoming_minor = array("q")
-        """Amounts that may still be posted, for which room is kept below the largest balance."""
+        """Amounts that may still be credited, for which headroom is reserved."""
         self.overdraft_limit_minor = array("q")
         self.opened_sequence = array("q")
         self.opened_at_ms = array("q")
         self.changed: dict[int, AccountSettings] = {}
-        """Present terms of the accounts that were changed since their opening."""
+        """Current settings of the accounts that have changed since they were opened."""
         self.in_transit_minor: dict[str, int] = {}
         """Balance of the clearing account by currency. With all posted balances it sums to 0."""
 
@@ -103,7 +102,7 @@ class Accounts:
         self.opened_at_ms.append(at_ms)
 
     def change(self, changed: AccountChanged, sequence: int) -> None:
-        """Give an account new terms."""
+        """Replace an account's settings."""
         settings = AccountSettings(
             changed.owner, changed.overdraft_limit_minor, changed.status, sequence
         )
@@ -119,11 +118,11 @@ class Accounts:
         return self.currencies.index(currency)
 
     def settings(self, number: int) -> AccountSettings:
-        """Return the present terms of an account."""
+        """Return an account's current settings."""
         return self.changed.get(number) or self.opening_settings(number)
 
     def opening_settings(self, number: int) -> AccountSettings:
-        """Return the terms with which an account was opened."""
+        """Return the settings with which an account was opened."""
         return AccountSettings(
             self.owner[number],
             self.overdraft_limit_minor[number],
@@ -131,26 +130,28 @@ class Accounts:
             self.opened_sequence[number],
         )
 
-    def present_owner(self, number: int) -> str:
+    def current_owner(self, number: int) -> str:
         """Return the name of the caller who may debit an account now; empty for none."""
         return self.changed[number].owner if number in self.changed else self.owner[number]
 
     def status(self, number: int) -> AccountStatus:
-        """Return whether an account pays and receives."""
+        """Return an account's current status."""
         return self.changed[number].status if number in self.changed else AccountStatus.OPEN
 
     def available_minor(self, number: int) -> int:
-        """Return the amount that an account may pay: posted - held + allowed overdraft.
+        """Return the amount an account can pay: posted - held + overdraft limit.
 
-        It may be up to 2^64 - 2.
+        The funds check (`writer.core.checks`) compares against this. It can be up to 2^64 - 2.
         """
         limit_minor = self.overdraft_limit_minor[number]
         if number in self.changed:
             limit_minor = self.changed[number].overdraft_limit_minor
         return self.posted_minor[number] - self.held_minor[number] + limit_minor
 
-    def fits(self, number: int, overdraft_limit_minor: int, status: AccountStatus) -> bool:
-        """Return whether an account's balance, holds and unfinished transfers allow new terms."""
+    def allows_settings(
+        self, number: int, overdraft_limit_minor: int, status: AccountStatus
+    ) -> bool:
+        """Return whether an account's balance, holds and unfinished transfers allow a change."""
         posted, held, incoming = (
             self.posted_minor[number],
             self.held_minor[number],
@@ -161,14 +162,15 @@ class Accounts:
         return posted - held + overdraft_limit_minor >= 0
 
     def headroom_minor(self, number: int) -> int:
-        """Return the amount that an account may receive before its balance leaves 64 bits."""
+        """Return the amount an account can receive before its balance overflows 64 bits."""
         return AMOUNT_MINOR_MAX - self.posted_minor[number] - self.incoming_minor[number]
 
-    def has_columns_for(self, number: int, amount_minor: int, *, held: int, incoming: int) -> bool:
-        """Return whether held and incoming stay in 64 bits.
+    def fits_columns(self, number: int, amount_minor: int, *, held: int, incoming: int) -> bool:
+        """Return whether the held and incoming amounts would still fit in 64 bits.
 
-        `held` and `incoming` say how many times the amount is added to each. Funds and room don't
-        ensure it: they can be almost twice as large when the posted balance is far from 0.
+        `held` and `incoming` are the multiples of the amount added to each. Sufficient funds and
+        headroom don't guarantee this: they can be almost twice as large when the posted balance is
+        far from 0.
         """
         return (
             self.held_minor[number] + held * amount_minor <= AMOUNT_MINOR_MAX
@@ -189,8 +191,8 @@ class Accounts:
             self.incoming_minor[number] = incoming
             assert held >= 0 <= incoming, "only amounts that were set aside are released"
             if self._checks_limits:
-                available, room = self.available_minor(number), self.headroom_minor(number)
-                assert available >= 0 <= room, "no account passes a limit"
+                available, headroom = self.available_minor(number), self.headroom_minor(number)
+                assert available >= 0 <= headroom, "no account passes a limit"
 
     def post_transfer(self, payer: int, payee: int, amount_minor: int) -> None:
         """Apply `transfer_postings` without allocating them, which would cost readers a fifth."""
@@ -200,20 +202,21 @@ class Accounts:
         self.posted_minor[payer] += TO_PAYER * amount_minor
         self.posted_minor[payee] += TO_PAYEE * amount_minor
 
-    # --- many accounts at once ---
+    # --- vectorised operations ---
 
     def are_sufficient(
         self, numbers: Numbers, currency: str, paid_minor: Numbers, received_minor: Numbers
     ) -> NDArray[np.bool_]:
-        """Return which accounts can pay and receive these sums in parts and in any order.
+        """Run the vectorised funds check and headroom check for a batch.
 
-        Leave out accounts of another currency, and those that are frozen or closed.
+        Return a mask of the accounts that can pay and receive these totals, in any parts and any
+        order. It excludes frozen and closed accounts, and those in another currency.
         """
-        is_wanted = np.array([each == currency for each in self.currencies], np.bool_)
+        is_wanted = np.array([code == currency for code in self.currencies], np.bool_)
         is_usable = is_wanted[np.frombuffer(self.currency_numbers, np.uint16)[numbers]]
-        for place in self._changed_places(numbers):
-            is_usable[place] &= self.status(int(numbers[place])) is AccountStatus.OPEN
-        return self._have(numbers, paid_minor, received_minor) & is_usable
+        for index in self._changed_indexes(numbers):
+            is_usable[index] &= self.status(int(numbers[index])) is AccountStatus.OPEN
+        return self._within_limits(numbers, paid_minor, received_minor) & is_usable
 
     def post_net(self, numbers: Numbers, changes_minor: Numbers) -> None:
         """Apply the net changes of a batch. An account that was never opened has the number -1."""
@@ -222,7 +225,9 @@ class Accounts:
         assert not changes_minor[~is_known].any(), "only accounts that were opened have money"
         known = numbers[is_known]
         np.frombuffer(self.posted_minor, np.int64)[known] += changes_minor[is_known]
-        assert not self._checks_limits or self._have(known, 0, 0).all(), "no account passes a limit"
+        assert not self._checks_limits or self._within_limits(known, 0, 0).all(), (
+            "no account passes a limit"
+        )
 
     def check(self) -> None:
         """Assert that the books balance: posted balances and money in transit sum to 0."""
@@ -237,15 +242,15 @@ class Accounts:
         sums = {}
         for number, currency in enumerate(self.currencies):
             amounts = posted[currency_numbers == number]
-            # In two halves, because a sum may leave 64 bits.
+            # In two halves, because a sum may overflow 64 bits.
             high, low = int((amounts >> 32).sum()), int((amounts & 0xFFFF_FFFF).sum())
             sums[currency] = (high << 32) + low
         return sums
 
-    def _have(
+    def _within_limits(
         self, numbers: Numbers, paid_minor: Numbers | int, received_minor: Numbers | int
     ) -> NDArray[np.bool_]:
-        """Return which accounts have the funds to pay these sums, and the room to receive them."""
+        """Return which accounts have the funds to pay and the headroom to receive these totals."""
         posted, held, incoming, limit = (
             np.frombuffer(column, np.int64)[numbers]
             for column in (
@@ -255,25 +260,25 @@ class Accounts:
                 self.overdraft_limit_minor,
             )
         )
-        for place in self._changed_places(numbers):
-            limit[place] = self.changed[int(numbers[place])].overdraft_limit_minor
-        # Both sides of each comparison stay in 64 bits, but available amount and room may not.
+        for index in self._changed_indexes(numbers):
+            limit[index] = self.changed[int(numbers[index])].overdraft_limit_minor
+        # Both sides of each comparison fit in 64 bits; available funds and headroom may not.
         has_funds = paid_minor - limit <= posted - held
         has_capacity = received_minor - (AMOUNT_MINOR_MAX - incoming) <= -posted
         return has_funds & has_capacity
 
-    def _changed_places(self, numbers: Numbers) -> Iterable[int]:
-        """Return the places of accounts that were changed since their opening."""
+    def _changed_indexes(self, numbers: Numbers) -> Iterable[int]:
+        """Return the indexes into `numbers` of accounts whose settings have been changed."""
         if not self.changed:
             return ()
-        return [place for place, number in enumerate(numbers.tolist()) if number in self.changed]
+        return [index for index, number in enumerate(numbers.tolist()) if number in self.changed]
 
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
-        """Return the present state as chunks, which another thread may encode later."""
+        """Return the current state as lazily encoded chunks, which another thread may consume."""
         columns = self.posted_minor[:], self.held_minor[:], self.incoming_minor[:]
-        # As decimal digits, because a sum of amounts may leave 64 bits.
+        # As decimal digits, because a sum of amounts may overflow 64 bits.
         in_transit = {currency: str(sent) for currency, sent in self.in_transit_minor.items()}
         chunks = self._chunks(columns, [*self.currencies], {**self.changed})
         return chain([msgpack.encode(in_transit)], chunks)
@@ -287,25 +292,25 @@ class Accounts:
         posted, held, incoming = columns
         for at in range(0, len(posted), _CHUNK_ACCOUNTS):
             end = min(at + _CHUNK_ACCOUNTS, len(posted))
-            some = slice(at, end)
+            rows = slice(at, end)
             yield msgpack.encode(
                 _Columns(
-                    account_ids=self.account_ids[some],
+                    account_ids=self.account_ids[rows],
                     currencies=currencies,
-                    currency_numbers=self.currency_numbers[some].tobytes(),
-                    posted_minor=posted[some].tobytes(),
-                    held_minor=held[some].tobytes(),
-                    incoming_minor=incoming[some].tobytes(),
-                    overdraft_limit_minor=self.overdraft_limit_minor[some].tobytes(),
-                    opened_sequence=self.opened_sequence[some].tobytes(),
-                    opened_at_ms=self.opened_at_ms[some].tobytes(),
-                    owners=self.owner[some],
-                    changed={each: changed[each] for each in range(at, end) if each in changed},
+                    currency_numbers=self.currency_numbers[rows].tobytes(),
+                    posted_minor=posted[rows].tobytes(),
+                    held_minor=held[rows].tobytes(),
+                    incoming_minor=incoming[rows].tobytes(),
+                    overdraft_limit_minor=self.overdraft_limit_minor[rows].tobytes(),
+                    opened_sequence=self.opened_sequence[rows].tobytes(),
+                    opened_at_ms=self.opened_at_ms[rows].tobytes(),
+                    owners=self.owner[rows],
+                    changed={n: changed[n] for n in range(at, end) if n in changed},
                 )
             )
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
-        """Restore a frozen state into an empty instance."""
+        """Restore the output of `dump_state` into an empty instance."""
         for currency, sent in msgpack.decode(next(chunks), type=dict[str, str]).items():
             self.in_transit_minor[currency] = int(sent)
         for chunk in chunks:

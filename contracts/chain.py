@@ -1,8 +1,9 @@
-"""The rule that keeps money safe: a frame counts only if it follows the tip of its journal.
+"""The journal's hash chain, which provides fencing against stale leaders.
 
-Writers, readers and audits all read a journal through `follow`. So they agree on what happened,
-even if a deposed writer or a duplicate has put other frames into the stream. `infra.broker.verifier`
-tells such harmless frames from damage.
+A frame is valid only if it extends the tip of its journal. Writers, readers and audits all read
+journals through `verify_frame`, so they agree on the history even if the stream also holds
+duplicates or frames from a deposed writer. `infra.broker.verifier` distinguishes such harmless
+frames from corruption.
 """
 
 from hashlib import blake2b
@@ -17,13 +18,13 @@ from contracts.messages.frames import (
     FrameDecodeError,
     decode_events,
     frame_hash,
-    named_predecessor,
+    peek_prev_hash,
 )
 from contracts.partitions import partition_name
 
 
 class Tip(Struct, frozen=True):
-    """The place up to which a journal has been followed."""
+    """The end of the verified part of a journal."""
 
     sequence: int
     hash: bytes
@@ -32,64 +33,65 @@ class Tip(Struct, frozen=True):
 
 
 class Chained(Struct, frozen=True):
-    """A frame that counts, and the new tip after it."""
+    """A frame that extends the chain, and the new tip."""
 
     tip: Tip
     content: EventFrame | DecidedBatch
 
     @property
     def frame(self) -> EventFrame:
-        """The frame with an event for each transfer. Hot paths use `content`."""
+        """The frame with one event per transfer. Hot paths use `content`."""
         content = self.content
         return content if isinstance(content, EventFrame) else content.expanded()
 
 
 class Unchained(Struct, frozen=True):
-    """The reason why a frame does not count."""
+    """The reason a frame does not extend the chain."""
 
-    why: str
+    reason: str
     is_orphan: bool = False
-    """Whether it starts after the tip without being fenced by a later epoch. Its writer then knew
-    a predecessor that the journal lacks."""
+    """Whether the frame starts beyond the tip without being fenced by a later epoch, which means
+    that its writer saw a predecessor that is missing from the journal.
+    """
 
 
 def genesis(partition: int) -> Tip:
-    """Return the tip before the first frame. It names the partition, so journals can't be swapped."""
+    """Return the tip of an empty journal. It hashes the partition, so journals can't be swapped."""
     name = f"ewallet journal {partition_name(partition)}"
     seed = blake2b(name.encode(), digest_size=HASH_BYTES).digest()
     return Tip(sequence=0, hash=seed, epoch=0, at_ms=0)
 
 
 class UnsupportedFormatError(Exception):
-    """A frame follows the tip, but this version does not understand it.
+    """A frame extends the tip, but this version can't decode it.
 
-    Dropping it would lose transfers that clients know as done. The message says what to do.
+    Skipping it would lose transfers that were acknowledged to clients. The message says what to do.
     """
 
 
-def follow(tip: Tip, data: bytes) -> Chained | Unchained:
-    """Return the next frame of a journal with the new tip, or why the frame does not count.
+def verify_frame(tip: Tip, data: bytes) -> Chained | Unchained:
+    """Verify a frame against the tip; return it with the new tip, or the reason to skip it.
 
-    Raise UnsupportedFormatError.
+    Raise UnsupportedFormatError if the frame references the tip but can't be decoded.
     """
     try:
         frame = decode_events(data)
     except FrameDecodeError as error:
-        if named_predecessor(data) == tip.hash:
+        if peek_prev_hash(data) == tip.hash:
             raise UnsupportedFormatError(
                 f"The journal holds a frame after sequence {tip.sequence} that this version does"
                 f" not understand ({error}). Nothing was changed. Run the version that wrote it."
             ) from error
         return Unchained(f"can't be decoded: {error}")
-    why = _why_unchained(tip, frame)
-    if why is not None:
+    reason = _unchained_reason(tip, frame)
+    if reason is not None:
         is_orphan = frame.first_sequence > tip.sequence and frame.epoch >= tip.epoch
-        return Unchained(why, is_orphan)
-    return Chained(advanced(tip, frame, data), frame)
+        return Unchained(reason, is_orphan)
+    return Chained(advance_tip(tip, frame, data), frame)
 
 
-def advanced(tip: Tip, frame: EventFrame | DecidedBatch, data: bytes) -> Tip:
-    """Return the tip after a frame that follows this one. `data` holds the frame's bytes."""
+def advance_tip(tip: Tip, frame: EventFrame | DecidedBatch, data: bytes) -> Tip:
+    """Return the tip after a frame that extends `tip`. `data` is the encoded frame."""
     return Tip(
         sequence=tip.sequence + frame.count,
         hash=frame_hash(data),
@@ -99,29 +101,31 @@ def advanced(tip: Tip, frame: EventFrame | DecidedBatch, data: bytes) -> Tip:
 
 
 def tip_after(data: bytes) -> Tip:
-    """Return the tip after a frame that is known to count."""
+    """Return the tip after a frame that is already known to be part of the chain."""
     frame = decode_events(data)
     before = Tip(sequence=frame.first_sequence - 1, hash=b"", epoch=0, at_ms=0)
-    return advanced(before, frame, data)
+    return advance_tip(before, frame, data)
 
 
-def _accounts_for_events(frame: EventFrame | DecidedBatch) -> bool:
+def _has_consistent_counts(frame: EventFrame | DecidedBatch) -> bool:
     if isinstance(frame, DecidedBatch):
         return frame.count > 0 and len(frame.outcomes.codes) in {0, frame.count}
     count = len(frame.events)
     if not count or sum(source.count for source in frame.sources) != count:
         return False
     if not frame.callers:
-        return not frame.asked_by
-    return len(frame.asked_by) == count and {*frame.asked_by, 0} == {*range(len(frame.callers) + 1)}
+        return not frame.caller_indexes
+    return len(frame.caller_indexes) == count and {*frame.caller_indexes, 0} == {
+        *range(len(frame.callers) + 1)
+    }
 
 
-def _why_unchained(tip: Tip, frame: EventFrame | DecidedBatch) -> str | None:
+def _unchained_reason(tip: Tip, frame: EventFrame | DecidedBatch) -> str | None:
     if frame.prev_hash != tip.hash:
         return f"follows {frame.prev_hash.hex()[:16]}, the tip is {tip.hash.hex()[:16]}"
     if frame.first_sequence != tip.sequence + 1:
         return f"starts at sequence {frame.first_sequence}, the tip is {tip.sequence}"
-    if not _accounts_for_events(frame):
+    if not _has_consistent_counts(frame):
         return "has sources or callers that do not account for its events"
     if frame.epoch != tip.epoch + _opens_epoch(frame):
         return f"is of epoch {frame.epoch}, the tip is of {tip.epoch}"

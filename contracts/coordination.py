@@ -1,6 +1,6 @@
-"""The ways in which a transfer between partitions is made all-or-nothing, and their steps.
+"""The commit protocols that make a cross-partition transfer atomic, and their steps.
 
-Journals keep these numbers for ever: never renumber, only add.
+Journals store these numbers permanently: never renumber, only add.
 """
 
 from enum import IntEnum
@@ -8,16 +8,16 @@ from typing import Final
 
 
 class Coordination(IntEnum):
-    """A way to make a transfer all-or-nothing."""
+    """The commit protocol of a transfer."""
 
     NONE = 0
-    """One event in one partition is enough."""
+    """No protocol: a single event in one partition is enough."""
     CHOREOGRAPHY = 1
     """Saga: each partition reacts to the other's event."""
     ORCHESTRATION = 2
-    """Saga: the coordinator asks for the debit, then for the credit, or for a refund."""
+    """Saga: the coordinator requests the debit, then the credit, and a refund if that fails."""
     TCC = 3
-    """Try, confirm, cancel: both sides reserve the amount, then both confirm or both cancel."""
+    """Try-confirm-cancel: both legs reserve the amount, then both confirm or both cancel."""
     TWO_PHASE_COMMIT = 4
     """Both accounts are locked while the coordinator collects votes."""
 
@@ -29,14 +29,14 @@ COORDINATION_NAMES: Final = {
     Coordination.TCC: "tcc",
     Coordination.TWO_PHASE_COMMIT: "2pc",
 }
-"""The names that clients and settings use."""
+"""Protocol names in the API and in settings."""
 
 
 class Step(IntEnum):
-    """One action of the payer's or the payee's side of a transfer."""
+    """One action of a transfer's payer leg or payee leg."""
 
     DEBIT = 1
-    """Take the amount from the payer. It is in flight until the payee has it."""
+    """Take the amount from the payer. It is in transit until the payee has it."""
     CREDIT = 2
     """Give the amount to the payee."""
     COMPLETE = 3
@@ -46,7 +46,7 @@ class Step(IntEnum):
     TRY_DEBIT = 11
     """Place a hold on the payer's account."""
     TRY_CREDIT = 12
-    """Reserve room for the amount on the payee's account."""
+    """Reserve headroom for the amount on the payee's account."""
     CONFIRM_DEBIT = 13
     """Capture the hold. This is the point of no return."""
     CONFIRM_CREDIT = 14
@@ -54,7 +54,7 @@ class Step(IntEnum):
     """Release the hold, or make sure that none is placed later."""
     CANCEL_CREDIT = 16
     EXPIRE_DEBIT = 17
-    """Release the hold because its time is over. The partition does this by itself."""
+    """Release a hold that has expired. The partition takes this step on its own."""
     PREPARE_DEBIT = 21
     """Lock the payer's account and vote."""
     PREPARE_CREDIT = 22
@@ -67,7 +67,7 @@ class Step(IntEnum):
 COORDINATED: Final = frozenset(
     {Coordination.ORCHESTRATION, Coordination.TCC, Coordination.TWO_PHASE_COMMIT}
 )
-"""Ways that need the coordinator."""
+"""Protocols that need the coordinator."""
 
 CREDIT_STEPS: Final = frozenset(step for step in Step if step.name.endswith("CREDIT"))
-"""Steps of the payee's side."""
+"""Steps of the payee's leg."""

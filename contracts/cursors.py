@@ -1,7 +1,8 @@
-"""Cursors that API clients store: where a statement or a live subscription resumes.
+"""Cursors that API clients store to resume a statement or a live subscription.
 
-After a restore from a backup, a partition uses the sequences of the lost events again, but at later
-times. So a cursor holds its event's time too, and readers compare it with their history.
+After a restore from backup, a partition reuses the sequences of the lost events, but with later
+timestamps. A cursor therefore also carries its event's timestamp, which readers compare with their
+history.
 """
 
 import re
@@ -14,7 +15,7 @@ _CURSOR: Final = re.compile(CURSOR_PATTERN)
 
 
 class EventCursor(NamedTuple):
-    """An event of a partition that a client has seen. `str` gives its form in the API."""
+    """An event that a client has seen in a partition. `str` returns its API representation."""
 
     sequence: int
     at_ms: int
@@ -25,6 +26,6 @@ class EventCursor(NamedTuple):
 
 
 def parse_cursor(text: str) -> EventCursor | None:
-    """Return the cursor that a client sent, None if it is malformed."""
+    """Parse a cursor sent by a client; return None if it is malformed."""
     found = _CURSOR.fullmatch(text)
     return EventCursor(*map(int, found.groups())) if found else None

@@ -1,4 +1,4 @@
-"""The form of account ids and transaction ids, and of the names that they give to transfers."""
+"""The syntax of account ids and transaction ids, which together form an idempotency key."""
 
 import re
 from collections.abc import Collection
@@ -8,7 +8,7 @@ from typing import Final
 from contracts.limits import ID_LENGTH_MAX
 
 IdempotencyKey = tuple[str, str]
-"""The name of a transfer: (payer's account id, transaction id)."""
+"""Identifies a transfer: (payer's account id, transaction id)."""
 
 ID_PATTERN: Final = f"^[A-Za-z0-9_-]{{1,{ID_LENGTH_MAX}}}$"
 
@@ -18,15 +18,15 @@ _CHARACTERS: Final = f"{ascii_letters}{digits}_-".encode()
 
 
 def is_identifier(text: str) -> bool:
-    """Return whether a text may name an account or a transaction: `[A-Za-z0-9_-]{1,64}`."""
+    """Return whether a string is a valid account or transaction id: `[A-Za-z0-9_-]{1,64}`."""
     return _IDENTIFIER.fullmatch(text) is not None
 
 
 def are_identifiers(texts: Collection[str]) -> bool:
-    """Return whether all texts are identifiers. One call is much faster than one for each."""
+    """Return whether all strings are valid ids. Much faster than checking them one by one."""
     return has_id_characters("".join(texts)) and _LENGTHS.issuperset(map(len, texts))
 
 
 def has_id_characters(text: str) -> bool:
-    """Return whether a text of any length has only characters that identifiers may have."""
+    """Return whether a string of any length contains only characters allowed in ids."""
     return not text.encode("ascii", "replace").translate(None, _CHARACTERS)

@@ -22,8 +22,9 @@ from numpy.typing import NDArray
 from contracts.rejections import Rejection
 
 RETIRED_REJECTIONS: Final = frozenset({Rejection.CROSS_PARTITION_NOT_SUPPORTED})
-"""Reasons that no writer gives any more. They consumed no idempotency key, so the API never
-returns them."""
+"""Rejections that writers no longer produce. They consumed no idempotency key, so the API never
+returns them.
+"""
 
 _BATCH_FIELD: Final = 5
 _ACCOUNT_IDS_FIELD: Final = 4
@@ -32,7 +33,7 @@ _ACCOUNT_IDS_FIELD: Final = 4
 def join_account_ids(body: bytes) -> bytes:
     """Convert the MessagePack of a format 3 or 4 `DecidedBatch` to the current format.
 
-    Raise one of `frames.UNREADABLE` if it has another shape.
+    Raise one of `frames.DECODE_ERRORS` if it has another shape.
     """
     frame = _fields(body, _BATCH_FIELD)
     batch = _fields(frame[_BATCH_FIELD], _ACCOUNT_IDS_FIELD)
@@ -61,4 +62,4 @@ def blank_unchecked_ids(account_ids: list[str]) -> list[str]:
     Early writers opened accounts without checking the characters of the id. In an array, "a\0"
     equals "a", so one account could receive the other's money.
     """
-    return [each if each.isascii() and "\0" not in each else "" for each in account_ids]
+    return [id_ if id_.isascii() and "\0" not in id_ else "" for id_ in account_ids]

@@ -1,6 +1,6 @@
-"""Amounts: decimal strings at the API, whole minor units everywhere inside.
+"""Amounts: decimal strings in the API, integer minor units everywhere else.
 
-No float and no Decimal is involved: text becomes an int, and back, by its digits alone.
+Conversion in both directions works on the digits alone, without float or Decimal.
 """
 
 import re
@@ -14,7 +14,7 @@ AMOUNT_PATTERN: Final = r"^(0|[1-9][0-9]*)(?:\.([0-9]+))?$"
 
 _AMOUNT: Final = re.compile(AMOUNT_PATTERN)
 _CENTS: Final = re.compile(r"(?:(?:0|[1-9][0-9]{0,15})\.[0-9]{2}\n)*")
-"""Lines with amounts of two decimals that are never too large."""
+"""Matches lines of two-decimal amounts that are short enough not to overflow."""
 
 _CODES_BY_DECIMALS: Final = {
     0: "BIF CLP DJF GNF ISK JPY KMF KRW PYG RWF UGX UYI VND VUV XAF XOF XPF",
@@ -38,9 +38,9 @@ DECIMALS: Final[dict[str, int]] = {
 
 
 class AmountProblem(Enum):
-    """The reason why a text is not an amount. The values are error codes of the API."""
+    """Why a string is not a valid amount. The values are API error codes."""
 
-    FORM = "invalid_amount"
+    FORMAT = "invalid_amount"
     DECIMALS = "too_many_decimals"
     RANGE = "amount_too_large"
 
@@ -53,7 +53,7 @@ def parse_amount(text: str, currency: str) -> int | AmountProblem:
     """
     match = _AMOUNT.fullmatch(text) if len(text) <= AMOUNT_TEXT_LENGTH_MAX else None
     if match is None:
-        return AmountProblem.FORM
+        return AmountProblem.FORMAT
     whole, fraction = match.groups("")
     decimals = DECIMALS[currency]
     if len(fraction) > decimals:
@@ -63,9 +63,10 @@ def parse_amount(text: str, currency: str) -> int | AmountProblem:
 
 
 def parse_amounts(texts: Sequence[str], currencies: Sequence[str]) -> list[int] | None:
-    """Return the minor units of many amounts, None if one is not valid in its currency.
+    """Parse many amounts into minor units; return None if any is invalid in its currency.
 
-    If all have two decimals, like most currencies, this is four times as fast as one by one.
+    If all have two decimals, as most currencies do, this is four times faster than parsing them one
+    by one.
     """
     decimals = {DECIMALS.get(currency) for currency in set(currencies)}
     if None in decimals:
@@ -83,10 +84,10 @@ def parse_amounts(texts: Sequence[str], currencies: Sequence[str]) -> list[int] 
 
 
 def format_amount(minor: int, currency: str) -> str:
-    """Write minor units with exactly the currency's decimals: -5 USD is "-0.05".
+    """Format minor units with exactly the currency's decimals: -5 USD is "-0.05".
 
-    An unknown currency has no decimals. Only a thief of a password could write one into a journal,
-    and answers that show it must still work.
+    An unknown currency has no decimals. It could only reach a journal through a stolen password,
+    but responses that include it must still work.
     """
     decimals = DECIMALS.get(currency, 0)
     if decimals == 0:

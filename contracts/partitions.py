@@ -1,6 +1,7 @@
-"""Partitions: the partitions, and the coordinator that some ways of coordination need.
+"""Partition numbers and names.
 
-Each partition has a number, a queue and a journal. Partitions are numbered from 0.
+Each partition has a number, a queue and a journal. Those that hold accounts are numbered from 0.
+The coordinator, which some commit protocols need, is a special partition without accounts.
 """
 
 from typing import Final
@@ -8,7 +9,7 @@ from typing import Final
 from contracts.limits import PARTITION_COUNT_MAX
 
 COORDINATOR: Final = PARTITION_COUNT_MAX
-"""Number of the coordinator: the first one that no partition can have."""
+"""The coordinator's number: the first that no account partition can have."""
 
 
 def partition_name(partition: int) -> str:
@@ -16,13 +17,13 @@ def partition_name(partition: int) -> str:
     return str(partition) if partition < COORDINATOR else f"c{partition - COORDINATOR}"
 
 
-def partition_named(name: str) -> int:
-    """Return the partition with a name that `partition_name` gave."""
+def parse_partition_name(name: str) -> int:
+    """Return the partition for a name: the inverse of `partition_name`."""
     return COORDINATOR + int(name[1:]) if name.startswith("c") else int(name)
 
 
 def all_partitions(partition_count: int) -> list[int]:
-    """Return all partitions of a wallet: its partitions, then the coordinator."""
+    """Return the account partitions of a wallet, followed by the coordinator."""
     return [*range(partition_count), COORDINATOR]
 
 

@@ -96,7 +96,7 @@ LegEvent = TransferStarted | StepTaken | StepRejected | TransferFinished
 
 
 class Leg(Protocol):
-    """What postings need to know of an unfinished leg, because its events don't repeat it."""
+    """What postings need from an unfinished leg, because its later events don't carry it."""
 
     amount_minor: int
     currency: str
@@ -124,11 +124,11 @@ def move_of(event: LegEvent, leg: Leg | None) -> Move:
     return move
 
 
-def account_of(of: LegEvent | TakeStep) -> str:
+def account_of(event: LegEvent | TakeStep) -> str:
     """Return the id of the leg's account. It may not exist if the step posts nothing."""
-    if isinstance(of, (TransferStarted, TransferFinished)):
-        return of.from_account_id
-    return of.to_account_id if of.step in CREDIT_STEPS else of.from_account_id
+    if isinstance(event, (TransferStarted, TransferFinished)):
+        return event.from_account_id
+    return event.to_account_id if event.step in CREDIT_STEPS else event.from_account_id
 
 
 def leg_postings(event: LegEvent, leg: Leg | None) -> Postings:

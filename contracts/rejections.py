@@ -1,7 +1,7 @@
-"""Reasons for which a command is rejected: expected outcomes, recorded in the journal.
+"""Reasons for rejecting a command. They are expected outcomes, recorded in the journal.
 
-Journals keep these numbers for ever: never renumber, only add. A partition checks in their
-order, so of several reasons it gives the smallest. Between partitions the first rejection counts.
+Journals store these numbers permanently: never renumber, only add. A partition runs its checks in
+this order, so the lowest applicable number wins. Across partitions, the first rejection wins.
 """
 
 from enum import IntEnum
@@ -9,23 +9,23 @@ from typing import Final
 
 
 class Rejection(IntEnum):
-    """A rejection of an account opening or a transfer."""
+    """Why a transfer, or the opening or change of an account, was rejected."""
 
     WRONG_PARTITION = 10
     """The command reached a writer that does not own the account: a routing mistake."""
-    NOT_YOUR_ACCOUNT = 15
-    """The caller may debit and change only its own accounts. An account that does not exist is
-    rejected in the same way, so that clients can't find out which ones exist."""
+    ACCOUNT_NOT_OWNED = 15
+    """The caller may debit and change only its own accounts. A nonexistent account gets the same
+    rejection, to prevent account enumeration."""
     IDEMPOTENCY_CONFLICT = 20
-    """The transaction id was used by this payer for a transfer with other content."""
+    """This payer already used the transaction id for a transfer with different content."""
     ACCOUNT_EXISTS = 30
     """The account was opened with another currency or overdraft limit."""
     ACCOUNT_CHANGED = 32
-    """The account was changed after the client had looked at it."""
+    """The account has changed since the client last read it."""
     ACCOUNT_IN_USE = 35
-    """The new terms don't fit what the account has: its balance, holds or unfinished transfers."""
+    """The new settings conflict with the account's balance, holds or unfinished transfers."""
     SAME_ACCOUNT = 40
-    """Payer and payee are one account."""
+    """Payer and payee are the same account."""
     CROSS_PARTITION_NOT_SUPPORTED = 50
     """Payer and payee live in different partitions. Retired: see `legacy_formats`."""
     FROM_ACCOUNT_NOT_FOUND = 60
@@ -36,30 +36,33 @@ class Rejection(IntEnum):
     CURRENCY_MISMATCH = 80
     """The payer, the payee and the transfer don't all have the same currency."""
     INSUFFICIENT_FUNDS = 90
-    """The amount is more than posted - held + overdraft limit of the payer."""
+    """The amount exceeds the payer's available funds: posted - held + overdraft limit."""
     BALANCE_LIMIT_EXCEEDED = 100
-    """The payee's posted balance, or what is set aside on either account, would exceed 2^63 - 1
-    minor units."""
+    """The payee's posted balance, or the amount held or reserved on either account, would exceed
+    2^63 - 1 minor units.
+    """
     HOLD_EXPIRED = 110
     """The payer's hold was not captured in time, so it was released."""
     COORDINATION_TIMED_OUT = 120
-    """A side did not answer in time, so both gave up."""
+    """A leg did not respond in time, so both were aborted."""
     CANCELLED = 130
-    """The side was told to give up before it was asked. Only the coordinator sees this."""
+    """The leg was aborted before its first step arrived. Only the coordinator sees this."""
 
 
-NOT_REMEMBERED: Final = frozenset(
+KEY_NOT_CONSUMED: Final = frozenset(
     {
         Rejection.WRONG_PARTITION,
-        Rejection.NOT_YOUR_ACCOUNT,
+        Rejection.ACCOUNT_NOT_OWNED,
         Rejection.IDEMPOTENCY_CONFLICT,
         Rejection.CROSS_PARTITION_NOT_SUPPORTED,
     }
 )
-"""Rejections that don't use up the transaction id. It keeps its first answer or stays free."""
+"""Rejections that don't consume the idempotency key: it keeps its original outcome or stays free.
+"""
 
 PROVISIONAL: Final = frozenset(
-    {Rejection.NOT_YOUR_ACCOUNT, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
+    {Rejection.ACCOUNT_NOT_OWNED, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
 )
-"""Rejections that hold for one copy of a command only: a later copy may succeed. A proxy reports
-them only for the newest copy that it sent, and the writer fences off all older ones."""
+"""Rejections that apply to only one copy of a command, so a later copy may succeed. A proxy reports
+them only for the newest copy it sent, and the writer fences all older ones (`writer.core.fencing`).
+"""

@@ -1,4 +1,4 @@
-"""Hash slots, and the partition that has each slot.
+"""Hash slots and their assignment to partitions.
 
 Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMODEM variant).
 """
@@ -18,11 +18,11 @@ def slot_of(account_id: str) -> int:
 
 
 class InvalidSlotMapError(Exception):
-    """The bytes are no slot map. The message says why."""
+    """The bytes are not a valid slot map. The message says why."""
 
 
 class SlotMap(Struct, frozen=True):
-    """The partition of each hash slot. Consecutive slots are divided evenly among partitions."""
+    """Maps hash slots to partitions, in contiguous ranges of even size."""
 
     partition_count: Annotated[int, Meta(ge=1, le=PARTITION_COUNT_MAX)]
 
@@ -32,7 +32,7 @@ class SlotMap(Struct, frozen=True):
         try:
             return msgspec.json.decode(data, type=cls)
         except msgspec.DecodeError as error:
-            raise InvalidSlotMapError(f"it is no slot map: {error}") from error
+            raise InvalidSlotMapError(f"it is not a slot map: {error}") from error
 
     def encode(self) -> bytes:
         """Return the map as JSON."""

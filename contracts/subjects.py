@@ -1,14 +1,14 @@
-"""Names in NATS: subjects, streams and queue groups. They never contain text from a user."""
+"""NATS subjects, streams and queue groups. Their names never contain user input."""
 
 from typing import Final
 
 from contracts.partitions import COORDINATOR, partition_name
 
 WRITER_QUEUE: Final = "writers"
-"""Queue group of the writers: one of them makes each consumer that a reader asks for."""
+"""The writers' queue group: one member creates each consumer that a reader requests."""
 
 READER_QUEUE: Final = "readers"
-"""Queue group of the readers: one of them gets each query that is not sent to all."""
+"""The readers' queue group: one member receives each query that is not broadcast."""
 
 WALLET_STREAM: Final = "KV_WALLET"
 """Stream of the key-value bucket `WALLET`, which holds the slot map and the API keys."""
@@ -17,7 +17,7 @@ WALLET_SUBJECTS: Final = "$KV.WALLET.>"
 """The bucket's keys."""
 
 SLOT_MAP_SUBJECT: Final = "$KV.WALLET.slot-map"
-"""The key of the slot map. Its value only has the number of partitions."""
+"""The key of the slot map. Its value holds only the partition count."""
 
 API_KEYS_SUBJECT: Final = "$KV.WALLET.api-keys"
 """The key of the list of API keys."""
@@ -39,15 +39,16 @@ LEADER_ELECTED: Final = "$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED"
 
 
 def inbox_prefix(role: str) -> str:
-    """Return the first token of the subjects where a role's processes receive answers."""
+    """Return the first token of the subjects on which a role's processes receive responses."""
     return f"_INBOX_{role}"
 
 
 READERS_INBOX: Final = f"{inbox_prefix('reader')}."
-"""Prefix of the subjects where readers receive answers and the messages of journals."""
+"""Prefix of the subjects on which readers receive responses and journal messages."""
 
 REQUESTERS_INBOXES: Final = (f"{inbox_prefix('proxy')}.", READERS_INBOX)
-"""Prefixes of all subjects to which services send answers: only proxies and readers ask them."""
+"""Prefixes of all subjects that services respond to. Only proxies and readers send them requests.
+"""
 
 
 def lease_subject(writer_id: str) -> str:
@@ -66,12 +67,12 @@ def step_subject(partition: int) -> str:
 
 
 def queue_stream(partition: int) -> str:
-    """Return the stream of a partition's queue. It is in memory: what it loses is sent again."""
+    """Return the stream of a partition's queue. It is in memory; senders resend what it loses."""
     return f"{QUEUE_STREAM_PREFIX}{partition_name(partition)}"
 
 
 def queue_subjects(partition: int) -> list[str]:
-    """Return the subjects that a partition's queue takes. Proxies send nothing to the coordinator."""
+    """Return the subjects of a partition's queue. Proxies send nothing to the coordinator."""
     if partition == COORDINATOR:
         return [step_subject(partition)]
     return [command_subject(partition), step_subject(partition)]
@@ -90,7 +91,7 @@ def journal_subject_of(stream: str) -> str:
 def journal_stream(partition: int) -> str:
     """Return the stream of a partition's journal.
 
-    It is on disk. Only its old part may leave it, for the archive.
+    It is on disk, and is only ever truncated by archiving its oldest frames.
     """
     return f"{JOURNAL_STREAM_PREFIX}{partition_name(partition)}"
 
@@ -106,25 +107,25 @@ def change_subject(partition: int) -> str:
 
 
 def listen_subject(partition: int) -> str:
-    """Return the subject on which proxies tell a partition's readers that they listen."""
+    """Return the subject on which proxies subscribe to a partition's changes."""
     return f"wallet.listen.{partition}"
 
 
 def consumer_subject(stream: str) -> str:
-    """Return the subjects on which readers ask writers for a consumer of this journal."""
+    """Return the subjects on which readers request a consumer of this journal from writers."""
     return f"wallet.consumer.{stream}.*"
 
 
 def query_subject(partition: int) -> str:
-    """Return the subject on which proxies ask one reader of a partition (READER_QUEUE)."""
+    """Return the subject on which proxies query one reader of a partition (READER_QUEUE)."""
     return f"wallet.qry.{partition}"
 
 
 def query_all_subject(partition: int) -> str:
-    """Return the subject on which proxies ask all readers of a partition."""
+    """Return the subject on which proxies query all readers of a partition."""
     return f"wallet.qry.{partition}.all"
 
 
 def status_subject(role: str) -> str:
-    """Return the subject on which every process of a role gives its status."""
+    """Return the subject on which every process of a role reports its status."""
     return f"wallet.status.{role}"

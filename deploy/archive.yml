@@ -1,4 +1,4 @@
-# Moves the old part of the journals to two folders: see "Keep NATS small" in docs/operate/backup-and-upgrade.md
+# Archives the old part of the journals to two folders: see "Keep NATS small" in docs/operate/backup-and-upgrade.md
 x-archive: &archive
   environment:
     EWALLET_ARCHIVE: /archive/1:/archive/2

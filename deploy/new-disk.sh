@@ -1,5 +1,5 @@
 #!/bin/sh
-# Give a NATS server an empty disk, to which it copies all journals from the others: deploy/new-disk.sh nats-2
+# Give a NATS server an empty disk, which it resyncs from the other replicas: deploy/new-disk.sh nats-2
 #
 # Run it in the folder of docker-compose.yml.
 set -eu
@@ -14,6 +14,6 @@ for other in nats-1 nats-2 nats-3; do
         exit 1
     fi
 done
-docker compose rm --stop --force "$1" prepare # `prepare` has ended, but holds the volume
+docker compose rm --stop --force "$1" prepare # `prepare` has exited, but holds the volume
 docker volume rm --force "$(docker compose config | sed -n 's/^name: //p')_$1"
 docker compose up --detach --wait --no-build "$1"

@@ -1,6 +1,6 @@
-"""Write the pages of docs/reference from the code: `make docs`.
+"""Generate errors.md and settings.md in docs/reference from the code: `make docs`.
 
-A test compares the committed pages with what this program writes.
+A test checks that the committed pages are up to date.
 """
 
 from collections.abc import Iterable, Iterator
@@ -21,8 +21,8 @@ FOLDER: Final = Path(__file__).parent / "reference"
 ERRORS: Final = """\
 # Error codes
 
-Every request that does not succeed gets a problem document (RFC 9457) with a stable `code`. This
-page is made from `proxy/problems.py` by `make docs`.
+Every unsuccessful request gets a problem document (RFC 9457) with a stable `code`. This
+page is generated from `proxy/problems.py` by `make docs`.
 
 """
 SERVICES: Final = {
@@ -33,44 +33,44 @@ SERVICES: Final = {
 SETTINGS: Final = """\
 # Settings
 
-Each setting is a variable of the environment. Services take all settings from there. For the other
-commands it is also an option: `EWALLET_HTTP_PORT` is `--http-port`. This page is made from the code
+Services are configured only through environment variables. Other commands also accept each setting
+as an option: `EWALLET_HTTP_PORT` is `--http-port`. This page is generated from the code
 by `make docs`.
 
 """
 
 
 def errors_page() -> str:
-    """Return the page of error codes, in the order of their statuses."""
+    """Return the page of error codes, ordered by HTTP status."""
     rows = [
         (f"`{kind.code}`", str(kind.status), kind.detail)
         for kind in sorted(ALL_KINDS, key=lambda kind: kind.status)
     ]
-    return ERRORS + table(("code", "status", "means"), rows)
+    return ERRORS + table(("code", "status", "description"), rows)
 
 
 def settings_page() -> str:
     """Return the page of settings, in alphabetical order."""
     found: dict[str, tuple[object, str, list[str]]] = {}
-    for command, variable, default, means in [*_of_services(), *_of_options()]:
-        found.setdefault(variable, (default, means, []))[2].append(command)
+    for command, variable, default, description in [*_service_settings(), *_command_options()]:
+        found.setdefault(variable, (default, description, []))[2].append(command)
     rows = [
-        (f"`{variable}`", _shown(default), means, ", ".join(dict.fromkeys(commands)))
-        for variable, (default, means, commands) in sorted(found.items())
+        (f"`{variable}`", _format_default(default), description, ", ".join(dict.fromkeys(commands)))
+        for variable, (default, description, commands) in sorted(found.items())
     ]
-    return SETTINGS + table(("variable", "default", "means", "commands"), rows)
+    return SETTINGS + table(("variable", "default", "description", "commands"), rows)
 
 
-def _of_services() -> Iterator[tuple[str, str, object, str]]:
-    """Yield the service, variable, default and meaning of each setting."""
+def _service_settings() -> Iterator[tuple[str, str, object, str]]:
+    """Yield the service, variable, default and description of each setting."""
     for service, kinds in SERVICES.items():
         for kind in kinds:
             for field, setting in settings_of(kind):
-                yield service, setting.variable, field.default, setting.means
+                yield service, setting.variable, field.default, setting.description
 
 
-def _of_options() -> Iterator[tuple[str, str, object, str]]:
-    """Yield the same for the options of commands."""
+def _command_options() -> Iterator[tuple[str, str, object, str]]:
+    """Yield the command, variable, default and help text of each option with a variable."""
     context = click.Context(main)
     for name in COMMANDS:
         command = main.get_command(context, name)
@@ -83,14 +83,14 @@ def _of_options() -> Iterator[tuple[str, str, object, str]]:
                     yield name, str(option.envvar), default, option.help or ""
 
 
-def _shown(default: object) -> str:
+def _format_default(default: object) -> str:
     if isinstance(default, Coordination):
         default = COORDINATION_NAMES[default]
     return f"`{default}`" if default and isinstance(default, str | int | float | Path) else ""
 
 
 def table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
-    """Return a table in Markdown."""
+    """Return a Markdown table."""
     titles = list(head)
     lines = [titles, ["---"] * len(titles), *rows]
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)

@@ -1,5 +1,5 @@
-"""The command line, the embedded wallet of `ewallet up`, and backups.
+"""The CLI, the embedded wallet (`ewallet up`), backups and the event feed.
 
-This package starts the services as processes and talks to them over HTTP. Only backups connect to
-NATS. It has no rules about money.
+This package runs the services as subprocesses and talks to them over HTTP. Only operator commands
+connect to NATS directly. It contains no ledger rules.
 """

@@ -5,9 +5,9 @@ Start a wallet (`make up`), and in another terminal:
     .venv/bin/pip install asyncpg
     .venv/bin/python examples/balances_in_postgresql.py postgresql://user@host/database
 
-Kill it at any moment and start it again. Each transfer counts once, because the balances and the
-place up to which events were read change in one transaction. If the wallet was restored from a
-backup that lacks that place, the program stops: drop both tables, and start it again.
+Kill it at any time and start it again. Each transfer is applied exactly once, because the balances
+and the feed's cursors are updated in one transaction. If the wallet was restored from a backup that
+predates a cursor, the program stops: drop both tables, and start it again.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ SCHEMA = """
 CREATE TABLE IF NOT EXISTS wallet_balances (
     account_id text PRIMARY KEY, currency text NOT NULL, balance numeric NOT NULL
 );
-CREATE TABLE IF NOT EXISTS wallet_places (
+CREATE TABLE IF NOT EXISTS wallet_cursors (
     partition integer PRIMARY KEY, sequence bigint NOT NULL, hash text NOT NULL
 );
 """
@@ -31,26 +31,26 @@ ADD_TO_BALANCE = """
 INSERT INTO wallet_balances VALUES ($1, $2, $3)
 ON CONFLICT (account_id) DO UPDATE SET balance = wallet_balances.balance + excluded.balance
 """
-SET_PLACE = """
-INSERT INTO wallet_places VALUES ($1, $2, $3)
+SET_CURSOR = """
+INSERT INTO wallet_cursors VALUES ($1, $2, $3)
 ON CONFLICT (partition) DO UPDATE SET sequence = excluded.sequence, hash = excluded.hash
 """
 
 
 async def main(address: str) -> None:
-    """Follow all events from the stored places on."""
+    """Consume all events after the stored cursors."""
     database = await asyncpg.connect(address)
-    # Wait for the end of any other copy: the last transaction of a killed one may still be stored.
-    await database.execute("SELECT pg_advisory_lock(hashtext('wallet_places'))")
+    # Wait for any other instance to exit: a killed one's last transaction may still commit.
+    await database.execute("SELECT pg_advisory_lock(hashtext('wallet_cursors'))")
     await database.execute(SCHEMA)
-    places = await database.fetch("SELECT partition, sequence, hash FROM wallet_places")
+    cursors = await database.fetch("SELECT partition, sequence, hash FROM wallet_cursors")
 
     pipe = asyncio.subprocess.PIPE
     command = (sys.executable, "-m", "ewallet", "follow", "--resume", "-")
     follow = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
     assert follow.stdin is not None
     assert follow.stdout is not None
-    follow.stdin.writelines(json.dumps(dict(place)).encode() + b"\n" for place in places)
+    follow.stdin.writelines(json.dumps(dict(cursor)).encode() + b"\n" for cursor in cursors)
     follow.stdin.close()
 
     rest = b""
@@ -62,11 +62,11 @@ async def main(address: str) -> None:
 
 
 async def store(database: Any, events: list[dict[str, Any]]) -> None:
-    """Store what some events changed, together with the place of the last one."""
+    """Apply the events' balance changes and advance the cursors, in one transaction."""
     changes: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
-    places = {}
+    cursors = {}
     for event in events:
-        places[event["partition"]] = event["partition"], event["sequence"], event["hash"]
+        cursors[event["partition"]] = event["partition"], event["sequence"], event["hash"]
         if event["type"] == "account_opened":
             changes[event["account_id"], event["currency"]] += 0
         if event["type"] == "transfer_completed":  # the only one that says that money moved
@@ -77,7 +77,7 @@ async def store(database: Any, events: list[dict[str, Any]]) -> None:
         await database.executemany(
             ADD_TO_BALANCE, [(*account, change) for account, change in changes.items()]
         )
-        await database.executemany(SET_PLACE, places.values())
+        await database.executemany(SET_CURSOR, cursors.values())
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ SHOP, ALICE = f"shop-{RUN}", f"alice-{RUN}"
 
 async def main() -> None:
     """Open two accounts, watch them, and move money."""
-    # `timeout_s` is how long a call may take, with all its repeats, before it gives up.
+    # `timeout_s` is how long a call may take, with all its retries, before it gives up.
     async with AsyncWalletClient(URL, timeout_s=30) as client:
         # Money comes from accounts that may go below zero: the shop may owe 100 dollars.
         await client.open_account(SHOP, "USD", overdraft_limit="100.00")
@@ -40,8 +40,8 @@ async def main() -> None:
 async def move_money(client: AsyncWalletClient) -> None:
     """Make some transfers, one of them twice, and one that is rejected."""
     for number, amount in enumerate(("10.00", "2.50"), 1):
-        # If no answer comes, the client repeats the transfer until it knows the outcome. You can
-        # do so too, even a year later. The money moves once, because the id is the same.
+        # Without a response, the client retries the transfer until it knows the outcome. You can
+        # retry too, even a year later. The money moves once, because the id is the same.
         paid = await client.transfer(SHOP, ALICE, amount, "USD", f"order-{number}")
         print(f"paid {amount}: the shop has {paid['balance']}")
     await client.transfer(SHOP, ALICE, "2.50", "USD", "order-2")  # again: nothing moves
@@ -57,13 +57,13 @@ async def print_changes(live: AsyncSubscription) -> None:
     """Print every change, until the last transfer has reached both accounts."""
     open_ends = {SHOP, ALICE}
     while open_ends:
-        news = await anext(live)
+        update = await anext(live)
         # If an account changes faster than this program reads, a state with `conflated` set
         # replaces the changes that it missed. There are too few changes here for that.
-        if news["type"] == "change":
-            account_id, direction = news["account_id"], news["direction"]
-            print(f"  {account_id}: {direction} {news['amount']}, now {news['balance']}")
-            if news["transaction_id"] == "refund-2" and direction in ("debit", "credit"):
+        if update["type"] == "change":
+            account_id, direction = update["account_id"], update["direction"]
+            print(f"  {account_id}: {direction} {update['amount']}, now {update['balance']}")
+            if update["transaction_id"] == "refund-2" and direction in ("debit", "credit"):
                 open_ends.discard(account_id)
 
 

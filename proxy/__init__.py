@@ -1,1 +1,1 @@
-"""The HTTP server of the wallet. It holds a transfer's request open until its result arrives."""
+"""The wallet's HTTP server. It holds each transfer request open until the result arrives."""

@@ -1,4 +1,4 @@
-"""`python -m proxy`: one proxy process."""
+"""Entry point of a proxy process: `python -m proxy`."""
 
 from infra.runtime.process import run_service
 from proxy.bootstrap import serve

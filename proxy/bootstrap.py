@@ -1,4 +1,4 @@
-"""Start a proxy process: connect its parts, and serve HTTP until it is stopped."""
+"""Wire up the components of a proxy process, and serve HTTP until it is stopped."""
 
 import asyncio
 import os
@@ -12,10 +12,10 @@ from infra.broker.slot_map import read_slot_map
 from infra.runtime.connection import connect
 from infra.runtime.process import (
     FatalError,
-    allow_files,
+    raise_open_file_limit,
     retry_until_success,
     run_until,
-    say_ready,
+    signal_ready,
     unless_stopped,
     until_closed,
 )
@@ -33,7 +33,7 @@ from proxy.live.watches import Watches
 
 
 async def serve(stop: asyncio.Event) -> None:
-    """Serve HTTP until stop is set."""
+    """Serve HTTP until `stop` is set."""
     settings = read_proxy_settings(os.environ)
     proxy_id = f"proxy-{secrets.token_hex(6)}"
     broker = await unless_stopped(stop, connect(settings, name=proxy_id, role="proxy"))
@@ -47,37 +47,37 @@ async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None
     """Wait for the slot map, then serve until cancelled."""
     slots = await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
     gateway = Gateway(broker, proxy_id, slots)
-    watches = Watches(broker, slots, gateway.ask_partition)
+    watches = Watches(broker, slots, gateway.query_partition)
     authenticator = await _authenticator(broker, settings)
     app = App(
         gateway,
         watches,
         settings.coordination,
         settings.choices,
-        # If it listens on a name, clients use that name.
+        # If the listen address is a host name, clients will send it in Host.
         hosts=(settings.host, *settings.hosts),
         authenticator=authenticator,
         callers=Callers(Limits(requests_per_s=settings.requests_per_s)),
         idle_timeout_s=settings.idle_timeout_s,
     )
-    allow_files(app.connections_max + HANDSHAKES_MAX)
+    raise_open_file_limit(app.connections_max + HANDSHAKES_MAX)
     server = HttpServer(app)
     await _serve_status(broker, proxy_id, gateway)
-    async with asyncio.TaskGroup() as works:
-        works.create_task(gateway.run())
-        works.create_task(watches.run())
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(gateway.run())
+        tasks.create_task(watches.run())
         if not authenticator.is_off:
-            works.create_task(authenticator.run(broker, server.disconnect_unauthorized))
-        # This is no task of the group: while the server stops, its last requests need the group.
+            tasks.create_task(authenticator.run(broker, server.disconnect_unauthorized))
+        # Not a task of the group, because requests still need those tasks during shutdown.
         await _serve_http(server, settings)
 
 
 async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticator:
-    """Return an authenticator that knows all API keys, or one that is off."""
+    """Return an authenticator with the API keys loaded, or a disabled one."""
     if not settings.has_authentication:
         return Authenticator(is_off=True)
     authenticator = Authenticator()
-    if settings.tokens is not None:  # few wallets have an issuer, and PyJWT starts slowly
+    if settings.tokens is not None:  # few wallets use tokens, and PyJWT is slow to import
         from proxy.access.tokens import Tokens  # noqa: PLC0415
 
         authenticator = Authenticator(tokens=Tokens(settings.tokens))
@@ -88,7 +88,7 @@ async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticat
 
 
 async def _serve_status(broker: Broker, proxy_id: str, gateway: Gateway) -> None:
-    """Answer status requests with the counters of this process."""
+    """Serve this process's counters on the broker's status subject."""
     metrics = gateway.metrics
 
     async def respond(_request: bytes) -> bytes:
@@ -99,14 +99,14 @@ async def _serve_status(broker: Broker, proxy_id: str, gateway: Gateway) -> None
 
 
 async def _serve_http(server: HttpServer, settings: ProxySettings) -> None:
-    """Serve until cancelled, then answer every transfer that has arrived."""
+    """Serve until cancelled, then shut down gracefully, responding to every accepted transfer."""
     certificate = read_certificate(settings.tls_cert, settings.tls_key)
     try:
         port = await listen(server, host=settings.host, port=settings.port, certificate=certificate)
     except OSError as error:
         raise FatalError(f"Can't listen on {settings.host}:{settings.port}: {error}") from error
     try:
-        say_ready()
+        signal_ready()
         await asyncio.Event().wait()
     finally:
         await port.close()

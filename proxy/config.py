@@ -1,4 +1,4 @@
-"""Settings of the proxy."""
+"""Proxy settings, read from environment variables."""
 
 import re
 from collections.abc import Mapping
@@ -29,29 +29,29 @@ def _protocol(text: str) -> Coordination:
 
 
 def _protocols(text: str) -> frozenset[Coordination]:
-    expected = f"the ways that clients may choose, out of {', '.join(COORDINATIONS)}"
+    expected = f"the protocols that clients may choose, out of {', '.join(COORDINATIONS)}"
     names = texts(expected, COORDINATIONS.get)(text)
     return frozenset(COORDINATIONS[name] for name in names)
 
 
-def _key_place(text: str) -> str:
+def _jwks_location(text: str) -> str:
     if "://" in text and not text.startswith("https://"):
-        raise ValueError("be a file or begin with https://, which can't be forged")
+        raise ValueError("be a file path or an https:// URL, so that the keys can't be forged")
     return text
 
 
 @dataclass(frozen=True, kw_only=True)
 class TokenSettings:
-    """The tokens that a proxy accepts."""
+    """Settings for verifying access tokens (JWT)."""
 
     issuer: str = setting(
         "EWALLET_JWT_ISSUER",
-        "Issuer (`iss`) of the tokens that clients may use as well.",
+        "Issuer (`iss`) whose tokens are accepted in addition to API keys.",
         matching(r"[!\x22$-~]{1,128}"),
     )
     audiences: tuple[str, ...] = setting(
         "EWALLET_JWT_AUDIENCE",
-        "Audience that these tokens must have, or several separated by commas.",
+        "Required audience of tokens. Separate alternatives with commas.",
         texts("the accepted audiences", bool),
     )
     audience_claim: str = setting(
@@ -63,7 +63,7 @@ class TokenSettings:
     scope_claims: tuple[str, ...] = setting(
         "EWALLET_JWT_SCOPE_CLAIMS",
         "Claims with scopes, as a string or an array: scp,roles (the string `scope` if unset).",
-        texts("names of claims, such as scp,roles", re.compile(r"\S+").fullmatch),
+        texts("claim names, such as scp,roles", re.compile(r"\S+").fullmatch),
         default=(),
     )
     scope_prefix: str = setting(
@@ -73,7 +73,9 @@ class TokenSettings:
         default="",
     )
     keys: str = setting(
-        "EWALLET_JWT_KEYS", "File or https address of the issuer's public keys (JWKS).", _key_place
+        "EWALLET_JWT_KEYS",
+        "File path or https URL of the issuer's public keys (JWKS).",
+        _jwks_location,
     )
 
 
@@ -85,61 +87,64 @@ class ProxySettings(ServiceSettings):
     port: int = setting("EWALLET_HTTP_PORT", "Port to listen on.", number(1, 65_535), default=8080)
     coordination: Coordination = setting(
         "EWALLET_COORDINATION",
-        "How transfers between partitions are coordinated.",
+        "Default commit protocol for cross-partition transfers.",
         _protocol,
         default=Coordination.CHOREOGRAPHY,
     )
     choices: frozenset[Coordination] = setting(
         "EWALLET_COORDINATION_CHOICES",
-        "Ways that clients may choose for a transfer (all but 2pc if unset): choreography,tcc,…",
+        "Commit protocols that clients may choose (all but 2pc if unset): choreography,tcc,…",
         _protocols,
         default=frozenset(CHOICES_DEFAULT),
     )
     hosts: tuple[str, ...] = setting(
         "EWALLET_HTTP_HOSTS",
-        "Host names of the wallet, besides localhost and IP addresses: a.example,…",
+        "Allowed host names, besides localhost and IP addresses: a.example,…",
         texts("host names without scheme or port, such as wallet.example", _HOST_NAME.fullmatch),
         default=(),
     )
     idle_timeout_s: int = setting(
         "EWALLET_HTTP_IDLE_S",
-        "Seconds until an idle connection is closed. Load balancers need less.",
+        "Idle connection timeout in seconds. Keep it above your load balancer's.",
         number(1, 86_400),
         default=75,
     )
-    """Load balancers commonly reuse a connection for 60 s. The proxy waits longer, so that it never
-    closes a connection on which a request is on its way."""
+    """Load balancers commonly keep idle connections for 60 s. The proxy's timeout is longer, so
+    that it never closes a connection just as the load balancer reuses it.
+    """
     is_insecure: bool = setting(
         "EWALLET_INSECURE",
-        "1: listen on an address that other machines reach, without authentication.",
+        "1: allow listening on a non-loopback address without authentication.",
         switch,
         default=False,
     )
     requests_per_s: int = setting(
         "EWALLET_RATE",
-        "Requests a second that each caller may send to one proxy process (no limit if unset).",
+        "Rate limit in requests per second, per caller and proxy process (no limit if unset).",
         number(1, 1_000_000),
         default=0,
     )
     tls_cert: str | None = setting(
         "EWALLET_TLS_CERT",
-        "PEM file with the certificate of HTTPS and its chain; read again when replaced.",
+        "PEM file with the TLS certificate and its chain; reloaded when it changes.",
         default=None,
     )
     tls_key: str | None = setting(
         "EWALLET_TLS_KEY",
-        "PEM file with the key of the certificate, without a password.",
+        "PEM file with the certificate's unencrypted private key.",
         default=None,
     )
     tokens: TokenSettings | None = None
-    """None if clients can only use API keys."""
+    """None if only API keys are accepted."""
 
 
 def read_proxy_settings(environment: Mapping[str, str]) -> ProxySettings:
-    """Read the settings. Raise Unfit with a sentence that names a wrong variable."""
+    """Read and validate the settings. Raise FatalError naming the offending variable."""
     settings = read_settings(ProxySettings, environment)
     settings = replace(settings, choices=settings.choices | {settings.coordination})
-    has_tokens = any(environment.get(each.variable) for _, each in settings_of(TokenSettings))
+    has_tokens = any(
+        environment.get(field_setting.variable) for _, field_setting in settings_of(TokenSettings)
+    )
     if settings.has_authentication:
         tokens = read_settings(TokenSettings, environment) if has_tokens else None
         return replace(settings, tokens=tokens)

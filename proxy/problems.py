@@ -1,7 +1,7 @@
-"""All errors of the API, and the problem documents (RFC 9457) that report them.
+"""The API's error catalogue, and the problem documents (RFC 9457) that report its errors.
 
-Each kind has a stable code, a status, and a detail that says what happened and what to do.
-The answers, the OpenAPI document and the reference of error codes are made from this table.
+Each kind has a stable code, an HTTP status, and a detail that says what happened and what to do.
+Error responses, the OpenAPI document and the error reference are all generated from this table.
 """
 
 from collections.abc import Iterable
@@ -22,7 +22,7 @@ from contracts.messages.queries import Missing
 from contracts.rejections import Rejection
 
 RETRY_AFTER_S: Final = 1
-"""Seconds to wait after a 503. Most failovers take about this long."""
+"""Default `Retry-After`, in seconds. Most failovers take about this long."""
 
 
 class ProblemKind(Struct, frozen=True):
@@ -31,16 +31,16 @@ class ProblemKind(Struct, frozen=True):
     code: str
     status: int
     detail: str
-    """Sentences that say what happened, and what to do."""
+    """What happened, and what to do about it."""
 
     @property
     def title(self) -> str:
-        """The code in words."""
+        """The code in human-readable form."""
         return self.code.replace("_", " ").capitalize()
 
 
 class FieldProblem(TypedDict):
-    """An error in a field of a request, or a missing part of the wallet."""
+    """An invalid request field, or an unhealthy component of the wallet."""
 
     field: str
     code: str
@@ -48,7 +48,7 @@ class FieldProblem(TypedDict):
 
 
 class Problem(Exception):
-    """The reason why a request does not succeed. The client gets it as a document."""
+    """An API error, which is sent to the client as a problem document."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Problem(Exception):
         headers: Iterable[tuple[str, str]] = (),
         retry_after_s: int = RETRY_AFTER_S,
     ) -> None:
-        """`detail` replaces that of the kind. `errors` are those of single fields."""
+        """`detail` overrides the kind's default text. `errors` lists field-level errors."""
         self.kind = kind
         self.detail = detail or kind.detail
         self.errors = errors or []
@@ -69,22 +69,22 @@ class Problem(Exception):
 
 
 class ProblemDocument(TypedDict):
-    """Why a request did not succeed (RFC 9457)."""
+    """An error response (RFC 9457)."""
 
-    type: Annotated[str, Meta(description="Address of the code's documentation.")]
+    type: Annotated[str, Meta(description="URL of the error code's documentation.")]
     title: str
     status: int
     detail: str
-    code: Annotated[str, Meta(description="Stable name of the error.")]
+    code: Annotated[str, Meta(description="Stable, machine-readable error code.")]
     errors: NotRequired[
-        Annotated[list[FieldProblem], Meta(description="All fields that are wrong.")]
+        Annotated[list[FieldProblem], Meta(description="One entry per invalid field.")]
     ]
 
 
 def document(problem: Problem) -> ProblemDocument:
-    """Return the document that the client gets."""
+    """Return the problem document for an error."""
     kind = problem.kind
-    made: ProblemDocument = {
+    body: ProblemDocument = {
         "type": f"/docs/errors#{kind.code}",
         "title": kind.title,
         "status": kind.status,
@@ -92,61 +92,61 @@ def document(problem: Problem) -> ProblemDocument:
         "code": kind.code,
     }
     if problem.errors:
-        made["errors"] = problem.errors
-    return made
+        body["errors"] = problem.errors
+    return body
 
 
 MALFORMED_HTTP: Final = ProblemKind(
     "malformed_http",
     400,
-    "The request is not valid HTTP, and nothing was done. Correct the program that built it.",
+    "The request is not valid HTTP, and nothing was done. Fix the client that sent it.",
 )
 INVALID_JSON: Final = ProblemKind(
     "invalid_json",
     400,
-    "The body is not a JSON object in UTF-8. Correct it and send the request again.",
+    "The body is not a JSON object in UTF-8. Correct it and retry.",
 )
 INVALID_ARROW: Final = ProblemKind(
     "invalid_arrow",
     400,
     "The body is not an uncompressed Arrow stream of transfers, and nothing was done. Its columns"
     " are transaction_id, from_account_id, to_account_id and currency (strings), amount_minor"
-    " (int64), and reference (strings) if you like.",
+    " (int64), and optionally reference (strings).",
 )
 INVALID_REQUEST: Final = ProblemKind(
     "invalid_request",
     400,
-    "Some fields are missing or not valid. Correct those in `errors`, and send it again.",
+    "Some fields are missing or invalid. Correct the fields listed in `errors` and retry.",
 )
 NOT_FOUND: Final = ProblemKind(
-    "not_found", 404, "This address does not exist. See /docs for all addresses."
+    "not_found", 404, "There is no endpoint at this path. See /docs for the API reference."
 )
 HOST_NOT_ALLOWED: Final = ProblemKind(
     "host_not_allowed",
     421,
-    "The wallet does not know the host name in the request. Use localhost, an IP address, or a name"
+    "The host name in the request is not allowed. Use localhost, an IP address, or a name"
     " that an operator has added to EWALLET_HTTP_HOSTS.",
 )
 UNAUTHENTICATED: Final = ProblemKind(
     "unauthenticated",
     401,
-    "The wallet does not know who you are. Send an API key or a token: `Authorization: Bearer …`."
-    " Operators make keys with `ewallet keys create`.",
+    "Authentication is required. Send an API key or a token: `Authorization: Bearer …`."
+    " Operators create keys with `ewallet keys create`.",
 )
 INSUFFICIENT_SCOPE: Final = ProblemKind(
     "insufficient_scope",
     403,
-    "Your API key or token lacks the right for this. Ask an operator for one.",
+    "Your API key or token lacks the required scope. Ask an operator for one that has it.",
 )
 ORIGIN_NOT_ALLOWED: Final = ProblemKind(
     "origin_not_allowed",
     403,
-    "Pages of other hosts may not use this. Let your own server ask the wallet for them.",
+    "Cross-origin requests are not allowed. Call the wallet from your own server instead.",
 )
 UPGRADE_REQUIRED: Final = ProblemKind(
     "upgrade_required",
     426,
-    "This address speaks only WebSocket. Connect to it with a WebSocket client.",
+    "This endpoint requires a WebSocket upgrade. Connect with a WebSocket client.",
 )
 TOO_MANY_ACCOUNTS: Final = ProblemKind(
     "too_many_accounts",
@@ -161,20 +161,20 @@ TOO_MANY_SUBSCRIPTIONS: Final = ProblemKind(
 METHOD_NOT_ALLOWED: Final = ProblemKind(
     "method_not_allowed",
     405,
-    "This address does not have the request's method. Use one that the header Allow lists.",
+    "This path does not support the request method. Use one listed in the Allow header.",
 )
 BODY_TIMEOUT: Final = ProblemKind(
     "body_timeout",
     408,
-    "The body did not arrive in time, and nothing was done. Send the request again.",
+    "The body did not arrive in time, and nothing was done. Retry the request.",
 )
 BODY_TOO_LARGE: Final = ProblemKind(
     "body_too_large",
     413,
-    f"The body is too large, and nothing was done. It may have {BODY_BYTES_MAX:,} bytes, a list of"
-    f" transfers {JSON_BATCH_TRANSFERS_MAX:,} items and {JSON_BATCH_BYTES_MAX:,} bytes, and an Arrow stream"
-    f" {ARROW_TRANSFERS_MAX:,} items and {ARROW_BYTES_MAX:,} bytes. Send only the fields that /docs"
-    " lists, or fewer transfers at a time.",
+    f"The body is too large, and nothing was done. The limit is {BODY_BYTES_MAX:,} bytes;"
+    f" for a JSON batch, {JSON_BATCH_TRANSFERS_MAX:,} transfers and {JSON_BATCH_BYTES_MAX:,} bytes;"
+    f" for an Arrow batch, {ARROW_TRANSFERS_MAX:,} transfers and {ARROW_BYTES_MAX:,} bytes. Send"
+    " only the documented fields, or use smaller batches.",
 )
 UNSUPPORTED_MEDIA_TYPE: Final = ProblemKind(
     "unsupported_media_type",
@@ -184,7 +184,7 @@ UNSUPPORTED_MEDIA_TYPE: Final = ProblemKind(
 UNSUPPORTED_CONTENT_ENCODING: Final = ProblemKind(
     "unsupported_content_encoding",
     415,
-    "The wallet does not read compressed bodies. Send it without Content-Encoding.",
+    "Compressed request bodies are not supported. Send the body without Content-Encoding.",
 )
 HEADERS_TOO_LARGE: Final = ProblemKind(
     "headers_too_large",
@@ -196,90 +196,91 @@ HEADERS_TOO_LARGE: Final = ProblemKind(
 ACCOUNT_NOT_FOUND: Final = ProblemKind(
     "account_not_found",
     404,
-    "No account that you may read has this id. Check the id, or open the account first.",
+    "The account does not exist, or you may not read it. Check the id, or open the account first.",
 )
 TRANSFER_NOT_FOUND: Final = ProblemKind(
     "transfer_not_found",
     404,
-    "This payer has no transfer with this transaction id. After a 202, it may still happen until"
-    " its final_at: ask again at the address in Location. Sending it again with the same"
+    "This payer has no transfer with this transaction id. After a 202, it may still execute until"
+    " its final_at, so keep polling the URL in Location. Retrying the transfer with the same"
     " transaction id is always safe.",
 )
 TRANSFER_NOT_EXECUTED: Final = ProblemKind(
     "transfer_not_executed",
     404,
-    "The transfer did not happen, and no earlier request can still make it happen. To make it, send"
-    " it again with the same transaction id.",
+    "The transfer was not executed, and no earlier request can still execute it. To execute it,"
+    " retry with the same transaction id.",
 )
 TRANSFER_NOT_VISIBLE: Final = ProblemKind(
     "transfer_not_visible",
     404,
     "The payer's account is not yours or does not exist, and you have made no transfer with this id"
-    " as its owner. This does not say whether someone else has. A payee finds incoming payments in"
-    " the entries of its own account.",
+    " as its owner. This does not reveal whether someone else has. A payee finds incoming payments"
+    " in the entries of its own account.",
 )
 ACCOUNT_NOT_YET_OPEN: Final = ProblemKind(
-    "account_not_yet_open", 404, "The account was not open yet at that time. Ask for a later time."
+    "account_not_yet_open", 404, "The account had not been opened at that time. Query a later time."
 )
 SEQUENCE_NOT_REACHED: Final = ProblemKind(
     "sequence_not_reached",
     409,
-    "The account's partition has not reached this sequence. Ask again, or for a lower sequence.",
+    "The account's partition has not reached this sequence. Retry, or query a lower sequence.",
 )
 HISTORY_REPLACED: Final = ProblemKind(
     "history_replaced",
     409,
-    "The cursor or page token names an event that this wallet does not have, most likely because"
-    " it was restored from a backup. Discard what you have read, and start again without it.",
+    "The cursor or page token refers to an event that this wallet does not have, most likely"
+    " because it was restored from a backup. Discard what you have read and start over without it.",
 )
 TIMESTAMP_IN_FUTURE: Final = ProblemKind(
     "timestamp_in_future",
     409,
-    "By the wallet's clock, that time is in the future. Ask again later.",
+    "The timestamp is in the future according to the wallet's clock. Retry later.",
 )
 
 WRONG_PARTITION: Final = ProblemKind(
     "wrong_partition",
     503,
-    "The request reached a writer that does not own the account, and nothing was done. Send it"
-    " again, and tell the operator if this goes on.",
+    "The request reached a writer that does not own the account, and nothing was done. Retry,"
+    " and contact the operator if the error persists.",
 )
-NOT_YOUR_ACCOUNT: Final = ProblemKind(
-    "not_your_account",
+ACCOUNT_NOT_OWNED: Final = ProblemKind(
+    "account_not_owned",
     403,
-    "The account to pay from, or to change, is not yours or does not exist. Nothing was done. Check"
+    "The account to debit or update is not yours or does not exist. Nothing was done. Check"
     " its id and your API key.",
 )
 IDEMPOTENCY_CONFLICT: Final = ProblemKind(
     "idempotency_conflict",
     422,
-    "The payer has used this transaction id for a different transfer, and nothing moved. Use a new"
-    " id for each transfer.",
+    "The payer has already used this transaction id for a different transfer, so no money moved."
+    " Use a new id for each transfer.",
 )
 ACCOUNT_EXISTS: Final = ProblemKind(
     "account_exists",
     409,
-    "This account was opened with another currency, overdraft limit or owner, and stays as it is."
-    " Choose another id for a new account.",
+    "The account already exists with a different currency, overdraft limit or owner, and is"
+    " unchanged. Choose another id for a new account.",
 )
 ACCOUNT_CHANGED: Final = ProblemKind(
     "account_changed",
     409,
-    "The account was changed meanwhile, and this change was not made. Look at the account, and send"
-    " the change again if it is still right.",
+    "The account was modified concurrently, so this update was not applied. Fetch the account, and"
+    " retry the update if it is still appropriate.",
 )
 ACCOUNT_IN_USE: Final = ProblemKind(
     "account_in_use",
     409,
-    "The account stays as it is. To be closed it must have a balance of 0 and no unfinished"
+    "The account was not updated. To be closed, it must have a balance of 0 and no unfinished"
     " transfers. Its overdraft limit must cover its balance and holds.",
 )
 _ID_IS_USED: Final = " This transaction id stays rejected: use a new one to try again."
-"""Repeats get the first answer, even a year later, so the sentences before it are about the
-past."""
+"""A retry replays the original response, even a year later, so the details that end in this
+sentence are written in the past tense.
+"""
 
 SAME_ACCOUNT: Final = ProblemKind(
-    "same_account", 422, "Payer and payee were the same account." + _ID_IS_USED
+    "same_account", 422, "The payer and the payee were the same account." + _ID_IS_USED
 )
 FROM_ACCOUNT_NOT_FOUND: Final = ProblemKind(
     "from_account_not_found",
@@ -304,76 +305,76 @@ TO_ACCOUNT_CLOSED: Final = ProblemKind(
 CURRENCY_MISMATCH: Final = ProblemKind(
     "currency_mismatch",
     422,
-    "The transfer's currency was not the currency of both accounts." + _ID_IS_USED,
+    "The transfer's currency did not match that of both accounts." + _ID_IS_USED,
 )
 INSUFFICIENT_FUNDS: Final = ProblemKind(
     "insufficient_funds",
     422,
-    "The payer had less than the amount available when the transfer was first sent." + _ID_IS_USED,
+    "The payer's available balance was too low when the transfer was first sent." + _ID_IS_USED,
 )
 BALANCE_LIMIT_EXCEEDED: Final = ProblemKind(
     "balance_limit_exceeded",
     422,
-    "The payee's balance, or the holds on either account, would have exceeded the largest amount"
-    " that an account can have." + _ID_IS_USED,
+    "The payee's balance, or the holds on either account, would have exceeded the maximum amount"
+    " for an account." + _ID_IS_USED,
 )
 HOLD_EXPIRED: Final = ProblemKind(
     "hold_expired",
     422,
-    "The transfer took too long and was undone, so no money moved." + _ID_IS_USED,
+    "The transfer's hold expired before it completed, so no money moved." + _ID_IS_USED,
 )
 COORDINATION_TIMED_OUT: Final = ProblemKind(
     "coordination_timed_out",
     422,
-    "A partition did not answer in time and the transfer was undone, so no money moved."
+    "A partition did not respond in time and the transfer was rolled back, so no money moved."
     + _ID_IS_USED,
 )
 CANCELLED: Final = ProblemKind(
     "cancelled",
     422,
-    "A step of the transfer came after the transfer had been given up, so it was not taken. Only"
-    " steps have this code: the transfer's own code says what to do.",
+    "The step arrived after its transfer had been aborted, so it was not applied. This code"
+    " appears only on steps: see the transfer's own code for what to do.",
 )
 
 INTERNAL_ERROR: Final = ProblemKind(
     "internal_error",
     500,
-    "The request failed because of a bug. Send it again, which is always safe. If it fails again,"
-    " tell the operator.",
+    "The request failed because of a bug. Retrying is always safe. If the error persists,"
+    " contact the operator.",
 )
 OVERLOADED: Final = ProblemKind(
     "overloaded",
     503,
-    "Too many requests are waiting, and nothing was done. Retry in a few seconds.",
+    "Too many requests are queued, and nothing was done. Retry in a few seconds.",
 )
 UNAVAILABLE: Final = ProblemKind(
     "unavailable",
     503,
-    "The wallet can't take changes now, and nothing was done. Retry in a few seconds.",
+    "The wallet can't accept writes right now, and nothing was done. Retry in a few seconds.",
 )
 QUERY_TIMEOUT: Final = ProblemKind(
-    "query_timeout", 503, "No reader answered in time. Retry in a few seconds."
+    "query_timeout", 503, "No reader responded in time. Retry in a few seconds."
 )
 TOO_MANY_REQUESTS: Final = ProblemKind(
     "too_many_requests",
     429,
-    "You have exceeded the quota of one caller, and nothing was done. Wait for the seconds in the"
-    " Retry-After header, and send the request again.",
+    "You have exceeded a per-caller quota, and nothing was done. Retry after the number of seconds"
+    " in the Retry-After header.",
 )
 TOO_MANY_CONNECTIONS: Final = ProblemKind(
     "too_many_connections",
     503,
-    "This server has reached its limit of connections; nothing was done. Retry in a few seconds.",
+    "This server has reached its connection limit, and nothing was done. Retry in a few seconds.",
 )
 NOT_READY: Final = ProblemKind(
     "not_ready",
     503,
-    "Transfers can't be made, because the parts in `errors` are missing. Retry later, or read"
-    " the logs of these parts.",
+    "The wallet can't process transfers because the components in `errors` are unavailable. Retry"
+    " later, or check their logs.",
 )
 
 ALL_KINDS: Final = tuple(kind for kind in globals().values() if isinstance(kind, ProblemKind))
-"""All kinds in the order of this file: requests, missing things, rejections, faults."""
+"""All kinds in file order: invalid requests, failed lookups, rejections, server errors."""
 
 _BY_CODE: Final = {kind.code: kind for kind in ALL_KINDS}
 

@@ -1,1 +1,1 @@
-"""The read side: follows journals, answers queries, pushes results to the proxies."""
+"""The read side: consumes the journals, serves queries and pushes results to the proxies."""

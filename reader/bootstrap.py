@@ -1,4 +1,4 @@
-"""Puts a reader together and runs it until it is asked to stop."""
+"""The reader's composition root: wires up a reader and runs it until shutdown."""
 
 import asyncio
 import os
@@ -13,7 +13,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import Broker
 from infra.runtime.connection import connect
 from infra.runtime.outbox import Outbox
-from infra.runtime.process import allow_files, say_ready, unless_stopped
+from infra.runtime.process import raise_open_file_limit, signal_ready, unless_stopped
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
 from infra.runtime.wall_clock import unix_us
@@ -23,18 +23,19 @@ from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
 from reader.service.server import ROLE, ReaderServer
 
-_EVENTS_GATHERED_MAX: Final = 200_000
-"""Events that all partitions together keep in memory before they write them. An event takes 500
-bytes, and twice as much while it is written. Four transfers of a list take as much as an event."""
+_MEMTABLE_EVENTS_MAX: Final = 200_000
+"""Events that all memtables together hold before they are flushed. An event takes 500 bytes, and
+twice that during a flush. Four transfers of a batch take as much as one event.
+"""
 
 
 async def serve(stop: asyncio.Event) -> None:
-    """Run a reader with the settings of the environment until `stop` is set."""
+    """Run a reader, configured from the environment, until `stop` is set."""
     settings = read_settings(JournalSettings, os.environ)
-    allow_files(FILES_MAX * settings.partition_count)
+    raise_open_file_limit(FILES_MAX * settings.partition_count)
     broker = await unless_stopped(stop, connect(settings, name=_process_name(), role=ROLE))
     try:
-        await serve_on(broker, settings, stop, say_ready)
+        await serve_on(broker, settings, stop, signal_ready)
     finally:
         await broker.close()
 
@@ -44,16 +45,16 @@ async def serve_on(
     settings: JournalSettings,
     stop: asyncio.Event,
     ready: Callable[[], None],
-    rejections: Quarantine | None = None,
+    quarantine: Quarantine | None = None,
 ) -> None:
-    """Follow the journals, push results, and answer queries until `stop` is set.
+    """Consume the journals, push results and serve queries until `stop` is set.
 
-    `ready` is called once, when the ends that the journals had at the start are reached. A
-    partition whose journal can't be trusted is rejected, and the others go on. If no needed one is
-    left, raise the last reason: a restart does not help then.
+    `ready` is called once, on catching up with the journals as they were at startup. A partition
+    whose journal can't be trusted is quarantined while the others go on. If no needed partition
+    remains, raise the last error, which a restart will not fix.
     """
     numbers = range(settings.partition_count)
-    rejections = rejections or Quarantine(numbers)
+    quarantine = quarantine or Quarantine(numbers)
     shared = Shared(
         broker,
         ResultSender(broker, unix_us),
@@ -61,18 +62,18 @@ async def serve_on(
         {},
         asyncio.Lock(),
         Lookups(ThreadPoolExecutor(1, "past")),
-        min(settings.snapshot_events, _EVENTS_GATHERED_MAX // settings.partition_count),
+        min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // settings.partition_count),
     )
     with ExitStack() as files:
-        makers: dict[int, Callable[[], Partition]] = {}
+        factories: dict[int, Callable[[], Partition]] = {}
         for number in numbers:
             high_water_mark = HighWaterMarkFile(
                 high_water_mark_path(settings.data_dir, number, ROLE)
             )
             files.callback(high_water_mark.close)
             folder = history_folder(settings.data_dir, number, ROLE)
-            makers[number] = partial(Partition, number, folder, shared, high_water_mark)
-        await ReaderServer(_process_name(), shared, makers, rejections).run(stop, ready)
+            factories[number] = partial(Partition, number, folder, shared, high_water_mark)
+        await ReaderServer(_process_name(), shared, factories, quarantine).run(stop, ready)
 
 
 def _process_name() -> str:

@@ -1,6 +1,6 @@
-"""Run seeds: `python -m simulation SEEDS SEED_START`, or one seed with its whole story.
+"""Run a range of seeds: `python -m simulation SEEDS SEED_START`. Failed seeds print a trace.
 
-Exit status 0 if every seed is clean and, in a long series, every hard case was reached.
+Exits with 0 if every seed passes and, in a long series, every hard case was reached.
 """
 
 import argparse
@@ -13,14 +13,14 @@ from multiprocessing import get_context
 from simulation.report import never_reached, report
 from simulation.run import Outcome, run_seed
 
-_STORIES_MAX = 3
+_TRACES_MAX = 3
 
 
 def main() -> int:
     """Run the seeds of the command line and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m simulation", description=__doc__)
     parser.add_argument("seeds", type=int, help="how many seeds to run")
-    parser.add_argument("seed_start", type=int, help="the first of them")
+    parser.add_argument("seed_start", type=int, help="the first seed")
     parser.add_argument("--processes", type=int, default=os.cpu_count() or 1)
     arguments = parser.parse_args()
     first, count = arguments.seed_start, arguments.seeds
@@ -28,16 +28,16 @@ def main() -> int:
     outcomes = run_seeds(range(first, first + count), arguments.processes)
     print("\n".join(report(outcomes)))
     failed = [outcome for outcome in outcomes if outcome.failure is not None]
-    for outcome in failed[:_STORIES_MAX]:
-        _tell(outcome)
+    for outcome in failed[:_TRACES_MAX]:
+        _print_failure(outcome)
     return 1 if failed or never_reached(outcomes) else 0
 
 
 def run_seeds(seeds: Sequence[int], processes: int) -> list[Outcome]:
-    """Run seeds in several processes. The order in which they finish doesn't matter."""
+    """Run seeds in a process pool and return their outcomes in seed order."""
     outcomes = []
     context = get_context("spawn")
-    # A low priority, because other programs may depend on the clock. The simulation doesn't.
+    # Low priority: other programs may be sensitive to real time, but the simulation is not.
     with ProcessPoolExecutor(processes, context, os.nice, (10,)) as pool:
         for outcome in pool.map(run_seed, seeds):
             outcomes.append(outcome)
@@ -46,10 +46,10 @@ def run_seeds(seeds: Sequence[int], processes: int) -> list[Outcome]:
     return outcomes
 
 
-def _tell(outcome: Outcome) -> None:
+def _print_failure(outcome: Outcome) -> None:
     print(f"\nseed {outcome.seed}: {outcome.failure}")
-    print("\n".join(outcome.story))
-    print(f"Run it again: make sim SEEDS=1 SEED_START={outcome.seed}")
+    print("\n".join(outcome.trace))
+    print(f"To reproduce: make sim SEEDS=1 SEED_START={outcome.seed}")
 
 
 if __name__ == "__main__":

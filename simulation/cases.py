@@ -1,4 +1,4 @@
-"""The hard cases. Every long series of runs must have reached all of them, and each run some."""
+"""Coverage targets: hard cases that a long series, or even every run, must reach."""
 
 from collections import Counter
 from typing import Final
@@ -14,43 +14,43 @@ SUSPENDED_TRY: Final = "suspended try"
 DUPLICATE_CONFIRM: Final = "duplicate confirm"
 HOLD_EXPIRED: Final = "hold expired"
 STALE_FRAME: Final = "stored frame that does not chain"
-FORBIDDEN: Final = "debit of a stranger rejected"
+FORBIDDEN: Final = "debit by a non-owner rejected"
 FORMER_OWNER: Final = "retry by a former owner"
-SETTINGS_CHANGED: Final = "terms of an account changed"
+SETTINGS_CHANGED: Final = "account settings changed"
 TIMED_OUT: Final = "coordination timed out"
 RECOVERED: Final = "recovered from a snapshot"
 WHOLE_JOURNAL: Final = "recovered from the whole journal"
-SEALED: Final = "history written to files"
-MERGED: Final = "files of a history merged"
+FLUSHED: Final = "memtable flushed"
+COMPACTED: Final = "sorted runs compacted"
 ARCHIVED: Final = "part of a journal archived"
 OLD_ID: Final = "transaction id found in a file"
 ARCHIVE_READ: Final = "journal read from the archive"
 
 
 def death(protocol: Coordination, stage: str) -> str:
-    """Return the name of a case: a coordinator dies while a transfer is in this stage."""
+    """Return the name of the case in which a coordinator dies with a transfer in this stage."""
     return f"coordinator died: {COORDINATION_NAMES[protocol]} {stage}"
 
 
 def killed(case: str) -> str:
-    """Return the name of a case: a process dies in the middle of another case."""
-    return f"killed meanwhile: {case}"
+    """Return the name of the case in which a process dies in the middle of `case`."""
+    return f"killed during: {case}"
 
 
-OF_EACH_RUN: Final = (
-    SEALED,
-    MERGED,
+REQUIRED_PER_RUN: Final = (
+    FLUSHED,
+    COMPACTED,
     ARCHIVED,
-    killed(SEALED),
-    killed(MERGED),
+    killed(FLUSHED),
+    killed(COMPACTED),
     killed(ARCHIVED),
     OLD_ID,
     ARCHIVE_READ,
 )
 """Cases that each run must reach."""
 
-NEEDED: Final = (
-    *OF_EACH_RUN,
+REQUIRED: Final = (
+    *REQUIRED_PER_RUN,
     EMPTY_CANCEL,
     SUSPENDED_TRY,
     DUPLICATE_CONFIRM,
@@ -64,11 +64,11 @@ NEEDED: Final = (
     WHOLE_JOURNAL,
     *(death(protocol, stage) for protocol, table in PROTOCOLS.items() for stage in table.stages),
 )
-"""Cases that a long series of runs must reach, or it has not tested them."""
+"""Cases that a long series of runs must reach."""
 
 
 def note_death(writer: WriterProcess, cases: Counter[str]) -> None:
-    """Count the stages in which a coordinator dies, and how epochs began."""
+    """Count the stages in which a coordinator dies, and how each partition had recovered."""
     for led in writer.led:
         cases[RECOVERED] += led.snapshots.restored_sequence > 0
         cases[WHOLE_JOURNAL] += led.snapshots.restored_sequence == 0 and writer.starts > 1
@@ -79,7 +79,7 @@ def note_death(writer: WriterProcess, cases: Counter[str]) -> None:
 
 
 def note_old_ids(outcomes: IdempotencyStore, cases: Counter[str]) -> None:
-    """Count whether the last look-up found a transaction id that is no longer in memory."""
+    """Count the last lookup if it found an idempotency key that is no longer in a memtable."""
     found = [name for name, record in outcomes.known.items() if record]
-    new = outcomes.memtable.find(found) | outcomes.writing.find(found)
+    new = outcomes.memtable.find(found) | outcomes.flushing.find(found)
     cases[OLD_ID] += len(new) < len(found)

@@ -1,4 +1,4 @@
-"""Clients: each sends one command after the other, and repeats it until it has the outcome."""
+"""Simulated clients. Each sends one command at a time and retries it until it has an outcome."""
 
 import asyncio
 from collections import Counter
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from contracts.messages.commands import ChangeAccount, Command, Transfer
 from contracts.messages.queries import AccountQuery, AccountResponse
 from contracts.messages.results import Result
-from contracts.rejections import NOT_REMEMBERED, PROVISIONAL
+from contracts.rejections import KEY_NOT_CONSUMED, PROVISIONAL
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
@@ -26,8 +26,8 @@ from simulation.world import World
 _WAITS_MS: Final = (1_500, 4_000, 10_000)
 
 
-class Answered:
-    """An answer to one client."""
+class ClientResponse:
+    """A response that a client received."""
 
     __slots__ = ("at_s", "command", "proxy_id", "result")
 
@@ -48,11 +48,11 @@ class Clients:
         self._rng = rng
         self._think_s = rng.choice((0.0, 0.05, 0.5))
         self.response_count = 0
-        self.on_response: Callable[[Answered], None] = lambda _answered: None
+        self.on_response: Callable[[ClientResponse], None] = lambda _response: None
         self.waiting = 0
         """Commands whose clients have no outcome yet."""
         self._not_rejected = Counter[Command]()
-        """For each command, the requests that did not end with a rejection that consumes no id."""
+        """Per command, the number of requests that did not end in a provisional rejection."""
 
     @property
     def only_rejected(self) -> list[Command]:
@@ -69,60 +69,64 @@ class Clients:
                 clients.create_task(self.work())
 
     async def work(self) -> None:
-        """Send commands one after the other while there are any."""
+        """Send commands one at a time until the workload is exhausted."""
         for taken in self._workload.take():
             command = taken
             if isinstance(command, ChangeAccount):
-                command = replace(command, known_sequence=await self._known(command.account_id))
+                command = replace(
+                    command, known_sequence=await self._settings_sequence(command.account_id)
+                )
             await asyncio.gather(self._settle(command), self._hand_over(command))
             if self._rng.random() < 0.1:  # the same command again, from another client
                 await self._settle(command)
-            if self._rng.random() < 0.1:  # looks at the new balance
-                await self._look(command.routing_account_id)
+            if self._rng.random() < 0.1:  # read the new balance
+                await self._read_balance(command.routing_account_id)
             await asyncio.sleep(self._rng.random() * 2 * self._think_s)
 
     async def _hand_over(self, command: Command) -> None:
-        """Sometimes give the payer's account another owner while a transfer is under way."""
+        """Sometimes change the owner of the payer's account while a transfer is in progress."""
         change = self._workload.handover(command)
         if change is not None:
-            await self._settle(replace(change, known_sequence=await self._known(change.account_id)))
+            await self._settle(
+                replace(change, known_sequence=await self._settings_sequence(change.account_id))
+            )
 
-    async def _known(self, account_id: str) -> int:
-        """Return the sequence of an account's newest terms, as a reader tells it; else 0."""
+    async def _settings_sequence(self, account_id: str) -> int:
+        """Query the sequence of an account's latest settings. Return 0 if it is unavailable."""
         gateway = self._rng.choice(self._world.proxies).gateway
         if gateway is None:
             return 0
         try:
-            response = await gateway.ask(AccountQuery(account_id))
+            response = await gateway.query(AccountQuery(account_id))
         except Problem:
             return 0
         return response.settings_sequence if isinstance(response, AccountResponse) else 0
 
-    async def _look(self, account_id: str) -> None:
-        """Ask for a balance once. While processes are gone there may be no answer."""
+    async def _read_balance(self, account_id: str) -> None:
+        """Query a balance once. There may be no response while processes are down."""
         gateway = self._rng.choice(self._world.proxies).gateway
         ago_ms = self._rng.choice((None, 0, 100, 5_000))
         at_ms = None if ago_ms is None else self._world.now_ms() - ago_ms
         if gateway is not None:
             try:
-                await self._queries.look(gateway, AccountQuery(account_id, at_ms))
+                await self._queries.try_account(gateway, AccountQuery(account_id, at_ms))
             except InvariantError as violation:
                 self._world.on_violation(violation)
 
     async def _settle(self, command: Command) -> None:
-        """Send a command until the outcome is known, sometimes to two proxies at once."""
+        """Retry a command until its outcome is known, sometimes with two concurrent requests."""
         self.waiting += 1
         while True:
-            asked = [self._ask(command)]
+            attempts = [self._attempt(command)]
             if self._rng.random() < 0.05:  # an impatient client
-                asked.append(self._ask(command))
-            if any(await asyncio.gather(*asked)):
+                attempts.append(self._attempt(command))
+            if any(await asyncio.gather(*attempts)):
                 self.waiting -= 1
                 return
             await asyncio.sleep(0.2 * self._rng.random())
 
-    async def _ask(self, command: Command) -> bool:
-        """Send a command to one proxy, and return whether it gave the outcome."""
+    async def _attempt(self, command: Command) -> bool:
+        """Send a command to one proxy and return whether it responded with the outcome."""
         proxy = self._rng.choice(self._world.proxies)
         if not proxy.is_alive or proxy.gateway is None:
             return False
@@ -135,13 +139,13 @@ class Clients:
         if result is None:
             return False
         self.response_count += 1
-        self.on_response(Answered(command, proxy_id, result, self._world.now_s()))
+        self.on_response(ClientResponse(command, proxy_id, result, self._world.now_s()))
         return True
 
     async def _submit(self, gateway: Gateway, command: Command, wait_ms: int) -> Result | None:
-        """Send a command. Some transfers are first sent in bulk, in which they stand twice.
+        """Send a command. Some transfers are first sent in a batch that contains them twice.
 
-        Some stand there so often that they become a list.
+        Some of those batches contain enough duplicates to become a columnar batch frame.
         """
         if not isinstance(command, Transfer) or command.amount_minor % 2 == 0:
             return await self._submit_alone(gateway, command, wait_ms)
@@ -152,11 +156,13 @@ class Clients:
         self._not_rejected[command] += 1
         codes = (await gateway.submit_all(same, wait_ms=wait_ms)).codes.tolist()
         self._not_rejected[command] -= PROVISIONAL.issuperset(codes)
-        listed = codes[-1]
-        result = None if listed == PENDING else await self._submit_alone(gateway, command, wait_ms)
-        if result is not None and not NOT_REMEMBERED & {listed, code_of(result)}:
-            told = f"{command} in a list was answered {listed}, and alone {result}"
-            check(listed == code_of(result), told)
+        batch_code = codes[-1]
+        result = (
+            None if batch_code == PENDING else await self._submit_alone(gateway, command, wait_ms)
+        )
+        if result is not None and not KEY_NOT_CONSUMED & {batch_code, code_of(result)}:
+            context = f"{command} returned {batch_code} in a batch, but {result} on its own"
+            check(batch_code == code_of(result), context)
         return result
 
     async def _submit_alone(
@@ -169,7 +175,7 @@ class Clients:
 
 
 async def _unless_gone(waiter: asyncio.Future[Result | None], proxy: ProxyProcess) -> Result | None:
-    """Return the proxy's answer, or None if it dies first."""
+    """Return the proxy's response, or None if the proxy dies first."""
     life = proxy.gone
     gone = asyncio.ensure_future(life.wait())
     awaited: list[asyncio.Future[Any]] = [waiter, gone]

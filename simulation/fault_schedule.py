@@ -1,7 +1,7 @@
-"""The faults of one run, with their times, drawn from its seed.
+"""The fault schedule of one run, drawn from its seed.
 
-Some faults come at a time and some right after a message was stored. So a process can crash
-between any two steps of a transfer.
+Some faults are injected at random times and others right after a message is stored, so a process
+can crash between any two steps of a transfer.
 """
 
 import asyncio
@@ -15,22 +15,22 @@ from simulation.processes import PARTITION_COUNT, Process, WriterProcess
 from simulation.world import Appended, World
 
 _SPLIT_S: Final = (0.05, 0.5, 3.0, 9.0)
-_PAST_ALL_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
+_BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
-_PAST_ALL_HOLDS_S: Final = 1.2 * HOLD_MS / 1_000
+_BEYOND_HOLD_S: Final = 1.2 * HOLD_MS / 1_000
 _JUMP_S: Final = (-3_600.0, -20.0, -0.5, 0.5, 4.0, 40.0)
 
 
 class FaultSchedule:
-    """Causes faults until the run's quiet part begins."""
+    """Injects faults until the run's quiet phase begins."""
 
     def __init__(self, world: World, rng: Random) -> None:
         self._world = world
         self._rng = rng
         self._per_s = rng.choice((0.0, 0.1, 0.4, 1.0))
-        """Faults a second, by kind."""
+        """Mean number of timed faults per second."""
         self._per_message = rng.choice((0.0, 0.005, 0.02, 0.05))
-        """Crashes for each stored message, by kind."""
+        """Probability of a fault after each stored message."""
         self._kinds: list[tuple[int, Callable[[], None]]] = [
             (6, self._crash_writer),
             (2, self._crash_reader),
@@ -39,31 +39,31 @@ class FaultSchedule:
             (2, self._pause),
             (4, self._depose),
             (2, self._crash_server),
-            (2, self._lose_queues_leader),
+            (2, self._lose_queue_leader),
             (2, self._jump_clock),
-            (1, self._repeat_frame),
+            (1, self._duplicate_frame),
             (3, self._damage_file),
         ]
         self._is_over = False
         world.listeners.append(self._after_message)
 
     async def run(self, for_s: float) -> None:
-        """Cause faults for a while. Afterwards all processes come back and stay."""
+        """Inject faults for `for_s`. Afterwards all processes recover and stay up."""
         loop = asyncio.get_running_loop()
         end_s = loop.time() + for_s
-        if not self._per_s:  # a calm run, so the coordinator lives long enough to give up
+        if not self._per_s:  # a calm run, so the coordinator lives long enough to time out
             partition = self._rng.randrange(PARTITION_COUNT)
             await asyncio.sleep(self._rng.random())
-            self._world.lose_queues_leader(partition, _PAST_ALL_TIMEOUT_S)
+            self._world.lose_queue_leader(partition, _BEYOND_TIMEOUT_S)
         while self._per_s and loop.time() < end_s:
             await asyncio.sleep(self._rng.expovariate(self._per_s))
-            self._break_something()
+            self._inject_fault()
         await asyncio.sleep(max(0.0, end_s - loop.time()))
         self._is_over = True
         self._world.network_model.is_over = True
-        self._world.story.tell("the faults are over")
+        self._world.trace.record("the faults are over")
 
-    def _break_something(self) -> None:
+    def _inject_fault(self) -> None:
         weights = [weight for weight, _ in self._kinds]
         _, kind = self._rng.choices(self._kinds, weights)[0]
         kind()
@@ -73,7 +73,7 @@ class FaultSchedule:
             return
         kind = self._rng.random()
         if kind < 0.1:
-            self._world.jump_clock(_PAST_ALL_HOLDS_S)
+            self._world.jump_clock(_BEYOND_HOLD_S)
             return
         if kind < 0.3:  # while it is busy, so that some of its frames are in flight
             self._depose(self._busiest_writer())
@@ -81,14 +81,14 @@ class FaultSchedule:
         process: Process = self._writer()
         if not appended.stream.startswith("EVT_") or self._rng.random() < 0.3:
             process = self._rng.choice(self._world.processes)
-        # The server first ends its own work. Sometimes the process still gets the acknowledgement.
+        # Let the broker finish first. Sometimes the process still receives the acknowledgement.
         later_s = self._rng.choice((0.0, 0.0, 0.001, 0.02))
         asyncio.get_running_loop().call_later(later_s, self._world.crash, process)
 
-    # --- kinds ---
+    # --- fault kinds ---
 
     def _crash_writer(self) -> None:
-        self._world.crash(self._rng.choice(self._world.present_writers))
+        self._world.crash(self._rng.choice(self._world.active_writers))
 
     def _crash_reader(self) -> None:
         self._world.crash(self._rng.choice(self._world.readers))
@@ -99,9 +99,9 @@ class FaultSchedule:
     def _crash_server(self) -> None:
         self._world.crash_server(self._rng.choice((0.1, 1.0, 4.0)))
 
-    def _lose_queues_leader(self) -> None:
+    def _lose_queue_leader(self) -> None:
         partition = self._rng.choice(all_partitions(PARTITION_COUNT))
-        self._world.lose_queues_leader(partition, self._length_s(_SPLIT_S))
+        self._world.lose_queue_leader(partition, self._length_s(_SPLIT_S))
 
     def _split(self) -> None:
         self._world.split(self._rng.choice(self._world.processes), self._length_s(_SPLIT_S))
@@ -110,32 +110,32 @@ class FaultSchedule:
         self._world.pause(self._rng.choice(self._world.processes), self._length_s(_PAUSE_S))
 
     def _depose(self, writer: WriterProcess | None = None) -> None:
-        """Cut a writer off, and start another one meanwhile."""
+        """Pause or isolate a writer, and start a rival in the meantime."""
         writer = writer or self._writer()
-        unheard_s = self._length_s(_PAUSE_S)
+        outage_s = self._length_s(_PAUSE_S)
         if self._rng.random() < 0.8:
-            self._world.pause(writer, unheard_s)
+            self._world.pause(writer, outage_s)
         else:
-            self._world.split(writer, unheard_s)
+            self._world.split(writer, outage_s)
         loop = asyncio.get_running_loop()
-        loop.call_later(self._rng.random() * unheard_s, self._world.start_rival, writer)
+        loop.call_later(self._rng.random() * outage_s, self._world.start_rival, writer)
 
     def _busiest_writer(self) -> WriterProcess:
         """Return the writer with the most frames in flight."""
         return max(
-            self._world.present_writers,
+            self._world.active_writers,
             key=lambda writer: max((leader.in_flight for leader in writer.leaders), default=0),
         )
 
     def _writer(self) -> WriterProcess:
-        return self._rng.choice(self._world.present_writers)
+        return self._rng.choice(self._world.active_writers)
 
     def _jump_clock(self) -> None:
         self._world.jump_clock(self._rng.choice(_JUMP_S))
 
-    def _repeat_frame(self) -> None:
+    def _duplicate_frame(self) -> None:
         partition = self._rng.choice(all_partitions(PARTITION_COUNT))
-        self._world.repeat_frame(partition, self._rng)
+        self._world.duplicate_frame(partition, self._rng)
 
     def _damage_file(self) -> None:
         self._world.damage_file(self._rng)

@@ -1,8 +1,8 @@
-"""An event loop in virtual time: nothing ever waits, and every run of a seed is the same run.
+"""A deterministic event loop in virtual time. It never sleeps.
 
-The clock stands still while callbacks run and jumps to the next timer when none is ready.
-asyncio walks over sets of tasks in an order that depends on memory addresses. Here tasks and
-futures hash by their number, so that order is always the same.
+The clock stands still while callbacks run, and jumps to the next timer when none is ready. asyncio
+iterates over sets of tasks in an order that depends on memory addresses, so tasks and futures here
+hash by creation number to make that order reproducible.
 """
 
 import asyncio
@@ -15,23 +15,23 @@ _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
 
 _RESOLUTION_S: Final = 1e-6
-"""Timers this close to each other fire in one turn. It must exceed a float's rounding error."""
+"""Timers this close together fire in one iteration. Must exceed floating-point rounding error."""
 
 
-class Deadlock(Exception):
-    """A task still waits, and no event can ever wake it."""
+class DeadlockError(Exception):
+    """A task is waiting, and nothing can ever wake it."""
 
 
 class Killed(BaseException):
-    """The process of a thread died in the middle of the thread's work."""
+    """A process crashed in the middle of a background job."""
 
 
-class Overtime(Exception):
-    """Virtual time passed its limit, so a task never ends."""
+class TimeLimitError(Exception):
+    """Virtual time exceeded its limit, which suggests a livelock."""
 
 
 class _NumberedFuture(asyncio.Future[_T]):
-    """A future whose place in a set does not depend on its address."""
+    """A future whose hash does not depend on its address."""
 
     def __init__(self, number: int, loop: "VirtualLoop") -> None:
         super().__init__(loop=loop)
@@ -45,7 +45,7 @@ class _NumberedFuture(asyncio.Future[_T]):
 
 
 class _NumberedTask(asyncio.Task[_T]):
-    """A task whose place in a set does not depend on its address."""
+    """A task whose hash does not depend on its address."""
 
     def __init__(
         self,
@@ -65,20 +65,20 @@ class _NumberedTask(asyncio.Task[_T]):
 
 
 class _Clock:
-    """Replaces the selector: waiting moves the clock."""
+    """Stands in for the selector: waiting advances the clock."""
 
     def __init__(self, time_max_s: float) -> None:
         self.now_s = 0.0
         self.time_max_s = time_max_s
 
     def select(self, timeout_s: float | None) -> list[Any]:
-        """Pass the time until the next timer."""
+        """Advance the clock to the next timer."""
         if timeout_s is None:
-            raise Deadlock("nothing is ready and no timer is set")
+            raise DeadlockError("nothing is ready and no timer is set")
         if timeout_s > 0:
             self.now_s += timeout_s
             if self.now_s > self.time_max_s:
-                raise Overtime(f"not finished after {self.time_max_s} s")
+                raise TimeLimitError(f"not finished after {self.time_max_s} s")
         return []
 
     def close(self) -> None:
@@ -89,14 +89,14 @@ class VirtualLoop(asyncio.BaseEventLoop):
     """An event loop that runs callbacks at once and timers at their virtual time."""
 
     def __init__(self, time_max_s: float, pause_s: Callable[[], float] | None = None) -> None:
-        """Take a function that returns how long an executor needs for its next piece of work."""
+        """Create the loop. `pause_s` returns the simulated duration of the next executor job."""
         super().__init__()
         self._selector = _Clock(time_max_s)
         self._clock_resolution = _RESOLUTION_S
         self._count = 0
         self._pause_s = pause_s
         self.do: Callable[..., Any] = _do
-        """Does the work of a thread, given a function and its arguments."""
+        """Runs an executor job, given its function and arguments."""
         self.set_task_factory(_make_task)
 
     def time(self) -> float:
@@ -118,7 +118,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         func: Callable[[Unpack[_Ts]], _T],
         *args: *_Ts,
     ) -> asyncio.Future[_T]:
-        """Do the work in this thread, at once or after a pause."""
+        """Run the job in this thread, immediately or after a simulated delay."""
         future: asyncio.Future[_T] = self.create_future()
         pause_s = self._pause_s() if self._pause_s is not None else 0.0
         if pause_s > 0:
@@ -130,7 +130,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def _work(
         self, future: asyncio.Future[_T], func: Callable[[Unpack[_Ts]], _T], *args: *_Ts
     ) -> None:
-        """Run the work unless it was cancelled: then its process died first."""
+        """Run the job, unless it was cancelled because its process died."""
         if future.done():
             return
         try:

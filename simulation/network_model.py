@@ -1,7 +1,7 @@
-"""The weather of one run: delays and losses, drawn from its seed.
+"""The network model of one run: message delay, loss and duplication, drawn from its seed.
 
-Every run has its own climate: from nearly calm to one in which a tenth of all pushes is lost.
-When the faults are over only short delays are left.
+Each run draws its own rates, from a nearly perfect network to one that drops 12% of published
+messages. Once fault injection ends, only short delays remain.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ _CALM_COPY: Final = (0.0,)
 
 
 class SeededNetworkModel:
-    """Port `NetworkModel` of the broker in memory."""
+    """A seeded, random implementation of the in-memory broker's `NetworkModel` port."""
 
     def __init__(self, rng: Random, faults: Counter[str]) -> None:
         self._rng = rng
@@ -22,15 +22,15 @@ class SeededNetworkModel:
         self._disk_s = rng.choice((0.0002, 0.002, 0.01))
         self._slow_hops = rng.choice((0.0, 0.005, 0.03))
         self._lost = rng.choice((0.0, 0.01, 0.05, 0.12))
-        self._doubled = rng.choice((0.0, 0.02, 0.10))
+        self._duplicated = rng.choice((0.0, 0.02, 0.10))
         self._late = rng.choice((0.0, 0.03, 0.15))
         self._late_s_max = rng.choice((0.05, 1.0, 8.0))
         self._unacknowledged = rng.choice((0.0, 0.0, 0.01))
         self.is_over = False
-        """Whether messages are no longer lost, late or doubled."""
+        """Whether fault injection has ended: no more lost, late or duplicated messages."""
 
     def hop_s(self) -> float:
-        """See the port: between half and twice the climate's, now and then a hundred times."""
+        """Return 0.5 to 2 times the run's base latency, occasionally up to 100 times more."""
         rng = self._rng
         seconds = self._hop_s * (0.5 + 1.5 * rng.random())
         if not self.is_over and rng.random() < self._slow_hops:
@@ -51,8 +51,8 @@ class SeededNetworkModel:
             self._faults["push lost"] += 1
             return ()
         copies = [self._lateness_s()]
-        if rng.random() < self._doubled:
-            self._faults["push doubled"] += 1
+        if rng.random() < self._duplicated:
+            self._faults["push duplicated"] += 1
             copies.append(rng.random() * self._late_s_max)
         return copies
 

@@ -1,8 +1,8 @@
-"""The processes of a simulated wallet: real writers, readers and proxies, and how they die.
+"""The simulated processes: real writers, readers and proxies that can be crashed.
 
-A process is built as its bootstrap does it, on a connection to the server in memory. When it
-crashes, its connection dies first. So nothing that its tasks do while they unwind gets out, and
-only a part of the messages that it sent before arrives.
+Each process is assembled as in its bootstrap module, on a connection to the in-memory broker. A
+crash closes the connection first, so nothing that its tasks do while unwinding is visible, and only
+a prefix of the messages it had already sent is delivered.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from typing import Final
 from contracts.slot_map import SlotMap
 from infra.broker.archive import Archive
 from infra.broker.memory.broker import MemoryBroker, MemoryServer
-from infra.broker.slot_map import provide_slot_map, read_slot_map
+from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
@@ -53,7 +53,7 @@ class Process(ABC):
         self.name = name
         self.starts = 0
         self.gone = asyncio.Event()
-        """Set while the process doesn't run. Each start makes a new event."""
+        """Set while the process is down. Each start creates a new event."""
         self.gone.set()
         self.connection: MemoryBroker | None = None
         self.on_end: Callable[[Process, Exception | None], None] = lambda _process, _error: None
@@ -70,7 +70,7 @@ class Process(ABC):
 
     @property
     def is_alive(self) -> bool:
-        """Return whether the process runs."""
+        """Return whether the process is running."""
         return not self.gone.is_set()
 
     @property
@@ -79,7 +79,7 @@ class Process(ABC):
         return self.connection is not None and self.connection.is_connected
 
     def start(self) -> None:
-        """Start the process. Raise Violated if code of its last run still works."""
+        """Start the process. Raise InvariantError if its previous incarnation is still running."""
         assert not self.is_alive
         is_over = self._life is None or self._life.done()
         check(is_over, f"{self.name} did not end when it was cancelled")
@@ -91,7 +91,7 @@ class Process(ABC):
         self._life = asyncio.get_running_loop().create_task(self._live(self.connection))
 
     def crash(self) -> None:
-        """Kill the process. Its last messages arrive up to a random one."""
+        """Kill the process. A random prefix of its in-flight messages is still delivered."""
         assert self.connection is not None
         assert self._life is not None
         waiting = len(self.connection.session.up)
@@ -100,7 +100,7 @@ class Process(ABC):
         self.gone.set()
 
     def split(self, arriving: int | None = None) -> None:
-        """Cut the connection to the server until `heal`. None: a random part still arrives."""
+        """Disconnect until `heal`. `arriving` messages are still delivered; None means random."""
         assert self.connection is not None
         self._split_count += 1
         if self._split_count == 1:
@@ -112,10 +112,10 @@ class Process(ABC):
         if connection is self.connection and self.is_alive:
             self._split_count -= 1
             if self._split_count == 0:
-                connection.mend()
+                connection.reconnect()
 
     async def _live(self, connection: MemoryBroker) -> None:
-        PRESENT.set(self)
+        CURRENT_PROCESS.set(self)
         error: Exception | None = None
         try:
             await self.serve(connection)
@@ -127,7 +127,7 @@ class Process(ABC):
             self.on_end(self, error)
 
     def forget(self) -> None:
-        """Drop the state of the last run at once, because others look at it."""
+        """Drop the previous incarnation's state immediately, because the checks inspect it."""
         self._split_count = 0
 
     @abstractmethod
@@ -135,21 +135,21 @@ class Process(ABC):
         """Run the process until it ends."""
 
 
-PRESENT: Final = ContextVar[Process]("PRESENT")
-"""The process whose code runs."""
+CURRENT_PROCESS: Final = ContextVar[Process]("PRESENT")
+"""The process whose code is currently running."""
 
 
 class WriterProcess(Process):
-    """A writer process that leads some partitions of the wallet, or all of them.
+    """A writer process that leads some or all partitions.
 
-    No step gets lost between partitions of one process, so most runs use several processes.
+    Steps between partitions in one process are never lost, so most runs use several processes.
     """
 
     role = "writer"
     all_partitions: frozenset[int] = frozenset()
     """Partitions that this process may lead."""
     wall_ns: Callable[[], int]
-    """The clock of the process's machine, which may jump."""
+    """The machine's wall clock, which may jump."""
     led: Sequence[PartitionWriter] = ()
     """The writers of the partitions; empty while the process starts."""
 
@@ -167,8 +167,8 @@ class WriterProcess(Process):
         """Run as writer/bootstrap.py does."""
         writer_id = f"writer-{self.name}-{self.starts}"
         with ExitStack() as stack:
-            await connection.provide_streams(PARTITION_COUNT)
-            await provide_slot_map(connection, SLOTS)
+            await connection.ensure_streams(PARTITION_COUNT)
+            await ensure_slot_map(connection, SLOTS)
             writers = make_writers(
                 connection,
                 self.settings,
@@ -180,9 +180,7 @@ class WriterProcess(Process):
                 clock=Clock(_steady_ns, self.wall_ns),
             )
             self.led = writers.all_partitions
-            writers.rejections.needed = (
-                frozenset()
-            )  # a rejection of any partition is for the auditor
+            writers.quarantine.needed = frozenset()  # report any quarantine to the auditor
             await run_until(asyncio.Event(), until_closed(connection), *writers.works())
 
     def _fresh_key(self) -> bytes:

@@ -1,45 +1,44 @@
-"""The report about a series of runs."""
+"""The summary report for a series of runs."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
-from simulation.cases import NEEDED
+from simulation.cases import REQUIRED
 from simulation.run import Outcome
 
 SEEDS_THAT_MUST_REACH_ALL: int = 200
-"""A shorter series need not have reached every hard case."""
+"""A shorter series is not required to reach every hard case."""
 
 
 def never_reached(outcomes: Sequence[Outcome]) -> list[str]:
     """Return the hard cases that this series should have reached and didn't."""
     if len(outcomes) < SEEDS_THAT_MUST_REACH_ALL:
         return []
-    cases = _total(each.cases for each in outcomes)
-    return [case for case in NEEDED if not cases[case]]
+    cases = _total(outcome.cases for outcome in outcomes)
+    return [case for case in REQUIRED if not cases[case]]
 
 
 def report(outcomes: Sequence[Outcome]) -> Iterator[str]:
     """Yield the lines of the report."""
-    hours = sum(each.virtual_s for each in outcomes) / 3_600
-    responses, queries = (
-        sum(getattr(each, name) for each in outcomes) for name in ("answers", "questions")
-    )
+    hours = sum(outcome.virtual_s for outcome in outcomes) / 3_600
+    responses = sum(outcome.responses for outcome in outcomes)
+    queries = sum(outcome.queries for outcome in outcomes)
     yield f"{len(outcomes)} seeds, {hours:.1f} simulated hours"
-    yield f"{responses} answers to clients and {queries} of readers, all as predicted"
-    yield from _table("outcomes of transfers", _total(each.outcomes for each in outcomes))
-    yield from _table("faults", _total(each.faults for each in outcomes))
-    yield from _table("hard cases", _total(each.cases for each in outcomes), NEEDED)
+    yield f"{responses} command responses and {queries} query responses, all as predicted"
+    yield from _table("outcomes of transfers", _total(outcome.outcomes for outcome in outcomes))
+    yield from _table("faults", _total(outcome.faults for outcome in outcomes))
+    yield from _table("hard cases", _total(outcome.cases for outcome in outcomes), REQUIRED)
     for case in never_reached(outcomes):
         yield f"NEVER REACHED: {case}"
-    for each in outcomes:
-        if each.failure is not None:
-            yield f"FAILED: seed {each.seed}: {each.failure.splitlines()[-1]}"
+    for outcome in outcomes:
+        if outcome.failure is not None:
+            yield f"FAILED: seed {outcome.seed}: {outcome.failure.splitlines()[-1]}"
 
 
 def _total(counts: Iterable[dict[str, int]]) -> Counter[str]:
     total = Counter[str]()
-    for each in counts:
-        total.update(each)
+    for count in counts:
+        total.update(count)
     return total
 
 

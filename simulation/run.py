@@ -1,4 +1,4 @@
-"""One run: a seed, a world, trouble, and the checks."""
+"""One simulation run: builds the world for a seed, injects faults and runs the checks."""
 
 import asyncio
 import gc
@@ -18,12 +18,12 @@ from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
-from simulation.audit.finish import Finish
+from simulation.audit.finish import FinalChecks
 from simulation.audit.queries import Queries
 from simulation.audit.responses import Responses
 from simulation.clients import Clients
 from simulation.fault_schedule import FaultSchedule
-from simulation.loop import Deadlock, Overtime, VirtualLoop
+from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
 from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.trace import TraceHandler
 from simulation.workload import Workload
@@ -40,7 +40,7 @@ class Outcome(Struct):
 
     seed: int
     failure: str | None
-    story: list[str]
+    trace: list[str]
     virtual_s: float
     faults: dict[str, int]
     cases: dict[str, int]
@@ -52,11 +52,8 @@ class Outcome(Struct):
 
 
 def run_seed(seed: int, listener: Callable[[Appended], None] | None = None) -> Outcome:
-    """Run one seed from the beginning to its last check.
-
-    `listener` gets every stored message, in order.
-    """
-    gc.disable()  # collections would come at different times in each run
+    """Run one seed through its final checks. `listener` receives every stored message in order."""
+    gc.disable()  # the timing of collections is not deterministic
     try:
         with tempfile.TemporaryDirectory(prefix="ewallet-sim-", dir=_memory_folder()) as folder:
             return _run(seed, Path(folder), listener)
@@ -66,7 +63,7 @@ def run_seed(seed: int, listener: Callable[[Appended], None] | None = None) -> O
 
 
 def _memory_folder() -> str | None:
-    """Return a folder in memory: the files of a run need no disk."""
+    """Return a tmpfs directory if there is one, because a run's files need not be durable."""
     shm = Path("/dev/shm")  # noqa: S108  # the run's own folder is made in it
     return str(shm) if shm.is_dir() else None
 
@@ -81,9 +78,9 @@ def _run(seed: int, folder: Path, listener: Callable[[Appended], None] | None) -
     failure = None
     try:
         loop.run_until_complete(run.play())
-    except (InvariantError, Deadlock, Overtime) as violation:
+    except (InvariantError, DeadlockError, TimeLimitError) as violation:
         failure = f"{type(violation).__name__}: {violation}"
-    except Exception as bug:  # noqa: BLE001  # of the simulation itself, or an assert
+    except Exception as bug:  # noqa: BLE001  # a bug in the simulation, or a failed assert
         failure = "".join(traceback.format_exception(bug))
     finally:
         run.end()
@@ -109,7 +106,7 @@ class _Run:
         self._queries = Queries(self._auditor)
         self._clients = Clients(world, workload, self._queries, Random(f"{seed} clients"))
         self._violated: asyncio.Future[None] = loop.create_future()
-        self._handler = TraceHandler(world.story)
+        self._handler = TraceHandler(world.trace)
         logging.getLogger().addHandler(self._handler)
         world.listeners.insert(0, self._guarded(self._auditor.take))
         world.on_violation = self._violate
@@ -121,7 +118,7 @@ class _Run:
         self._world.listeners.append(listener)
 
     async def play(self) -> None:
-        """Let clients work under faults, wait until all is settled, and check."""
+        """Run the workload under faults, wait for quiescence, and run the final checks."""
         playing = asyncio.create_task(self._play())
         await asyncio.wait({playing, self._violated}, return_when=asyncio.FIRST_COMPLETED)
         if self._violated.done():
@@ -142,12 +139,14 @@ class _Run:
                 "faults"
             ) from None
         await self._reach_cases()
-        finish = Finish(self._world, self._auditor, self._queries, Random(f"{self._seed} finish"))
+        finish = FinalChecks(
+            self._world, self._auditor, self._queries, Random(f"{self._seed} finish")
+        )
         await finish.check()
         self._responses.check_rejected(self._clients.only_rejected)
 
     async def _reach_cases(self) -> None:
-        """Let a client work until everything has happened that each run must test."""
+        """Extend the workload until the run has reached every mandatory case."""
         deadline_s = self._loop.time() + _SETTLING_S_MAX
         while missing := self._world.missing_cases:
             check(self._loop.time() < deadline_s, f"this run never reached: {missing}")
@@ -156,7 +155,7 @@ class _Run:
             await asyncio.sleep(0.2)
 
     def _guarded(self, take: Callable[[_T], None]) -> Callable[[_T], None]:
-        """Let a failed check end the run, not the caller."""
+        """Wrap a callback so that a failed check ends the run instead of raising in the caller."""
 
         def guarded(what: _T) -> None:
             try:
@@ -167,7 +166,7 @@ class _Run:
         return guarded
 
     def _violate(self, violation: InvariantError) -> None:
-        self._world.story.tell(f"VIOLATED: {violation}")
+        self._world.trace.record(f"VIOLATED: {violation}")
         if not self._violated.done():
             self._violated.set_exception(violation)
 
@@ -181,13 +180,13 @@ class _Run:
         for task in asyncio.all_tasks(self._loop):
             task.cancel()
         for _ in range(20):
-            self._loop.run_until_complete(_turn())
+            self._loop.run_until_complete(_noop())
 
     def outcome(self, failure: str | None) -> Outcome:
         return Outcome(
             seed=self._seed,
             failure=failure,
-            story=[] if failure is None else list(self._world.story.lines),
+            trace=[] if failure is None else list(self._world.trace.lines),
             virtual_s=self._loop.time(),
             faults=dict(self._world.faults),
             cases=dict(self._world.cases),
@@ -207,14 +206,14 @@ class _Run:
         return digest.digest()
 
     def _note_unhandled(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Note a failed callback, or an error of a task that was never awaited.
+        """Report a failed callback, or the exception of a task that was never awaited.
 
-        Faults of the broker don't count: they come when the waiting process has already died.
+        Broker errors are ignored: they occur when the waiting process has already died.
         """
         if isinstance(context.get("exception"), BrokerError):
             return
         self._violate(InvariantError(f"{context.get('message')}: {context.get('exception')!r}"))
 
 
-async def _turn() -> None:
-    """Run everything that is ready."""
+async def _noop() -> None:
+    """Do nothing. Awaiting this lets the loop run its ready callbacks."""

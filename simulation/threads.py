@@ -1,7 +1,7 @@
-"""The threads of a run. Processes die in the middle of their work.
+"""Simulated background threads, with crash points between file operations.
 
-Python tells of each file that is made, renamed or deleted, right before that happens. So a process
-can die between any two changes of files, and changes nothing more.
+Python raises an audit event (PEP 578) just before a file is created, renamed or deleted. The hook
+here can therefore kill a process between any two such operations and block all later ones.
 """
 
 import os
@@ -14,37 +14,37 @@ from typing import Any, Final, TypeVar
 
 from infra.broker.archive import Archive
 from infra.storage.partition_store import PartitionStore
-from simulation.cases import ARCHIVED, MERGED, SEALED, killed
+from simulation.cases import ARCHIVED, COMPACTED, FLUSHED, killed
 from simulation.loop import Killed
-from simulation.processes import PRESENT, Process
+from simulation.processes import CURRENT_PROCESS, Process
 
 _CASES: Final[dict[Any, str]] = {
-    PartitionStore.store: SEALED,
-    PartitionStore.merge: MERGED,
+    PartitionStore.store: FLUSHED,
+    PartitionStore.merge: COMPACTED,
     Archive.store: ARCHIVED,
 }
 _CHANGES_MAX: Final = 6
-"""Changes of files until a process dies. One piece of work makes two to six."""
+"""Maximum number of file operations before the crash. One job performs two to six."""
 
 _T = TypeVar("_T")
 
 
 class Threads:
-    """The threads of all processes. For each kind of work, a process dies once in its middle."""
+    """Runs the background jobs of all processes, and crashes one process during each job kind."""
 
     working: "Threads | None" = None
-    """The threads of the run that works now. Python keeps an audit hook for ever."""
+    """The instance that is running a job. Global, because an audit hook cannot be removed."""
 
     def __init__(self, kill: Callable[[Process], None], cases: Counter[str], rng: Random) -> None:
         self._kill = kill
         self._cases = cases
         self._left = {case: rng.randint(1, _CHANGES_MAX) for case in _CASES.values()}
-        """Changes of files until a process dies in this kind of work. Negative after that."""
+        """File operations left until the crash, per job kind. Negative after the crash."""
         self._case = ""
         self._has_changed = self._is_dead = False
 
     def do(self, work: Callable[..., _T], *arguments: Any) -> _T:
-        """Do some work. Raise Killed if its process dies meanwhile."""
+        """Run a job. Raise Killed if its process crashes partway through."""
         method = work.args[0] if isinstance(work, partial) else work  # to_thread has wrapped it
         method = method.func if isinstance(method, partial) else method
         self._case = _CASES.get(getattr(method, "__func__", None), "")
@@ -56,7 +56,7 @@ class Threads:
             result = work(*arguments)
         except Killed:
             self._cases[killed(self._case)] += 1
-            self._kill(PRESENT.get())
+            self._kill(CURRENT_PROCESS.get())
             raise
         finally:
             Threads.working = None
@@ -64,7 +64,7 @@ class Threads:
         return result
 
     def before_change(self) -> None:
-        """Count a change of a file. Raise Killed if the process is dead."""
+        """Count a file operation. Raise Killed if the process has crashed."""
         self._has_changed = True
         self._left[self._case] -= 1
         self._is_dead |= self._left[self._case] == 0

@@ -1,4 +1,4 @@
-"""The log of a run in virtual time, which is printed only when a check fails."""
+"""The trace of a run, in virtual time. It is printed only when a check fails."""
 
 import logging
 from collections import deque
@@ -6,25 +6,25 @@ from collections.abc import Callable
 
 
 class Trace:
-    """Collects the last lines."""
+    """A ring buffer of the most recent trace lines."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self.lines = deque[str](maxlen=200)
 
-    def tell(self, line: str) -> None:
-        """Add a line with the present time."""
+    def record(self, line: str) -> None:
+        """Append a line, stamped with the current virtual time."""
         self.lines.append(f"{self._now_s():10.4f} {line}")
 
 
 class TraceHandler(logging.Handler):
-    """Puts the services' own log into the story."""
+    """Copies the services' log records into the trace."""
 
-    def __init__(self, story: Trace) -> None:
+    def __init__(self, trace: Trace) -> None:
         super().__init__(logging.WARNING)
-        self._story = story
+        self._trace = trace
 
     def emit(self, record: logging.LogRecord) -> None:
         """See logging.Handler."""
-        trace = f" {record.exc_info[1]!r}" if record.exc_info else ""
-        self._story.tell(f"log: {record.getMessage()}{trace}")
+        error = f" {record.exc_info[1]!r}" if record.exc_info else ""
+        self._trace.record(f"log: {record.getMessage()}{error}")

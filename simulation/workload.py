@@ -1,11 +1,11 @@
-"""Commands of simulated clients: transfers that meet each other as often as possible.
+"""The simulated workload: transfers designed to contend as much as possible.
 
-There are few accounts in every partition, so that money goes in circles and accounts run dry. Ids
-are used again with the same and with other content. Some accounts don't exist or hold another
-currency, and some amounts are at the limits. All four ways are used.
+Each partition has only a few accounts, so money circulates and accounts run out of funds.
+Transaction ids are reused with the same and with different content. Some accounts don't exist or
+hold another currency, some amounts are at the limits, and all four commit protocols are used.
 
-In most runs the clients have names. Some accounts have an owner, and strangers try to debit them.
-Now and then an account gets another owner, limit or status.
+In most runs clients are authenticated: some accounts have an owner, and other callers try to debit
+them. Occasionally an account's owner, limit or status changes.
 """
 
 from collections.abc import Iterator
@@ -70,11 +70,11 @@ class Workload:
         return opened
 
     def add(self, transfers: int) -> None:
-        """Let clients take some more commands."""
+        """Extend the workload by `transfers` commands."""
         self._left += transfers
 
     def take(self) -> Iterator[ClientCommand]:
-        """Yield the commands of one more client. All clients share one list."""
+        """Yield commands for one client. All clients draw from the same budget."""
         while self._left > 0:
             self._left -= 1
             command = self._next()
@@ -83,7 +83,7 @@ class Workload:
             yield command
 
     def handover(self, command: Command) -> ChangeAccount | None:
-        """Return a change of owner that races with a transfer: to its caller, or away from it."""
+        """Return an ownership change, to or from the caller, that races with a transfer."""
         if not isinstance(command, Transfer) or not command.caller or command.caller.may_debit_any:
             return None
         owner = self._rng.choice((None, *_OWNERS.values()))
@@ -106,7 +106,7 @@ class Workload:
         return transfer
 
     def _change(self) -> ChangeAccount:
-        """Return new terms for an account. The client has to add the sequence that it knows."""
+        """Return a change of account settings. The client fills in `known_sequence`."""
         rng = self._rng
         kind = rng.choice(("issuer", "a", "b", "c"))
         return ChangeAccount(
@@ -118,7 +118,7 @@ class Workload:
         )
 
     def _conflicting(self, first: Transfer) -> Transfer:
-        """Return a transfer with the same id and other content, or only another way."""
+        """Return a transfer with the same id but different content, or just another protocol."""
         rng, protocol = self._rng, self._rng.choice(_PROTOCOLS)
         kind = rng.random()
         if kind < 0.5:

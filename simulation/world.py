@@ -1,7 +1,7 @@
-"""One simulated wallet: its server, its processes, and their supervision.
+"""One simulated deployment: the broker, the processes and their supervisor.
 
-The world decides which processes there should be, and starts them again when they end, as a
-supervisor does. The writers agree among themselves which of them leads.
+The world decides which processes should be running and restarts them when they exit. The writers
+elect their leaders themselves.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from infra.broker.port import BrokerError, StoredMessage
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
 from simulation.audit.history import damage
-from simulation.cases import ARCHIVE_READ, OF_EACH_RUN, note_death, note_old_ids
+from simulation.cases import ARCHIVE_READ, REQUIRED_PER_RUN, note_death, note_old_ids
 from simulation.loop import VirtualLoop
 from simulation.network_model import SeededNetworkModel
 from simulation.processes import (
@@ -51,7 +51,7 @@ _IN_MEMORY: Final = [
 
 
 class _WatchedArchive(Archive, frozen=True, kw_only=True):
-    """An archive that counts how often it was needed."""
+    """An archive that counts its reads."""
 
     cases: Counter[str]
 
@@ -73,22 +73,23 @@ class Appended:
 
 
 class World:
-    """Server and processes of one run."""
+    """The broker and the processes of one run, with methods to inject faults."""
 
     def __init__(self, seed: int, folder: Path, loop: VirtualLoop) -> None:
         self.now_s: Callable[[], float] = loop.time
         self.faults = Counter[str]()
         self.cases = Counter[str]()
         """Hard cases that were reached."""
-        self.story = Trace(loop.time)
+        self.trace = Trace(loop.time)
         loop.do = Threads(self.crash, self.cases, Random(f"{seed} deaths")).do
         self.clock_skew_s = 0.0
+        # Each label seeds a random stream, so changing one changes what every seed does.
         self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults)
         self.server = MemoryServer(self._now_ns, self.network_model)
         self.server.on_stored = self._note_stored
         self.is_server_down = False
         self.listeners: list[Callable[[Appended], None]] = []
-        """Functions that get every stored message."""
+        """Callbacks that receive every stored message."""
         self._rng = Random(f"{seed} world")
         sizes = Random(f"{seed} snapshots")
         self._snapshot_events = sizes.choice(_WRITERS_EVENTS)
@@ -129,33 +130,33 @@ class World:
 
     @property
     def processes(self) -> list[Process]:
-        """Return all processes that may run."""
+        """Return all processes, running or not."""
         return [*self.writers, *self.readers, *self.proxies]
 
     @property
     def alive(self) -> list[Process]:
-        """Return all processes that run now."""
+        """Return the running processes."""
         return [process for process in self.processes if process.is_alive]
 
     @property
-    def present_writers(self) -> list[WriterProcess]:
+    def active_writers(self) -> list[WriterProcess]:
         """Return the writers that should run; together they can lead all partitions."""
         return [writer for writer in self.writers if writer in self._wanted]
 
     @property
     def missing_cases(self) -> list[str]:
         """Return the hard cases that this run has yet to reach."""
-        return [case for case in OF_EACH_RUN if not self.cases[case]]
+        return [case for case in REQUIRED_PER_RUN if not self.cases[case]]
 
-    # --- life ---
+    # --- lifecycle and faults ---
 
     def start(self) -> None:
-        """Start all processes that there should be."""
+        """Start every process that should be running."""
         for process in self._wanted:
             self._start(process)
 
     def start_rival(self, old: WriterProcess) -> None:
-        """Start the second writer of a pair, while the first one may still run."""
+        """Start the other writer of a pair, while `old` may still be running."""
         rival = self._other(old)
         if not rival.is_alive:
             if rival not in self._wanted:
@@ -163,68 +164,68 @@ class World:
             self._start(rival)
 
     def crash(self, process: Process) -> None:
-        """Kill a process, and start it again after a while if it is wanted."""
+        """Kill a process, and restart it after a delay if it should be running."""
         if process.is_alive:
             self.faults[f"{process.role} crashed"] += 1
-            self.story.tell(f"crash of {process.name}")
+            self.trace.record(f"crash of {process.name}")
             if isinstance(process, WriterProcess):
                 note_death(process, self.cases)
             process.crash()
             self._start_later(process)
 
     def crash_server(self, down_s: float) -> None:
-        """Kill the broker with all that it has in memory. It comes back after a while."""
+        """Kill the broker, losing its in-memory state, and restart it after `down_s`."""
         if self.is_server_down:
             return
         self.faults["server crashed"] += 1
-        self.story.tell(f"crash of the server, for {down_s:.3f} s")
+        self.trace.record(f"crash of the server, for {down_s:.3f} s")
         self.is_server_down = True
         for process in self.alive:
             process.split(arriving=0)
         self.server.crash(_IN_MEMORY, self.network_model)
         asyncio.get_running_loop().call_later(down_s, self._start_server)
 
-    def lose_queues_leader(self, partition: int, for_s: float) -> None:
-        """Let a queue reject messages for a while."""
+    def lose_queue_leader(self, partition: int, for_s: float) -> None:
+        """Leave a queue without a leader for `for_s`, so that it rejects messages."""
         stream, leaderless = queue_stream(partition), self.server.leaderless
         if stream not in leaderless:
             self.faults["queue without a leader"] += 1
-            self.story.tell(f"{stream} without a leader, for {for_s:.3f} s")
+            self.trace.record(f"{stream} without a leader, for {for_s:.3f} s")
             leaderless.add(stream)
             asyncio.get_running_loop().call_later(for_s, leaderless.discard, stream)
 
     def split(self, process: Process, for_s: float) -> None:
-        """Cut a process off from the server for a while."""
+        """Isolate a process from the broker for `for_s`."""
         connection = process.connection
         if process.is_alive and connection is not None:
-            self.faults[f"{process.role} split off"] += 1
-            self.story.tell(f"split of {process.name}, for {for_s:.3f} s")
+            self.faults[f"{process.role} isolated"] += 1
+            self.trace.record(f"isolation of {process.name}, for {for_s:.3f} s")
             process.split()
             asyncio.get_running_loop().call_later(for_s, process.heal, connection)
 
     def pause(self, process: Process, for_s: float) -> None:
-        """Hold back all messages of a process for a while. No side notices a broken connection."""
+        """Delay all messages of a process for `for_s`, without breaking its connection."""
         if process.is_alive and process.connection is not None:
             self.faults[f"{process.role} paused"] += 1
-            self.story.tell(f"pause of {process.name}, for {for_s:.3f} s")
+            self.trace.record(f"pause of {process.name}, for {for_s:.3f} s")
             process.connection.session.delay(self.now_s() + for_s)
 
     def jump_clock(self, by_s: float) -> None:
-        """Change the clock of the machines."""
+        """Step the wall clock of all machines."""
         self.faults["clock forward" if by_s > 0 else "clock back"] += 1
-        self.story.tell(f"the clock jumps by {by_s:.3f} s")
+        self.trace.record(f"the clock jumps by {by_s:.3f} s")
         self.clock_skew_s += by_s
 
-    def repeat_frame(self, partition: int, rng: Random) -> None:
-        """Append a frame again that the journal holds already, as a lost writer might."""
+    def duplicate_frame(self, partition: int, rng: Random) -> None:
+        """Append a duplicate of a frame in the journal, as a stale leader might."""
         stream = self.server.streams.get(journal_stream(partition))
         if stream is not None and stream.messages:
-            self.faults["journal frame repeated"] += 1
-            self.story.tell(f"an old frame of {stream.name} comes again")
+            self.faults["journal frame duplicated"] += 1
+            self.trace.record(f"duplicate of an old frame in {stream.name}")
             self.server.publish(journal_subject(partition), rng.choice(stream.messages).data)
 
     def damage_file(self, rng: Random) -> None:
-        """Damage a file of a writer's or reader's history, and mostly kill that process."""
+        """Corrupt an archive file and a writer's or reader's file; usually crash that process."""
         self._damage_archive(self._archive.folders[0], rng)
         process = rng.choice((*self.writers, *self.readers))
         damaged = damage(process.settings.data_dir / "history", rng)
@@ -232,17 +233,17 @@ class World:
             return
         how, file = damaged
         self.faults[f"file {how}"] += 1
-        self.story.tell(f"{process.name}: {file.parent.name}/{file.name} is {how}")
+        self.trace.record(f"{process.name}: {file.parent.name}/{file.name} is {how}")
         if rng.random() < 0.7:
             self.crash(process)
 
-    # --- inside ---
+    # --- internals ---
 
     def _make_archive(self, folder: Path, rng: Random) -> Archive:
-        """Return an archive for tiny parts."""
+        """Return an archive with tiny parts, so that archiving happens often."""
         folders = folder / "archive-1", folder / "archive-2"
-        for each in folders:
-            each.mkdir()
+        for copy in folders:
+            copy.mkdir()
         part_bytes = rng.choice((300, 1_000))
         return _WatchedArchive(
             folders,
@@ -252,16 +253,16 @@ class World:
         )
 
     def _damage_archive(self, folder: Path, rng: Random) -> None:
-        """Damage a file on one of the archive's disks."""
+        """Corrupt a file in one copy of the archive."""
         damaged = damage(folder, rng)
         if damaged is not None:
             how, file = damaged
             self.faults[f"archived part {how}"] += 1
-            self.story.tell(f"{file.relative_to(folder.parent)} is {how}")
+            self.trace.record(f"{file.relative_to(folder.parent)} is {how}")
 
     def _start(self, process: Process) -> None:
         if not process.is_alive and process in self._wanted:
-            self.story.tell(f"start of {process.name}")
+            self.trace.record(f"start of {process.name}")
             try:
                 process.start()
             except InvariantError as violation:
@@ -275,7 +276,7 @@ class World:
         asyncio.get_running_loop().call_later(delay_s, self._start, process)
 
     def _start_server(self) -> None:
-        self.story.tell("the server is back")
+        self.trace.record("the server is back")
         self.is_server_down = False
         for process in self.alive:
             assert process.connection is not None
@@ -283,8 +284,8 @@ class World:
             asyncio.get_running_loop().call_later(delay_s, process.heal, process.connection)
 
     def _note_end(self, process: Process, error: Exception | None) -> None:
-        """Note that a process ended by itself."""
-        self.story.tell(f"end of {process.name}: {error!r}")
+        """Handle a process that exited on its own: restart it or report a violation."""
+        self.trace.record(f"end of {process.name}: {error!r}")
         found = [] if error is None else list(causes(error))
         fatal = [cause for cause in found if isinstance(cause, FatalError)]
         bugs = [
@@ -295,7 +296,7 @@ class World:
         if bugs:
             self.on_violation(InvariantError(f"{process.name} stopped with a bug: {bugs[0]!r}"))
         elif fatal:
-            self.on_violation(InvariantError(f"{process.name} found itself unfit: {fatal[0]}"))
+            self.on_violation(InvariantError(f"{process.name} hit a fatal error: {fatal[0]}"))
         else:
             self._start_later(process)
 
@@ -325,7 +326,7 @@ class World:
         return second if writer is first else first
 
     def now_ms(self) -> int:
-        """Return what the clock of the machines says, Unix ms."""
+        """Return the machines' wall clock in Unix milliseconds."""
         return self._now_ns() // 1_000_000
 
     def _now_ns(self) -> int:

@@ -1,4 +1,4 @@
-"""Certificates for this machine. Each is its own authority, so clients need only its file."""
+"""Self-signed certificates for localhost. A client needs only the certificate's own file."""
 
 import ssl
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ class Pair:
     key: Path
 
     def replace_by(self, other: "Pair") -> None:
-        """Put another pair in the place of this one."""
+        """Overwrite this pair's files with another pair's."""
         self.key.write_bytes(other.key.read_bytes())
         self.certificate.write_bytes(other.certificate.read_bytes())
 
@@ -38,7 +38,7 @@ class Pair:
 
 
 def hang_up(stream: aiohttp.ClientResponse) -> None:
-    """End a stream at once. Over TLS the usual end takes longer than `asyncio.run` waits."""
+    """Abort a stream. A graceful TLS shutdown takes longer than `asyncio.run` waits."""
     if stream.connection is not None and stream.connection.transport is not None:
         stream.connection.transport.abort()
 

@@ -1,4 +1,4 @@
-"""Shared by the tests of several packages. No test may fail because the machine is slow."""
+"""Shared pytest configuration. No test may fail because the machine is slow."""
 
 import asyncio
 import gc
@@ -22,16 +22,16 @@ settings.load_profile("without deadlines")
 gc.disable()  # until the tests are collected, nothing is garbage
 
 _VIRTUAL_S_MAX = 1e5
-"""Far more than any deadline of a test: only to end one that hangs."""
+"""Hang guard, far longer than any test's deadline."""
 
 
 _IS_VIRTUAL: Final = pytest.StashKey[bool]()
-"""Whether the test that runs now is in virtual time."""
+"""Whether the current test runs in virtual time."""
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Note how the test runs, before its loop is made."""
+    """Record which clock the test uses, before its loop is created."""
     item.config.stash[_IS_VIRTUAL] = item.get_closest_marker("virtual_time") is not None
 
 
@@ -70,5 +70,5 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the longest tests, so that at the end no core is idle beside one of them."""
+    """Run the longest tests first, so that no core sits idle at the end."""
     items.sort(key=lambda item: item.get_closest_marker("faults") is None)

@@ -1,12 +1,12 @@
-"""Read the messages of a stopped nats-server's stream from its files. Nothing here changes them.
+"""Read the messages of a stopped nats-server's stream from its files. This module is read-only.
 
 A stream's folder (nats-server 2.15) holds its messages in blocks of up to 8 MiB: `msgs/1.blk`,
-`msgs/2.blk`, … A block is a row of records, in little-endian:
+`msgs/2.blk`, … A block is a sequence of little-endian records:
 
     length 4 (bit 31: has headers)  | stream sequence 8 (bit 63: erased, bit 62: tombstone) |
     timestamp 8  | subject length 2 | subject | [headers length 4 | headers] | payload | checksum 8
 
-The checksum is not compared: frames of a journal prove each other by their hash chain.
+The checksum is not verified, because a journal's hash chain already authenticates its frames.
 """
 
 from collections.abc import Iterator

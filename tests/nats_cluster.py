@@ -22,12 +22,12 @@ from infra.broker.port import NoResponseError
 
 SERVERS: Final = 3
 START_S_MAX: Final = 120.0
-"""Only to end a test that hangs."""
+"""Only there to end a hung test."""
 RETRY_S: Final = 0.05
 
 
 class NatsCluster:
-    """Three servers with the numbers 0, 1 and 2."""
+    """Three servers, numbered 0, 1 and 2."""
 
     def __init__(
         self, folder: Path, partitions: int, tls: Mapping[str, str] = MappingProxyType({})
@@ -55,19 +55,19 @@ class NatsCluster:
         return [f"{scheme}://{user}:{password}@127.0.0.1:{port}" for port in self._client_ports]
 
     def start(self, number: int) -> None:
-        """Start a server that does not run."""
+        """Start a server that is not running."""
         path = self._folder / f"{number}.conf"
         path.write_text(json.dumps(self._configuration_of(number)), encoding="utf-8")
         command: list[str | Path] = [self._binary, "--config", path, "--log", self._log(number)]
         self._running[number] = subprocess.Popen(command)
 
     def kill(self, number: int) -> None:
-        """End a server by kill -9."""
+        """Kill a server with SIGKILL."""
         with self._running.pop(number) as server:
             server.kill()
 
     def retire(self, number: int) -> int:
-        """Ask a server to hand over its leaderships and to end. Return its exit code."""
+        """Stop a server in lame duck mode, handing over its leaderships. Return its exit code."""
         with self._running.pop(number) as server:
             server.send_signal(signal.SIGUSR2)
             try:
@@ -76,12 +76,12 @@ class NatsCluster:
                 server.kill()
 
     def logged(self, number: int, words: str) -> list[str]:
-        """Return when a server logged something, as texts that can be compared."""
+        """Return the timestamps of a server's log lines that contain `words`, as sortable text."""
         lines = self._log(number).read_text(encoding="utf-8")
         return re.findall(rf"^\[\d+\] (\S+ \S+) .*{re.escape(words)}", lines, re.MULTILINE)
 
     def reload(self) -> None:
-        """Let all servers read their configuration and certificates again."""
+        """Make all servers reload their configuration and certificates."""
         for server in self._running.values():
             server.send_signal(signal.SIGHUP)
 
@@ -116,7 +116,7 @@ class NatsCluster:
             time.sleep(RETRY_S)
 
     def _are_healthy(self) -> bool:
-        """Return whether all servers are healthy and answer in time."""
+        """Return whether all servers are healthy and respond in time."""
         numbers = range(SERVERS)
         try:
             healths = [self._get(number, "/healthz")["status"] for number in numbers]

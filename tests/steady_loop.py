@@ -1,6 +1,6 @@
-"""An event loop whose clock stands still while the machine does.
+"""An event loop whose clock excludes stalls of the machine.
 
-After a stall, all timeouts would be over before the answers that they wait for are read.
+Otherwise every timeout would expire after a stall, before the awaited responses are read.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ import time
 from typing import Final
 
 _STEP_S: Final = 0.05
-"""The longest wait for events. What a step takes beyond twice this time is a stall."""
+"""The longest single wait for events. Any time beyond twice this counts as a stall."""
 
 
 class _Steps(selectors.DefaultSelector):
@@ -20,14 +20,14 @@ class _Steps(selectors.DefaultSelector):
 
 
 class SteadyLoop(asyncio.SelectorEventLoop):
-    """Runs all tests without virtual time."""
+    """The loop for all tests that don't use virtual time."""
 
     def __init__(self) -> None:
         self._now_s = self._read_s = time.monotonic()
         super().__init__(_Steps())
 
     def time(self) -> float:
-        """Return the seconds that have passed, without stalls."""
+        """Return the elapsed seconds, excluding stalls."""
         read_s = time.monotonic()
         self._now_s += min(read_s - self._read_s, 2 * _STEP_S)
         self._read_s = read_s

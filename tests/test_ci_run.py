@@ -1,6 +1,6 @@
-"""`.ci/run` ends the Docker engine that was started for it, and no other. It retries only timeouts.
+"""`.ci/run` stops only a Docker engine that was started for it, and retries only timeouts.
 
-The tools that it calls are scripts here, and the engine is a process that sleeps.
+The tools that it calls are stub scripts here, and the engine is a sleeping process.
 """
 
 import os
@@ -45,7 +45,7 @@ class Machine:
         self._calls = folder / "calls"
         scripts = folder / "beside" / "docker"
         self.engine = scripts / "engine.pid"
-        """There while it runs."""
+        """Exists while the engine is running."""
         self.setup, self.teardown = scripts / "setup.sh", scripts / "teardown.sh"
         tools = {"make": MAKE, "docker": DOCKER}
         texts = {folder / "bin" / name: text for name, text in tools.items()}
@@ -97,7 +97,7 @@ def test_an_engine_that_was_started_for_it_ends_with_it(machine: Machine) -> Non
     assert not machine.engine.exists()
 
 
-def test_so_it_does_after_a_failure(machine: Machine) -> None:
+def test_the_engine_is_also_stopped_after_a_failure(machine: Machine) -> None:
     assert machine.run(RUN, fails=LAST) != 0
     assert machine.calls() == [
         "setup",
@@ -107,8 +107,8 @@ def test_so_it_does_after_a_failure(machine: Machine) -> None:
     ]
 
 
-def test_an_engine_that_the_script_only_tells_of_goes_on(machine: Machine) -> None:
-    """Another user started it before, and works with it."""
+def test_an_engine_that_the_script_only_reports_keeps_running(machine: Machine) -> None:
+    """Another user started it earlier and is still using it."""
     machine.run(machine.setup)
     assert machine.calls() == ["setup"]
     assert machine.run(RUN) == 0
@@ -116,7 +116,7 @@ def test_an_engine_that_the_script_only_tells_of_goes_on(machine: Machine) -> No
     assert machine.engine.exists()
 
 
-def test_where_an_engine_answers_none_is_started(machine: Machine) -> None:
+def test_no_engine_is_started_if_one_is_reachable(machine: Machine) -> None:
     assert machine.run(RUN, docker_host="unix:///there") == 0
     assert machine.calls() == ["make test browser TESTS=server", f"make {LAST}"]
 

@@ -12,7 +12,7 @@ SERVICES = ("ewallet", "infra", "proxy", "reader", "writer")
 PAGES_OF_TEXT = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("clients/*/*.md")]
 LINK = re.compile(r"\]\(([^)#:]+)(#[^)]+)?\)")
 BROKEN_STRING = re.compile(r'"\n\s*f?"')
-"""Where a string goes on in the next line."""
+"""Matches the break where a string literal continues on the next line."""
 LOG_LINE = re.compile(r"^### `([^`]+ [^`]+)`$", re.MULTILINE)
 
 

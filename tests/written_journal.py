@@ -1,4 +1,4 @@
-"""Journals in the files of a real nats-server, which has ended."""
+"""Writes journals into the store of a real nats-server, which is then stopped."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from nats.aio.client import Client
 from contracts.subjects import journal_subject
 from ewallet.embedded.ports import free_loopback_ports
 from infra.broker.nats.streams import journal_config
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
 
 _NATS_SERVER: Final = Path(sys.executable).parent / "nats-server"
 
@@ -59,7 +59,7 @@ def write_journal(
 
 @contextmanager
 def _server(store: Path) -> Iterator[int]:
-    """Run a nats-server that syncs always, yield its port, and stop it."""
+    """Run a nats-server that fsyncs every write, yield its port, and stop it."""
     (port,) = free_loopback_ports(1)
     store.mkdir(parents=True, exist_ok=True)
     settings = store.parent / f"{store.name}.conf"

@@ -1,1 +1,1 @@
-"""The write side: one deterministic state machine per partition decides and journals."""
+"""The write side: one deterministic state machine per partition turns commands into events."""

@@ -8,8 +8,9 @@ from infra.runtime.process import run_service
 from writer.bootstrap import serve
 
 _SWITCH_S: Final = 0.0005
-"""How long a thread may compute while the event loop waits for the interpreter's lock. With
-Python's own 5 ms, a writer needs twice as long for a list of transfers while it stores old ids."""
+"""How long a thread may hold the GIL while the event loop waits for it. With Python's default of 5
+ms, a batch takes twice as long while idempotency records are being flushed.
+"""
 
 if __name__ == "__main__":
     sys.setswitchinterval(_SWITCH_S)

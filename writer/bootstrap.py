@@ -1,4 +1,4 @@
-"""Puts a writer together and runs it until it is asked to stop."""
+"""The writer's composition root: wires up a writer and runs it until shutdown."""
 
 import asyncio
 import os
@@ -23,16 +23,16 @@ from infra.broker.archive import Archive
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.monitoring import check_sync_always, watch_health
-from infra.broker.nats.reader_consumers import make_consumers_for_readers
+from infra.broker.nats.reader_consumers import serve_reader_consumers
 from infra.broker.port import Broker
-from infra.broker.slot_map import provide_slot_map
+from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.connection import connect
 from infra.runtime.memory import memory_percent
 from infra.runtime.process import (
-    allow_files,
+    raise_open_file_limit,
     retry_until_success,
     run_until,
-    say_ready,
+    signal_ready,
     unless_stopped,
     until_closed,
 )
@@ -58,25 +58,27 @@ class Writers(Struct, frozen=True):
     """All partitions of one writer process."""
 
     shared: Shared
-    leading: Election
-    rejections: Quarantine
+    election: Election
+    quarantine: Quarantine
     all_partitions: list[PartitionWriter]
-    nats_faults: dict[str, str] = {}
-    """Faults of NATS servers and of the archive, in sentences. The status shows them."""
+    nats_errors: dict[str, str] = {}
+    """Problems with the NATS servers and the archive, as messages for the status report."""
     archive: Archive | None = None
 
     def works(self) -> list[Coroutine[Any, Any, None]]:
-        """Return the work of this process. A partition that fails leaves the others alone."""
+        """Return the process's coroutines. A failing partition is quarantined; the others go on."""
         contained = (
-            self.rejections.contain(
-                writer.partition, writer.run(), self.leading.leaderships[writer.partition].reject
+            self.quarantine.contain(
+                writer.partition,
+                writer.run(),
+                self.election.leaderships[writer.partition].quarantine,
             )
             for writer in self.all_partitions
         )
         shared = self.shared
-        works = [shared.clock.run(), self.leading.run(), shared.steps.run(), *contained]
+        works = [shared.clock.run(), self.election.run(), shared.steps.run(), *contained]
         if self.archive is not None:
-            archiver = Archiver(shared.broker, self.archive, self.nats_faults)
+            archiver = Archiver(shared.broker, self.archive, self.nats_errors)
             works += [
                 archiver.run(
                     lambda: [each.partition for each in self.all_partitions if each.leader]
@@ -87,10 +89,10 @@ class Writers(Struct, frozen=True):
 
 
 async def serve(stop: asyncio.Event) -> None:
-    """Run a writer with the settings of the environment until `stop` is set."""
+    """Run a writer, configured from the environment, until `stop` is set."""
     settings = read_writer_settings(os.environ)
     led = all_partitions(settings.partition_count)
-    allow_files(FILES_MAX * len(led))
+    raise_open_file_limit(FILES_MAX * len(led))
     writer_id = f"writer-{secrets.token_hex(6)}"
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
     try:
@@ -109,9 +111,9 @@ async def serve(stop: asyncio.Event) -> None:
             await serve_status(broker, writers)
             works = (
                 until_closed(broker),
-                watch_health(settings.nats_monitor_url, writers.nats_faults, silent),
-                _tell_ready(writers),
-                _leave(stop, writers.leading),
+                watch_health(settings.nats_monitor_url, writers.nats_errors, silent),
+                _signal_ready(writers),
+                _leave(stop, writers.election),
                 *writers.works(),
             )
             await run_until(asyncio.Event(), *works)
@@ -120,25 +122,25 @@ async def serve(stop: asyncio.Event) -> None:
 
 
 async def _connect(settings: WriterSettings, writer_id: str) -> tuple[NatsBroker, Sequence[str]]:
-    """Connect to NATS servers that sync each write.
+    """Connect to NATS after verifying that its servers fsync every write.
 
-    Return the connection, and the addresses of servers that could not be checked yet.
+    Return the connection and the addresses of the servers that could not be checked yet.
     """
     silent = await check_sync_always(settings.nats_monitor_url, settings.replicas)
     broker = await connect(settings, name=writer_id, role="writer", replicas=settings.replicas)
-    await make_consumers_for_readers(broker)
+    await serve_reader_consumers(broker)
     return broker, silent
 
 
 async def provide(broker: Broker, partition_count: int) -> SlotMap:
     """Create the streams and the slot map if they are missing, and return the slot map.
 
-    Wait for a cluster that has just started, because it takes seconds to elect leaders.
+    Retries, because a cluster that has just started takes seconds to elect its leaders.
     """
-    streams = partial(broker.provide_streams, partition_count)
+    streams = partial(broker.ensure_streams, partition_count)
     await retry_until_success(broker, streams, "the streams")
     slots = SlotMap(partition_count)
-    await retry_until_success(broker, partial(provide_slot_map, broker, slots), "the slot map")
+    await retry_until_success(broker, partial(ensure_slot_map, broker, slots), "the slot map")
     return slots
 
 
@@ -155,7 +157,7 @@ def make_writers(
     fresh_key: Callable[[], bytes] = _random_key,
     clock: Clock | None = None,
 ) -> Writers:
-    """Make the writers of the partitions that this process may lead. The stack closes their files."""
+    """Create a writer for each partition in `led`. Closing `stack` closes their files."""
     shared = Shared(
         writer_id,
         broker,
@@ -166,11 +168,11 @@ def make_writers(
         fresh_key,
         needs_callers,
     )
-    leading = Election(broker, writer_id, sorted(led))
+    election = Election(broker, writer_id, sorted(led))
     reading = asyncio.Lock()
-    rejections = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
-    writers = Writers(shared, leading, rejections, [], archive=settings.archive)
-    for partition, leadership in leading.leaderships.items():
+    quarantine = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
+    writers = Writers(shared, election, quarantine, [], archive=settings.archive)
+    for partition, leadership in election.leaderships.items():
         path = high_water_mark_path(settings.data_dir, partition, name)
         high_water_mark = stack.enter_context(closing(HighWaterMarkFile(path)))
         snapshots = Snapshots(
@@ -186,7 +188,7 @@ def make_writers(
 
 
 async def serve_status(broker: Broker, writers: Writers) -> None:
-    """Answer requests for this writer's status."""
+    """Serve status requests for this writer."""
 
     async def respond(_request: bytes) -> bytes:
         return encode_status(writer_status(writers))
@@ -195,8 +197,8 @@ async def serve_status(broker: Broker, writers: Writers) -> None:
 
 
 def writer_status(writers: Writers) -> WriterStatus:
-    """Return this process's status. It names no led partition while NATS stores nothing."""
-    can_store = writers.leading.can_store
+    """Return this process's status. It reports no led partitions while NATS is unwritable."""
+    can_store = writers.election.can_store
     leaders = [each.leader for each in writers.all_partitions if each.leader and can_store]
     return WriterStatus(
         id=writers.shared.writer_id,
@@ -204,10 +206,10 @@ def writer_status(writers: Writers) -> WriterStatus:
         coordinators=[
             _coordinator_status(each) for each in leaders if each.partition == COORDINATOR
         ],
-        standing_by=sorted(writers.leading.present.ready),
-        rejected=sorted(writers.rejections.reasons),
-        nats_faults=sorted(writers.nats_faults.values()),
-        clock_fault=writers.shared.clock.fault,
+        standing_by=sorted(writers.election.present.ready),
+        quarantined=sorted(writers.quarantine.reasons),
+        nats_errors=sorted(writers.nats_errors.values()),
+        clock_error=writers.shared.clock.error,
         memory_percent=memory_percent(),
     )
 
@@ -236,15 +238,15 @@ def _coordinator_status(leader: Leader) -> WriterCoordinator:
     )
 
 
-async def _leave(stop: asyncio.Event, leading: Election) -> None:
-    """Hand all partitions over when `stop` is set, and return."""
+async def _leave(stop: asyncio.Event, election: Election) -> None:
+    """Wait for `stop`, then hand over all partitions."""
     await stop.wait()
-    await leading.leave()
+    await election.leave()
 
 
-async def _tell_ready(writers: Writers) -> None:
-    """Say ready when every partition has a leader, here or elsewhere. Never return."""
-    for leadership in writers.leading.leaderships.values():
+async def _signal_ready(writers: Writers) -> None:
+    """Signal readiness once every partition has a leader, here or elsewhere. Never returns."""
+    for leadership in writers.election.leaderships.values():
         await leadership.settled.wait()
-    say_ready()
+    signal_ready()
     await asyncio.Event().wait()

@@ -10,13 +10,13 @@ from msgspec import structs
 from infra.runtime.settings import JournalSettings, matching, number, read_settings, setting
 
 REPLICAS_MAX: Final = 5
-"""Largest number of copies that JetStream keeps of a stream."""
+"""JetStream's maximum replication factor."""
 
 _UNITS: Final = {"MB": 10**6, "GB": 10**9, "TB": 10**12}
 
 
-def _kept(text: str) -> dict[str, int]:
-    """Read the fields of Archive that say what NATS keeps."""
+def _parse_retention(text: str) -> dict[str, int]:
+    """Parse a retention limit into the corresponding field of `Archive`."""
     found = re.fullmatch("([1-9][0-9]{0,5})(MB|GB|TB|d)", text)
     if found is None:
         raise ValueError("be a size such as 10GB, or days such as 90d")
@@ -49,13 +49,13 @@ class WriterSettings(JournalSettings):
         "EWALLET_JOURNAL_KEEP",
         "What stays in NATS of each journal if there is an archive: 10GB, 90d, … Else the"
         " newest 16 MB.",
-        _kept,
+        _parse_retention,
         default=None,
     )
 
 
 def read_writer_settings(environment: Mapping[str, str]) -> WriterSettings:
-    """Read the settings. Raise Unfit with a sentence that names a wrong variable."""
+    """Read the settings. Raise FatalError, naming the variable, if one is invalid."""
     settings = read_settings(WriterSettings, environment)
     if settings.archive is None or settings.journal_keep is None:
         return settings

@@ -1,1 +1,1 @@
-"""Loads: clients and their requests."""
+"""Load generators."""

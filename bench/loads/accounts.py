@@ -1,4 +1,4 @@
-"""The accounts of a load: their names, their opening, and the check of their balances."""
+"""Names and opens the accounts of a load, and checks their balances afterwards."""
 
 import asyncio
 import binascii
@@ -29,9 +29,9 @@ def account_ids(number: int) -> list[str]:
 
 
 def by_partition(ids: list[str], partitions: int) -> list[list[str]]:
-    """Group accounts by partition, which has an equal range of CRC16 hash slots.
+    """Group accounts by partition. Each partition owns an equal range of CRC16 hash slots.
 
-    This does not use the wallet's code, because other clients can't use it either.
+    This deliberately avoids the wallet's code, which other clients cannot use either.
     """
     groups: list[list[str]] = [[] for _ in range(partitions)]
     for account_id in ids:
@@ -46,14 +46,14 @@ def write_accounts(path: Path, groups: list[list[str]]) -> None:
 
 
 def open_accounts(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) -> None:
-    """Open all accounts. Raise BenchError after an answer other than 200 and 201."""
+    """Open all accounts. Raise BenchError on any status other than 200 or 201."""
 
     async def open_one(session: aiohttp.ClientSession, account_id: str) -> None:
         body = {"currency": CURRENCY, "overdraft_limit": OVERDRAFT_LIMIT}
         async with session.put(f"/wallet/accounts/{account_id}", json=body) as response:
             if response.status not in {200, 201}:
                 text = await response.text()
-                raise BenchError(f"opening {account_id} gave {response.status}: {text}")
+                raise BenchError(f"opening {account_id} returned {response.status}: {text}")
 
     asyncio.run(_for_each(base_url, headers, ids, open_one))
 
@@ -61,7 +61,7 @@ def open_accounts(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) 
 def check_sum_is_zero(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) -> None:
     """Raise BenchError unless money was moved and all balances sum to 0.
 
-    Some transfers may still be under way after the load, so only a sum that stays wrong counts.
+    Transfers may still be in progress after the load, so only a persistently wrong sum fails.
     """
     deadline = time.monotonic() + SETTLE_SECONDS_MAX
     while (balances := _read_balances(base_url, headers, ids)) and sum(balances) != 0:
@@ -76,7 +76,7 @@ def count_events(base_url: str, headers: Headers = NO_HEADERS) -> int:
     counts: list[int] = []
 
     async def read(session: aiohttp.ClientSession, path: str) -> None:
-        for _ in range(2):  # the first status may have been asked for before this call
+        for _ in range(2):  # the first status may predate this call
             async with session.get(path) as response:
                 partitions = (await response.json())["partitions"]
         counts.extend(partition["writer"]["sequence"] for partition in partitions)
@@ -91,7 +91,7 @@ def _read_balances(base_url: str, headers: Headers, ids: list[str]) -> list[Deci
     async def read_one(session: aiohttp.ClientSession, account_id: str) -> None:
         async with session.get(f"/wallet/accounts/{account_id}") as response:
             if response.status != 200:
-                raise BenchError(f"reading {account_id} gave {response.status}")
+                raise BenchError(f"reading {account_id} returned {response.status}")
             balances.append(Decimal((await response.json())["balance"]))
 
     asyncio.run(_for_each(base_url, headers, ids, read_one))
@@ -105,7 +105,7 @@ async def _for_each(
     act: Callable[[aiohttp.ClientSession, str], Awaitable[None]],
 ) -> None:
     """Call `act` for every id, for up to IN_FLIGHT at a time. The first exception ends them all."""
-    asyncio.get_running_loop().set_exception_handler(_report_unless_leaving)
+    asyncio.get_running_loop().set_exception_handler(_report_unless_exiting)
     remaining = iter(ids)
 
     async def worker() -> None:
@@ -117,7 +117,7 @@ async def _for_each(
         await asyncio.gather(*(worker() for _ in range(IN_FLIGHT)))
 
 
-def _report_unless_leaving(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def _report_unless_exiting(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Log the error of a task, unless a signal ended the benchmark."""
     if not isinstance(context.get("exception"), SystemExit):
         loop.default_exception_handler(context)

@@ -1,6 +1,6 @@
-"""Loads a wallet with lists of transfers as Arrow streams, in a process of its own.
+"""A load generator that sends Arrow batches. It runs in its own process.
 
-Prints the same line as `transfers.lua`, so that `wrk.py` can read it.
+It prints the same result line as `transfers.lua`, so that `wrk.py` can parse it.
 """
 
 import argparse
@@ -18,12 +18,12 @@ import pyarrow as pa
 import uvloop
 
 ARROW = "application/vnd.apache.arrow.stream"
-LETTERS = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 ID_LENGTH = 24
 
 
 class Batches:
-    """Makes lists of transfers, each between random accounts of one partition."""
+    """Generates batches of transfers between random accounts of one partition."""
 
     def __init__(self, accounts: Path, items: int, seed: int) -> None:
         groups = [line.split() for line in accounts.read_text().splitlines()]
@@ -32,7 +32,7 @@ class Batches:
         self._rng = np.random.default_rng(seed)
 
     def body(self) -> bytes:
-        """Return a stream with new transaction ids, which are random."""
+        """Return an Arrow stream of transfers with fresh random transaction ids."""
         rng, items = self._rng, self.items
         ids = self._groups[rng.integers(len(self._groups))]
         payers = rng.integers(0, len(ids), items)
@@ -51,30 +51,30 @@ class Batches:
         return bytes(sink.getvalue())
 
     def _transaction_ids(self) -> Any:
-        letters = np.frombuffer(LETTERS, np.uint8)
+        alphabet = np.frombuffer(ALPHABET, np.uint8)
         numbers = np.frombuffer(self._rng.bytes(ID_LENGTH * self.items), np.uint8) & 63
         ends = np.arange(self.items + 1, dtype=np.int32) * ID_LENGTH
         return pa.StringArray.from_buffers(
-            self.items, pa.py_buffer(ends), pa.py_buffer(letters[numbers])
+            self.items, pa.py_buffer(ends), pa.py_buffer(alphabet[numbers])
         )
 
 
 class Load:
-    """Sends lists without a pause, or at a given rate of transfers per second.
+    """Sends batches back to back, or at a given rate of transfers per second.
 
-    It ends after some seconds, or after `transfers` if that is not 0.
+    Stops after `seconds`, or after `transfers` if that is not 0.
     """
 
     def __init__(self, batches: Batches, seconds: float, transfers: int, per_second: float) -> None:
         self._batches = batches
         self._seconds = math.inf if transfers else seconds
         self._pause_s = batches.items / per_second if per_second else 0.0
-        self._turns = iter(range(transfers // batches.items)) if transfers else count()
+        self._indexes = iter(range(transfers // batches.items)) if transfers else count()
         self._latencies: list[float] = []
         self._rejections: list[str] = []
 
     async def run(self, url: str, connections: int, headers: dict[str, str]) -> None:
-        """Load, and print the result."""
+        """Run the load and print the result."""
         began = time.perf_counter()
         headers = {"Content-Type": ARROW, **headers}
         async with aiohttp.ClientSession(url, headers=headers) as session:
@@ -89,19 +89,19 @@ class Load:
             print(f"REJECTION {self._rejections[0]}")
 
     async def _send(self, session: aiohttp.ClientSession, began: float) -> None:
-        for turn in self._turns:  # shared: each connection takes the next one
+        for index in self._indexes:  # shared: each connection takes the next one
             if (now := time.perf_counter()) >= began + self._seconds:
                 break
-            await asyncio.sleep(max(0.0, began + turn * self._pause_s - now))
+            await asyncio.sleep(max(0.0, began + index * self._pause_s - now))
             body = self._batches.body()
             sent = time.perf_counter()
             async with session.post("/wallet/transfers", data=body) as response:
-                told = await response.read()
+                content = await response.read()
             self._latencies.append(time.perf_counter() - sent)
             if response.status != 200:
-                self._rejections.append(f"{response.status} {told[:500]!r}")
+                self._rejections.append(f"{response.status} {content[:500]!r}")
                 continue
-            statuses = pa.ipc.open_stream(told).read_all()["status"].unique().to_pylist()
+            statuses = pa.ipc.open_stream(content).read_all()["status"].unique().to_pylist()
             if statuses != ["completed"]:
                 self._rejections.append(f"200 {statuses}")
 

@@ -1,5 +1,5 @@
 -- The load of one wrk thread: POST /wallet/transfer between two random accounts of one partition or
--- of two neighbours, or POST /wallet/transfers with many such transfers.
+-- of two neighbours, or POST /wallet/transfers with a batch of such transfers.
 --
 -- Arguments after `--`: the file of accounts (one line per partition, ids separated by blanks),
 -- a name that makes the transaction ids of this run unique, a seed, further header lines,
@@ -32,8 +32,8 @@ end
 local random, format, parts = math.random, string.format, {}
 
 local function transfer()
-  local place = random(#partitions)
-  local ids, payees = partitions[place], partitions[(place - 1 + distance) % #partitions + 1]
+  local index = random(#partitions)
+  local ids, payees = partitions[index], partitions[(index - 1 + distance) % #partitions + 1]
   local payer, payee = random(#ids), random(#payees - 1)
   if payee >= payer then payee = payee + 1 end
   counter = counter + 1

@@ -1,4 +1,4 @@
-"""Loads a system with wrk and reads the results."""
+"""Runs a load generator, usually wrk, and parses its results."""
 
 import json
 import os
@@ -24,14 +24,14 @@ _REJECTION = re.compile(r"^REJECTION (.+)$", re.MULTILINE)
 class LoadResult:
     """The result of a load.
 
-    `faults` counts broken and late requests, and those with a transfer that was not completed.
+    `failures` counts socket errors, timeouts and requests with a transfer that did not complete.
     """
 
     requests: int
     seconds: float
     p50_us: int
     p99_us: int
-    faults: int
+    failures: int
     first_rejection: str
     wrk_cpu_us: int
 
@@ -66,7 +66,7 @@ def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
         seconds=numbers["duration_us"] / 1_000_000,
         p50_us=numbers["p50_us"],
         p99_us=numbers["p99_us"],
-        faults=sum(numbers[name] for name in ("not_201", "connect", "read", "write", "timeout")),
+        failures=sum(numbers[name] for name in ("not_201", "connect", "read", "write", "timeout")),
         first_rejection=rejection[1] if rejection else "",
         wrk_cpu_us=wrk_cpu_us,
     )
@@ -112,9 +112,9 @@ def run_batches(
     per_second: float = 0,
     headers: Mapping[str, str] = MappingProxyType({}),
 ) -> LoadResult:
-    """Load a wallet with Arrow streams, without a pause or at a rate of transfers per second.
+    """Send Arrow batches back to back, or at `per_second` transfers per second.
 
-    The load ends after some seconds, or after `transfers` if that is not 0.
+    Stops after `seconds`, or after `transfers` if that is not 0.
     """
     options = {
         "items": items,

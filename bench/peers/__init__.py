@@ -1,1 +1,1 @@
-"""Peers: what a team would write without the wallet, measured under the same load."""
+"""Baselines: what a team would build without the wallet, measured under the same load."""

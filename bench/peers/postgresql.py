@@ -28,7 +28,7 @@ SERVER_SETTINGS = {
 }
 
 CONNECTIONS = 16
-"""Connections of the web process to the server. The peer made 5,630 transfers/s with so many."""
+"""Size of the web process's connection pool. The peer reached 5,630 transfers/s with this."""
 
 HOW_TO_INSTALL = (
     "PostgreSQL is not installed: the wallet runs alone and the ratio is missing.\n"
@@ -57,7 +57,7 @@ def process_group(argv: Sequence[str]) -> str:
 
 @contextmanager
 def postgresql(folder: Path, binaries: Path) -> Iterator[Running]:
-    """Make a cluster in `folder`, start it and its web process, and stop both."""
+    """Create a cluster in `folder`, start it and its web process, and stop both."""
     with ExitStack() as stack:
         server, dsn = stack.enter_context(postgresql_server(folder, binaries))
         asyncio.run(_create_schema(dsn))
@@ -73,7 +73,7 @@ def postgresql(folder: Path, binaries: Path) -> Iterator[Running]:
 
 @contextmanager
 def postgresql_server(folder: Path, binaries: Path) -> Iterator[tuple[int, str]]:
-    """Make a cluster in `folder` and start it. Yield the server's pid and its address."""
+    """Create a cluster in `folder` and start it. Yield the server's pid and its address."""
     user = _server_user()
     if user is not None:
         shutil.chown(folder, user)
@@ -83,7 +83,7 @@ def postgresql_server(folder: Path, binaries: Path) -> Iterator[tuple[int, str]]
 
 
 def _server_user() -> str | None:
-    """Return the user for the server, because PostgreSQL rejects root."""
+    """Return the user to run the server as, because PostgreSQL refuses to run as root."""
     if os.geteuid() != 0:
         return None
     names = {entry.pw_name for entry in pwd.getpwall()}

@@ -29,8 +29,8 @@ CREATE TABLE entries (
     PRIMARY KEY (account_id, sequence)
 );
 
--- Returns the first answer to a repeated transfer, or a conflict if the content differs.
-CREATE FUNCTION answer_again(
+-- Returns the stored response for a duplicate transfer, or a conflict if the content differs.
+CREATE FUNCTION replay_response(
     payer text, payee text, wanted_minor bigint, wanted_currency text, transaction text,
     OUT code text, OUT balance bigint, OUT seq bigint, OUT at timestamptz
 ) LANGUAGE plpgsql STABLE AS $$
@@ -46,7 +46,7 @@ BEGIN
      WHERE t.from_account_id = payer AND t.transaction_id = transaction;
 END $$;
 
--- Returns the reason why a transfer could not be made.
+-- Returns the reason why a transfer was rejected.
 CREATE FUNCTION rejection(payer text, payee text, wanted_currency text)
 RETURNS text LANGUAGE sql STABLE AS $$
     SELECT CASE
@@ -72,10 +72,10 @@ BEGIN
     RETURNING sequence, completed_at INTO seq, at;
     IF NOT FOUND THEN
         SELECT * INTO code, balance, seq, at
-          FROM answer_again(payer, payee, wanted_minor, wanted_currency, transaction);
+          FROM replay_response(payer, payee, wanted_minor, wanted_currency, transaction);
         RETURN;
     END IF;
-    -- Both accounts are locked in the order of their ids, so two transfers never wait in a ring.
+    -- Both accounts are locked in the order of their ids, so transfers cannot deadlock.
     IF payer < payee THEN
         UPDATE accounts SET balance_minor = balance_minor - wanted_minor
          WHERE account_id = payer AND currency = wanted_currency
@@ -99,10 +99,10 @@ BEGIN
     code := 'completed';
 END $$;
 
--- Makes many transfers in their order, each on its own, and returns the code of each.
+-- Executes a batch of independent transfers in order, and returns the code of each.
 --
--- The order matters only for balances, so these are followed one by one, in arrays. All rows are
--- read and written at once. An id that comes twice in one call gets the first code twice.
+-- The order matters only for balances, so those are updated one by one, in arrays. All rows are
+-- read and written at once. A duplicate id within one call gets the code of the first.
 CREATE FUNCTION transfer_batch(
     payers text[], payees text[], wanted_minor bigint[], currencies text[], transactions text[],
     OUT codes text[]
@@ -120,7 +120,7 @@ DECLARE
     balance bigint;
     sequences bigint[];
 BEGIN
-    -- Calls take turns. They would wait for each other's rows anyway, and checking a row again after
+    -- Serialise the calls. They would wait for each other's rows anyway, and rechecking a row after
     -- such a wait costs more than the transfer.
     PERFORM pg_advisory_xact_lock(1);
     SELECT array_agg(account_id), array_agg(balance_minor), array_agg(-overdraft_minor),
@@ -177,7 +177,7 @@ BEGIN
       FROM unnest(payers, payees, sequences, wanted_minor, payer_balances, payee_balances, codes)
            AS new (payer, payee, sequence, paid, left_minor, got_minor, code),
            LATERAL (VALUES (payer, -paid, left_minor), (payee, paid, got_minor))
-                   AS side (account_id, minor, left_over)
+                   AS leg (account_id, minor, left_over)
      WHERE code IS NULL;
     UPDATE accounts SET balance_minor = now.balance
       FROM unnest(names, balances) AS now (account_id, balance)

@@ -1,7 +1,7 @@
-"""One web process of the PostgreSQL peer. It serves the wallet's HTTP calls with stored functions.
+"""The PostgreSQL peer's web process. It implements the wallet's endpoints with stored functions.
 
-It is as quick as an experienced team would make it: with uvloop, typed decoding, prepared
-statements, and one round trip for each transfer.
+It is tuned as an experienced team would tune it: uvloop, typed decoding, prepared statements and
+one round trip per transfer.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ OPEN = """
     RETURNING currency = $2 AND overdraft_minor = $3
 """
 BALANCE = "SELECT currency, balance_minor FROM accounts WHERE account_id = $1"
-TRANSFER_MANY = "SELECT transfer_batch($1, $2, $3, $4, $5)"
-QUERIES = (TRANSFER, TRANSFER_MANY, OPEN, BALANCE)
+TRANSFER_BATCH = "SELECT transfer_batch($1, $2, $3, $4, $5)"
+QUERIES = (TRANSFER, TRANSFER_BATCH, OPEN, BALANCE)
 
 
 class Transfer(msgspec.Struct, forbid_unknown_fields=True):
@@ -47,11 +47,11 @@ class OpenAccount(msgspec.Struct, forbid_unknown_fields=True):
     overdraft_limit: Amount = "0"
 
 
-class Calls:
-    """A pool of connections with prepared statements. It reuses the newest free connection first.
+class Pool:
+    """A LIFO pool of connections with prepared statements.
 
-    asyncpg's own pool costs a task and a look-up for each call. The server process of the last
-    connection is probably still in the processor's cache.
+    asyncpg's own pool costs a task and a lookup per call. The backend of the most recently used
+    connection is probably still in the CPU cache.
     """
 
     def __init__(self) -> None:
@@ -75,9 +75,9 @@ class Calls:
         try:
             return await statements[query].fetchrow(*arguments)
         finally:
-            self._give_back(statements)
+            self._release(statements)
 
-    def _give_back(self, statements: dict[str, Any]) -> None:
+    def _release(self, statements: dict[str, Any]) -> None:
         while self._waiting:
             free = self._waiting.popleft()
             if not free.done():  # it is done if its client has left
@@ -87,7 +87,7 @@ class Calls:
 
 
 class RejectedError(Exception):
-    """A request that is answered with a problem document."""
+    """A request that is rejected with a problem document."""
 
     def __init__(self, status: int, code: str) -> None:
         super().__init__(code)
@@ -122,14 +122,14 @@ def respond(status: int, document: dict[str, Any], headers: dict[str, str]) -> w
 
 
 class Wallet:
-    """The three calls that the benchmark makes, over one pool of connections."""
+    """The endpoints that the benchmark uses, over one connection pool."""
 
-    def __init__(self, calls: Calls) -> None:
-        self._calls = calls
+    def __init__(self, pool: Pool) -> None:
+        self._pool = pool
         self._transfer = msgspec.json.Decoder(Transfer)
         self._transfers = msgspec.json.Decoder(list[Transfer])
-        self._turn = asyncio.Lock()
-        """Calls that wait in the server keep it from removing old versions of the balances."""
+        self._batch_lock = asyncio.Lock()
+        """Serialises batches here: calls that wait in the server block pruning of old rows."""
         self._open = msgspec.json.Decoder(OpenAccount)
 
     async def transfer(self, request: web.Request) -> web.Response:
@@ -137,7 +137,7 @@ class Wallet:
         amount_minor = minor_units(wanted.amount, wanted.currency)
         if amount_minor == 0 or wanted.from_account_id == wanted.to_account_id:
             raise RejectedError(422, "same_account" if amount_minor else "malformed")
-        code, balance, sequence, at = await self._calls.row(
+        code, balance, sequence, at = await self._pool.row(
             TRANSFER,
             wanted.from_account_id,
             wanted.to_account_id,
@@ -176,8 +176,8 @@ class Wallet:
             [each.currency for each in wanted],
             [each.transaction_id for each in wanted],
         )
-        async with self._turn:
-            (codes,) = await self._calls.row(TRANSFER_MANY, *columns)
+        async with self._batch_lock:
+            (codes,) = await self._pool.row(TRANSFER_BATCH, *columns)
         outcomes = [
             {"transaction_id": each.transaction_id, "status": code}
             if code == "completed"
@@ -190,14 +190,14 @@ class Wallet:
         account_id = request.match_info["account_id"]
         wanted = self._open.decode(await request.read())
         limit_minor = minor_units(wanted.overdraft_limit, wanted.currency)
-        (same,) = await self._calls.row(OPEN, account_id, wanted.currency, limit_minor)
+        (same,) = await self._pool.row(OPEN, account_id, wanted.currency, limit_minor)
         if not same:
             raise RejectedError(409, "account_exists")
         return respond(201, {"account_id": account_id, "currency": wanted.currency}, {})
 
     async def balance(self, request: web.Request) -> web.Response:
         account_id = request.match_info["account_id"]
-        row = await self._calls.row(BALANCE, account_id)
+        row = await self._pool.row(BALANCE, account_id)
         if row is None:
             raise RejectedError(404, "account_not_found")
         currency, balance_minor = row
@@ -216,19 +216,19 @@ def with_problems(handler: Handler) -> Handler:
     aiohttp's middlewares would do the same, but cost some microseconds for each request.
     """
 
-    async def answered(request: web.Request) -> web.Response:
+    async def wrapped(request: web.Request) -> web.Response:
         try:
             return await handler(request)
         except msgspec.DecodeError:  # also the parent of ValidationError
             return problem(400, "malformed")
         except RejectedError as rejected:
             return problem(rejected.status, rejected.code)
-        except asyncpg.PostgresError as fault:
-            if fault.sqlstate != "WA001":
+        except asyncpg.PostgresError as error:
+            if error.sqlstate != "WA001":
                 raise
-            return problem(STATUS_OF_CODE.get(str(fault), 422), str(fault))
+            return problem(STATUS_OF_CODE.get(str(error), 422), str(error))
 
-    return answered
+    return wrapped
 
 
 def problem(status: int, code: str) -> web.Response:
@@ -241,9 +241,9 @@ def problem(status: int, code: str) -> web.Response:
 
 async def serve(dsn: str, port: int, connections: int) -> None:
     """Serve until SIGTERM or SIGINT. Print a line with "ready" when the port is open."""
-    calls = Calls()
-    await calls.connect(dsn, connections)
-    wallet = Wallet(calls)
+    pool = Pool()
+    await pool.connect(dsn, connections)
+    wallet = Wallet(pool)
     app = web.Application(client_max_size=4 * 1024 * 1024)
     app.router.add_post("/wallet/transfer", with_problems(wallet.transfer))
     app.router.add_post("/wallet/transfers", with_problems(wallet.transfer_batch))

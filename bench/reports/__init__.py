@@ -1,1 +1,1 @@
-"""Reports: measurements of several rounds to medians, tables and plots."""
+"""Reports: turns the measurements of several rounds into medians, tables and plots."""

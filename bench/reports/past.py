@@ -1,4 +1,4 @@
-"""How a wallet works after many transfers: the tables and the plot."""
+"""Tables and a plot of performance against history size."""
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
@@ -29,8 +29,8 @@ STATEMENTS_HEAD: Final = (
 
 
 @dataclass(frozen=True)
-class Life:
-    """One start of a wallet, and the load after it."""
+class Trial:
+    """One start of a wallet and the load that followed."""
 
     old_transfers: int
     start_s: float
@@ -44,13 +44,13 @@ class Life:
 
 @dataclass(frozen=True)
 class Statements:
-    """CPU time that a reader needs for its files."""
+    """A reader's storage costs and query latencies at one history size."""
 
     transfers: int
     start_s: float
     """Seconds to open the files."""
     storing_us: float
-    """Microseconds to store a transfer, with its part of merging files."""
+    """Microseconds to store a transfer, including amortised compaction."""
     memory_bytes: float
     """Memory for each transfer."""
     page_ms: tuple[float, float]
@@ -58,21 +58,21 @@ class Statements:
     balance_ms: tuple[float, float]
 
 
-def medians(lives: Sequence[Life]) -> list[Life]:
-    """Return one line for each number of old transfers: the medians of its lives."""
-    sizes = sorted({life.old_transfers for life in lives})
-    alike = ([asdict(each) for each in lives if each.old_transfers == size] for size in sizes)
-    return [Life(**{key: median(each[key] for each in some) for key in some[0]}) for some in alike]
+def medians(trials: Sequence[Trial]) -> list[Trial]:
+    """Return the medians over all rounds, one row per history size."""
+    sizes = sorted({trial.old_transfers for trial in trials})
+    alike = ([asdict(each) for each in trials if each.old_transfers == size] for size in sizes)
+    return [Trial(**{key: median(each[key] for each in some) for key in some[0]}) for some in alike]
 
 
-def past_row(life: Life) -> tuple[str, ...]:
+def past_row(trial: Trial) -> tuple[str, ...]:
     return (
-        f"{life.old_transfers:,.0f}",
-        f"{life.start_s:.1f}",
-        f"{life.transfers_per_second:,.0f}",
-        f"{life.writer_us:.0f}",
-        f"{life.writer_mb:,.0f}",
-        f"{life.snapshot_mb:.1f}",
+        f"{trial.old_transfers:,.0f}",
+        f"{trial.start_s:.1f}",
+        f"{trial.transfers_per_second:,.0f}",
+        f"{trial.writer_us:.0f}",
+        f"{trial.writer_mb:,.0f}",
+        f"{trial.snapshot_mb:.1f}",
     )
 
 
@@ -86,13 +86,13 @@ def statements_row(measured: Statements) -> tuple[str, ...]:
     )
 
 
-def past_plot(lives: Sequence[Life]) -> str:
-    """Draw the speed for each number of old transfers."""
+def past_plot(trials: Sequence[Trial]) -> str:
+    """Plot throughput against history size."""
     rows = [
         Row(
-            f"after {life.old_transfers:,.0f} transfers",
-            [(life.transfers_per_second, f"{life.transfers_per_second:,.0f} a second")],
+            f"after {trial.old_transfers:,.0f} transfers",
+            [(trial.transfers_per_second, f"{trial.transfers_per_second:,.0f} a second")],
         )
-        for life in lives
+        for trial in trials
     ]
     return row_plot(rows, ["transfers over 64 connections"])

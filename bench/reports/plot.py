@@ -1,7 +1,4 @@
-"""Rows of bars as SVG text. Numbers in, text out.
-
-The colours are those of Okabe and Ito, which colour-blind people can tell apart.
-"""
+"""Renders horizontal bar charts as SVG, in the colour-blind-safe Okabe-Ito palette."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

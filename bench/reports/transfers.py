@@ -28,11 +28,10 @@ SPEED_HEAD = (
 
 @dataclass(frozen=True)
 class Summary:
-    """The medians over all rounds of one subject at one number of connections.
+    """The medians over all rounds for one subject and load.
 
-    `ratio` compares this subject's transfers per second with the peer's in the same round, so a
-    slow minute of the machine touches both. It is the median over the rounds, and None without a
-    peer.
+    `ratio` is this subject's throughput relative to the peer's in the same round, so a temporary
+    slowdown of the machine affects both. It is the median over the rounds, or None without a peer.
     """
 
     subject: str
@@ -48,7 +47,7 @@ class Summary:
     items: int
     """Number of transfers in a request."""
     beside_per_second: float
-    """Transfers per second in the lists beside this load."""
+    """Transfers per second of the concurrent batch load."""
 
 
 def summarise(measurements: Sequence[Measurement], peer: str | None) -> list[Summary]:
@@ -68,12 +67,12 @@ def summarise(measurements: Sequence[Measurement], peer: str | None) -> list[Sum
 
 
 def _compared(measurement: Measurement) -> tuple[int, int]:
-    """Return the round and the load, which are the same for the peer."""
+    """Return the key that matches a measurement with the peer's: round and load."""
     return measurement.round, _load(measurement)
 
 
 def _load(of: Measurement | Summary) -> int:
-    """Return the number of connections, or 0 for lists: the peer has one load of them."""
+    """Return the number of connections, or 0 for batches: the peer has only one batch load."""
     return of.connections if of.items == 1 else 0
 
 
@@ -140,7 +139,7 @@ def speed_row(summary: Summary) -> tuple[str, ...]:
 
 
 def speed_plot(summaries: Sequence[Summary]) -> str:
-    """Draw for each load how many times as fast as the peer the first wallet is."""
+    """Plot the first wallet's throughput relative to the peer's, for each load."""
     peers = {_load(each): each.transfers_per_second for each in summaries if each.subject == PEER}
     if not peers:
         raise BenchError("the newest run had no peer: install PostgreSQL, and run it again")
@@ -159,7 +158,7 @@ def speed_plot(summaries: Sequence[Summary]) -> str:
 
 
 def protocols_plot(summaries: Sequence[Summary]) -> str:
-    """Draw the speed of each subject for each number of connections."""
+    """Plot each subject's throughput for each number of connections."""
     rows = [
         Row(
             f"{connections} connection{'s' if connections > 1 else ''}",
@@ -175,7 +174,7 @@ def protocols_plot(summaries: Sequence[Summary]) -> str:
 
 
 def _load_title(load: Summary) -> str:
-    batches = {BATCH_ITEMS: "JSON lists", ARROW_ITEMS: "Arrow streams"}
+    batches = {BATCH_ITEMS: "JSON batches", ARROW_ITEMS: "Arrow batches"}
     if load.items in batches:
         return f"{batches[load.items]} of {load.items:,}"
     return f"single requests, {load.connections} connections"

@@ -1,1 +1,1 @@
-"""The rig: starts systems, measures them, and stops them."""
+"""The benchmark harness: starts, measures and stops the systems under test."""

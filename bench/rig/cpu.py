@@ -1,7 +1,7 @@
 """CPU time and memory of running processes, from `/proc`.
 
-The time of children that ended and were waited for is in their parent's figures (cutime, cstime).
-So the sum over a tree never shrinks, and a helper process that lives for a second is counted too.
+A parent's figures include its reaped children (cutime, cstime), so the sum over a process tree
+never decreases and short-lived helper processes are counted.
 """
 
 import os
@@ -16,7 +16,7 @@ US_PER_TICK = 1_000_000 // os.sysconf("SC_CLK_TCK")
 
 @dataclass(frozen=True)
 class ProcessTime:
-    """CPU time that a process and the children it waited for have used, in microseconds."""
+    """CPU time used by a process and its reaped children, in microseconds."""
 
     pid: int
     parent_pid: int
@@ -24,7 +24,7 @@ class ProcessTime:
 
 
 def parse_stat(text: str) -> ProcessTime:
-    """Read one `/proc/<pid>/stat`. The name in it may hold blanks and parentheses."""
+    """Parse `/proc/<pid>/stat`. The process name may contain spaces and parentheses."""
     pid, _, rest = text.partition(" (")
     fields = rest.rpartition(") ")[2].split()
     # From the state on: state 0, ppid 1, utime 11, stime 12, cutime 13, cstime 14 (proc(5)).
@@ -41,18 +41,18 @@ def running_processes() -> dict[int, ProcessTime]:
         try:
             process = parse_stat((entry / "stat").read_text())
         except (FileNotFoundError, ProcessLookupError):
-            continue  # it ended while we looked
+            continue  # it exited during the scan
         processes[process.pid] = process
     return processes
 
 
 def used_us(pid: int) -> int:
-    """Return what a running process and its ended children have used until now, in microseconds."""
+    """Return the CPU time of a process and its reaped children, in microseconds."""
     return parse_stat((PROC / str(pid) / "stat").read_text()).cpu_us
 
 
 def resident_bytes(pid: int) -> int:
-    """Return the memory that a process has in use."""
+    """Return the resident set size of a process."""
     pages = (PROC / str(pid) / "statm").read_text().split()[1]
     return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
@@ -80,7 +80,7 @@ def arguments(pid: int) -> list[str]:
 
 
 def group_times(roots: Iterable[int], label: Callable[[Sequence[str]], str]) -> dict[str, int]:
-    """Return what each group below the roots has used until now, in microseconds."""
+    """Return the CPU time of each labelled group under the roots, in microseconds."""
     processes = running_processes()
     used: Counter[str] = Counter()
     for pid in descendants(roots, processes):
@@ -89,7 +89,7 @@ def group_times(roots: Iterable[int], label: Callable[[Sequence[str]], str]) -> 
 
 
 def machine_busy_us() -> int:
-    """Return the time that all cores together were not idle since the machine started."""
+    """Return the total non-idle time of all cores since boot."""
     fields = [int(field) for field in (PROC / "stat").read_text().split("\n")[0].split()[1:]]
     user, nice, system, _idle, _iowait, irq, softirq = fields[:7]
     return (user + nice + system + irq + softirq) * US_PER_TICK

@@ -44,7 +44,7 @@ def filesystem(folder: Path, mounts: str) -> str:
 
 
 def fsync_us(folder: Path) -> float:
-    """Return the median time to append 4 KiB to a file and have it on the disk."""
+    """Return the median time to append 4 KiB to a file and fsync it, in microseconds."""
     path = folder / "fsync-probe"
     times = []
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)

@@ -18,15 +18,15 @@ from bench.settings import BenchError, Settings
 WARMUP_CONNECTIONS = 64
 BATCH_CONNECTIONS = 8
 BATCH_ITEMS = 1_000
-"""Transfers in a bulk request."""
+"""Transfers per JSON batch."""
 ARROW_CONNECTIONS = 2
-"""The number that a client with a key may have."""
+"""The limit for a client with an API key."""
 ARROW_ITEMS = 20_000
-"""Transfers in a bulk request that is an Arrow stream."""
+"""Transfers per Arrow batch."""
 MIXED_CONNECTIONS = 8
-"""Connections with single requests beside lists."""
-MIXED_TURNS = 3
-"""Loads of that kind in a round, because their latencies differ much."""
+"""Connections that send single requests during a batch load."""
+MIXED_RUNS = 3
+"""Mixed loads per round. There are several because their latency varies widely."""
 
 
 @dataclass(frozen=True)
@@ -37,9 +37,9 @@ class Subject:
     partitions: int
     start: Callable[[Path], AbstractContextManager[Running]]
     batches: Collection[str] = ("JSON", "Arrow")
-    """Kinds of lists to load it with."""
+    """The batch formats to benchmark."""
     crosses: bool = False
-    """Whether every transfer goes to another partition."""
+    """Whether every transfer is cross-partition."""
 
 
 @dataclass(frozen=True)
@@ -60,16 +60,16 @@ class Measurement:
     items: int = 1
     """Number of transfers in a request."""
     beside_per_second: float = 0.0
-    """Transfers per second in the lists beside this load."""
+    """Transfers per second of the concurrent batch load."""
 
 
 def measure(
     subject: Subject, settings: Settings, round_number: int, versions: dict[str, str]
 ) -> list[Measurement]:
-    """Start the subject on a fresh folder, load it, and stop it.
+    """Start the subject in a fresh folder, load it, and stop it.
 
-    Adds the versions of its servers to `versions`. Raises BenchError when any transfer was not
-    answered with 201 or when the balances don't sum to zero afterwards.
+    Adds its servers' versions to `versions`. Raises BenchError if any transfer did not complete or
+    the balances don't sum to zero afterwards.
     """
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as name,
@@ -90,7 +90,7 @@ def measure(
                 for connections in settings.connections
             ]
             if "JSON" in subject.batches:
-                measured.append(loads.run("bulk", BATCH_CONNECTIONS, settings.seconds, BATCH_ITEMS))
+                measured.append(loads.run("json", BATCH_CONNECTIONS, settings.seconds, BATCH_ITEMS))
             if "Arrow" in subject.batches:
                 measured += loads.run_arrow(settings.seconds, settings.transfers)
         accounts.check_sum_is_zero(running.base_url, ids, running.headers)
@@ -98,7 +98,7 @@ def measure(
 
 
 class _Loads:
-    """The loads of one started subject, each with transaction ids of its own."""
+    """Runs loads against one running subject, each with its own transaction ids."""
 
     def __init__(self, running: Running, path: Path, subject: Subject, round_number: int) -> None:
         self._running = running
@@ -107,7 +107,7 @@ class _Loads:
         self._round = round_number
 
     def run(self, name: str, connections: int, seconds: int, items: int = 1) -> Measurement:
-        """Load with single requests or JSON lists."""
+        """Run a load of single requests or JSON batches."""
 
         def load() -> list[tuple[LoadResult, int]]:
             result = run_wrk(
@@ -126,30 +126,30 @@ class _Loads:
         return self._measure(self._subject.name, connections, load)
 
     def run_arrow(self, seconds: int, transfers: int) -> list[Measurement]:
-        """Load with Arrow lists, then several times with single requests beside half as many."""
+        """Run Arrow batches alone, then several times at half that rate with single requests."""
         name = self._subject.name
-        settle(self._running.monitor_url)  # the load before has left transfers under way
+        settle(self._running.monitor_url)  # the previous load left transfers in progress
         alone = self._measure(
             name, ARROW_CONNECTIONS, lambda: [self._counted_batches(seconds, transfers)]
         )
         half = alone.transfers_per_second / 2
         mixed = [
             self._measure(
-                f"{name}, beside lists",
+                f"{name}, beside batches",
                 MIXED_CONNECTIONS,
-                partial(self._mixed, seconds, turn, per_second=half),
+                partial(self._mixed, seconds, index, per_second=half),
             )
-            for turn in range(1, MIXED_TURNS + 1)
+            for index in range(1, MIXED_RUNS + 1)
         ]
         return [alone, *mixed]
 
-    def _mixed(self, seconds: int, turn: int, per_second: float) -> list[tuple[LoadResult, int]]:
+    def _mixed(self, seconds: int, index: int, per_second: float) -> list[tuple[LoadResult, int]]:
         with ThreadPoolExecutor(1) as beside:
-            batches = beside.submit(self._batches, seconds, turn=turn, per_second=per_second)
+            batches = beside.submit(self._batches, seconds, index=index, per_second=per_second)
             single = run_wrk(
                 self._running.base_url,
                 self._path,
-                run=f"mixed{turn}",
+                run=f"mixed{index}",
                 seed=self._round,
                 connections=MIXED_CONNECTIONS,
                 seconds=seconds,
@@ -158,22 +158,22 @@ class _Loads:
             return [(single, 1), batches.result()]
 
     def _counted_batches(self, seconds: int, transfers: int) -> tuple[LoadResult, int]:
-        """Load with Arrow lists, and check that each transfer is in a journal once."""
+        """Run Arrow batches and check that each transfer is journaled exactly once."""
         url, headers = self._running.base_url, self._running.headers
         before = accounts.count_events(url, headers)
         result, items = self._batches(seconds, transfers)
         recorded = accounts.count_events(url, headers) - before
-        if recorded != result.requests * items and not result.faults:
+        if recorded != result.requests * items and not result.failures:
             raise BenchError(f"{result.requests * items:,} transfers made {recorded:,} events")
         return result, items
 
     def _batches(
-        self, seconds: int, transfers: int = 0, *, turn: int = 0, per_second: float = 0
+        self, seconds: int, transfers: int = 0, *, index: int = 0, per_second: float = 0
     ) -> tuple[LoadResult, int]:
         result = run_batches(
             self._running.base_url,
             self._path,
-            seed=(MIXED_TURNS + 1) * self._round + turn,
+            seed=(MIXED_RUNS + 1) * self._round + index,
             items=ARROW_ITEMS,
             connections=ARROW_CONNECTIONS,
             seconds=seconds,
@@ -186,9 +186,9 @@ class _Loads:
     def _measure(
         self, subject: str, connections: int, load: Callable[[], list[tuple[LoadResult, int]]]
     ) -> Measurement:
-        """Measure a load, which returns results with the number of transfers in a request.
+        """Measure a load, which returns (result, transfers per request) pairs.
 
-        The first result counts. The others were made beside it, and share its CPU time.
+        The first result is the one reported. The others ran concurrently and share its CPU time.
         """
         before = group_times(self._running.root_pids, self._running.label)
         busy_before_us = machine_busy_us()
@@ -196,9 +196,9 @@ class _Loads:
         busy_us = machine_busy_us() - busy_before_us
         after = group_times(self._running.root_pids, self._running.label)
         for result, _ in results:
-            if result.faults or not result.requests:
+            if result.failures or not result.requests:
                 raise BenchError(
-                    f"{subject}, {connections} connections: {result.faults} of {result.requests}"
+                    f"{subject}, {connections} connections: {result.failures} of {result.requests}"
                     f" requests failed; the first: {result.first_rejection!r}"
                 )
         (result, items), *others = results
@@ -229,7 +229,7 @@ def cpu_per_transfer(
     wrk_cpu_us: int,
     transfers: int,
 ) -> dict[str, float]:
-    """Divide what each group used during a load by its transfers, in microseconds."""
+    """Return each group's CPU time per transfer during a load, in microseconds."""
     used_us = {group: time_us - before.get(group, 0) for group, time_us in after.items()}
     used_us["load"] = wrk_cpu_us
     used_us["elsewhere"] = max(0, busy_us - sum(used_us.values()))

@@ -1,4 +1,4 @@
-"""Waits until the journals of a wallet are quiet, by nats-server's counters."""
+"""Waits until a wallet's journals are idle, using nats-server's monitoring counters."""
 
 import json
 import time
@@ -12,23 +12,23 @@ DRAIN_SECONDS_MAX = 30.0
 
 
 def settle(monitor_url: str) -> None:
-    """Return once the journals are quiet, after DRAIN_SECONDS_MAX at most.
+    """Wait until the journals are idle, for at most DRAIN_SECONDS_MAX.
 
-    Transfers may still be under way when a load ends.
+    Transfers may still be in progress when a load ends.
     """
     started = last_change = time.monotonic()
-    frames = journal_frames(_ask(monitor_url))
+    frames = journal_frames(_fetch_jsz(monitor_url))
     while (now := time.monotonic()) - last_change < QUIET_SECONDS:
         if now - started > DRAIN_SECONDS_MAX:
             break
         time.sleep(POLL_SECONDS)
-        newer = journal_frames(_ask(monitor_url))
+        newer = journal_frames(_fetch_jsz(monitor_url))
         if newer != frames:
             frames, last_change = newer, time.monotonic()
 
 
 def journal_frames(jsz: dict[str, Any]) -> int:
-    """Count the messages of all journals in an answer of `/jsz?streams=1`."""
+    """Count the messages of all journals in a `/jsz?streams=1` response."""
     return sum(
         int(stream["state"]["messages"])
         for account in jsz.get("account_details", [])
@@ -37,8 +37,8 @@ def journal_frames(jsz: dict[str, Any]) -> int:
     )
 
 
-def _ask(monitor_url: str) -> dict[str, Any]:
-    """Ask the monitoring port, which costs the server no message."""
+def _fetch_jsz(monitor_url: str) -> dict[str, Any]:
+    """Query the monitoring port, which adds no NATS traffic."""
     opener = build_opener(ProxyHandler({}))
     with opener.open(f"{monitor_url}/jsz?streams=1", timeout=5) as response:
         document: dict[str, Any] = json.load(response)

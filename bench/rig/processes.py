@@ -1,4 +1,4 @@
-"""Start programs, wait until they are ready, and stop them in any case."""
+"""Starts programs, waits until they are ready, and always stops them."""
 
 import os
 import pwd
@@ -36,7 +36,7 @@ class Running:
 
 
 def free_port() -> int:
-    """Return a port of the loopback interface that was free a moment ago."""
+    """Return a loopback port that was free at the time of the call."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
@@ -76,14 +76,14 @@ def started(
             yield child.pid
         except BenchError as error:
             if child.poll() is not None:  # its last output explains the error
-                raise BenchError(f"{error}\n{_last_words(child, log)}") from error
+                raise BenchError(f"{error}\n{_exit_message(child, log)}") from error
             raise
         finally:
             stop(child, stop_signal)
 
 
 def group_of(user: str) -> int:
-    """Return the number of a user's own group."""
+    """Return the id of a user's primary group."""
     return pwd.getpwnam(user).pw_gid
 
 
@@ -94,13 +94,13 @@ def _await_ready(
     deadline = time.monotonic() + seconds
     while not ready.search(log.read_text(errors="replace")):
         if child.poll() is not None:
-            raise BenchError(_last_words(child, log))
+            raise BenchError(_exit_message(child, log))
         if time.monotonic() > deadline:
             raise BenchError(f"{name} was not ready in {seconds} s:\n{tail(log)}")
         time.sleep(READY_POLL_SECONDS)
 
 
-def _last_words(child: subprocess.Popen[bytes], log: Path) -> str:
+def _exit_message(child: subprocess.Popen[bytes], log: Path) -> str:
     return f"{log.stem} ended with {child.returncode}:\n{tail(log)}"
 
 
@@ -110,7 +110,7 @@ def tail(log: Path, lines: int = 20) -> str:
 
 
 def stop(child: subprocess.Popen[bytes], stop_signal: signal.Signals = signal.SIGTERM) -> None:
-    """Ask a program to stop. Kill all processes of its session that don't stop in time."""
+    """Signal a program to stop, then kill whatever remains of its process group."""
     if child.poll() is None:
         child.send_signal(stop_signal)
         with suppress(subprocess.TimeoutExpired):

@@ -17,7 +17,7 @@ _MONITOR = re.compile(r"(?m)^NATS .* monitoring (http://\S+)$")
 
 
 def role_of(argv: Sequence[str]) -> str:
-    """Name a process of the stack by the first word of its command line that is a role."""
+    """Return the role of a process, from the first words of its command line."""
     for word in argv[:4]:
         name = Path(word).name
         if name in ROLES:
@@ -27,7 +27,7 @@ def role_of(argv: Sequence[str]) -> str:
 
 @contextmanager
 def wallet(folder: Path, partitions: int, **settings: str) -> Iterator[Running]:
-    """Run the embedded stack; the caller's other `EWALLET_*` variables stay in force."""
+    """Run the embedded stack. It inherits the caller's other `EWALLET_*` variables."""
     port = free_port()
     environment = {
         "EWALLET_DATA_DIR": str(folder / "data"),
@@ -70,7 +70,7 @@ def wallet_with_a_key(folder: Path) -> Iterator[Running]:
 
 
 def monitor_url(announcement: str) -> str:
-    """Find nats-server's monitoring address in what `ewallet up` says when it is ready."""
+    """Extract nats-server's monitoring URL from the startup output of `ewallet up`."""
     found = _MONITOR.search(announcement)
     if found is None:
         raise BenchError(f"`ewallet up` did not name a monitoring address:\n{announcement}")
@@ -78,13 +78,13 @@ def monitor_url(announcement: str) -> str:
 
 
 def pids_of(role: str, root: int) -> list[int]:
-    """Return the processes of a role below `root`, in rising order."""
+    """Return the sorted pids of the processes with a role under `root`."""
     below = descendants([root], running_processes())
     return sorted(pid for pid in below if role_of(arguments(pid)) == role)
 
 
 def _nats_server_version(root: int) -> str:
-    """Ask the very binary that runs below `root`."""
+    """Return the version of the nats-server binary that is running under `root`."""
     for pid in pids_of("nats-server", root):
         binary = Path(f"/proc/{pid}/exe").readlink()
         response = subprocess.run([binary, "--version"], capture_output=True, check=True)

@@ -1,10 +1,11 @@
-"""Lists of transfers as columns, so that a process can handle thousands of them at once.
+"""Columnar batches of transfers, which let a process handle thousands of transfers at once.
 
-A list is another encoding of a `CommandFrame` with transfers only. A decided list is another
-encoding of the `EventFrame` with their events, which `DecidedBatch.expanded` returns. Transfer n of
-a list has the list's first request number plus n. Its event has the first sequence plus n.
+A `TransferBatch` is an alternative encoding of a `CommandFrame` that holds only transfers. A
+`DecidedBatch` is an alternative encoding of the `EventFrame` with their events, which
+`DecidedBatch.expanded` returns. Transfer n of a batch has the first request number plus n, and its
+event has the first sequence plus n.
 
-All transfers of a list are within one partition and have one currency and one caller. Numbers in
+All transfers of a batch stay within one partition and share one currency and one caller. Numeric
 columns are little-endian.
 """
 
@@ -26,42 +27,42 @@ from contracts.messages.events import (
     TransferDeduplicated,
     TransferRejected,
 )
-from contracts.messages.exact import Exact
+from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
 COMPLETED: Final = 0
-"""Outcome of a transfer that moved money. A rejected one has the number of its `Rejection`."""
+"""Outcome code of a transfer that moved money. A rejected one has its `Rejection` value."""
 DUPLICATE: Final = 255
-"""Outcome of a transfer that was decided before."""
+"""Outcome code of a transfer that was already decided."""
 
 Numbers = NDArray[np.int64]
 Texts = NDArray[np.bytes_]
-"""Texts of ASCII, each in as many bytes as the longest one, rounded up to a multiple of 4."""
+"""Fixed-width ASCII strings. The width is the longest length, rounded up to a multiple of 4."""
 
 
-class TransferBatch(Exact, frozen=True):
-    """Ask for many transfers. `columns_of` checks what the types can't."""
+class TransferBatch(StrictStruct, frozen=True):
+    """A request for many transfers. `columns_of` validates what the types can't express."""
 
     sender_id: Id
     first_number: Annotated[int, Meta(ge=1, le=2**53)]
-    """Request number of the first transfer. The others follow."""
+    """Request number of the first transfer. The rest are numbered consecutively."""
     caller: Caller | None
     """None if the wallet runs without authentication."""
     currency: Currency
     account_ids: str
-    """The accounts that take part, each once, in any order, with spaces between them."""
+    """The distinct accounts involved, in any order, separated by spaces."""
     payers: bytes
-    """For each transfer the payer's place among the accounts, 32 bits."""
+    """Per transfer, the payer's index in `account_ids`, 32 bits."""
     payees: bytes
     """The same for the payee."""
     amounts_minor: bytes
     """64 bits each."""
     transaction_ids: str
-    """All transaction ids, one after the other. They are ASCII."""
+    """All transaction ids, concatenated. ASCII only."""
     id_ends: bytes
-    """For each transfer the end of its id in `transaction_ids`, 32 bits."""
+    """Per transfer, the end offset of its id in `transaction_ids`, 32 bits."""
     references: Annotated[tuple[Reference, ...], Meta(max_length=BATCH_FRAME_TRANSFERS_MAX)] = ()
-    """One for each transfer; empty if none has any."""
+    """One per transfer, or empty if no transfer has a reference."""
 
     @property
     def count(self) -> int:
@@ -70,23 +71,23 @@ class TransferBatch(Exact, frozen=True):
 
 
 class Columns(NamedTuple):
-    """The columns of a valid list."""
+    """The columns of a validated batch."""
 
     account_ids: Texts
-    """The accounts that take part. This is no column."""
+    """The distinct accounts involved. Unlike the other fields, this has no row per transfer."""
     payers: Numbers
-    """Places in `account_ids`."""
+    """Indexes into `account_ids`."""
     payees: Numbers
     amounts_minor: Numbers
     transaction_ids: Texts
 
 
 class InvalidBatchError(Exception):
-    """The columns of a list contradict each other, or an amount or id is not valid."""
+    """A batch has inconsistent columns, or an invalid amount or id."""
 
 
 def columns_of(transfers: TransferBatch) -> Columns:
-    """Return the columns of a list. Raise InvalidBatchError."""
+    """Validate a batch and return its columns. Raise InvalidBatchError."""
     count = transfers.count
     sizes = [
         len(transfers.payers),
@@ -105,7 +106,7 @@ def columns_of(transfers: TransferBatch) -> Columns:
         raise InvalidBatchError("a currency that is not ASCII")
     account_ids = accounts_of(transfers)
     if max(payers.max(), payees.max()) >= len(account_ids):
-        raise InvalidBatchError("an account that is not in the list")
+        raise InvalidBatchError("an account index that is out of range")
     if amounts_minor.min() < 1:
         raise InvalidBatchError("an amount below 1")
     ends = np.frombuffer(transfers.id_ends, "<u4").astype(np.int64)
@@ -114,7 +115,7 @@ def columns_of(transfers: TransferBatch) -> Columns:
 
 
 def accounts_of(transfers: TransferBatch) -> Texts:
-    """Return the accounts of a list. Raise InvalidBatchError."""
+    """Return the account ids of a batch. Raise InvalidBatchError."""
     text = transfers.account_ids
     spaces = np.flatnonzero(np.frombuffer(text.encode("ascii", "replace"), np.uint8) == ord(" "))
     if len(spaces) >= 2 * BATCH_FRAME_TRANSFERS_MAX:
@@ -123,27 +124,27 @@ def accounts_of(transfers: TransferBatch) -> Texts:
 
 
 def _ids_in(text: str, lengths: Numbers) -> Texts:
-    """Return ids that stand one after the other. Raise InvalidBatchError."""
+    """Split and validate concatenated ids. Raise InvalidBatchError."""
     if lengths.min() < 1 or lengths.max() > ID_LENGTH_MAX or lengths.sum() != len(text):
         raise InvalidBatchError("ids that are not separated, or too long")
-    # As in single commands: two transfers must not get one fingerprint.
+    # As in single commands: two transfers must not share a fingerprint.
     if not has_id_characters(text):
-        raise InvalidBatchError("an id with other characters")
+        raise InvalidBatchError("an id with invalid characters")
     return texts_in(text.encode(), lengths)
 
 
 def transfers_of(transfers: TransferBatch) -> list[Transfer]:
-    """Return the transfers of a list as commands. Raise InvalidBatchError."""
+    """Return the transfers of a batch as commands. Raise InvalidBatchError."""
     return commands_of(transfers, columns_of(transfers), range(transfers.count))
 
 
 def commands_of(
-    transfers: TransferBatch, columns: Columns, places: Sequence[int]
+    transfers: TransferBatch, columns: Columns, indexes: Sequence[int]
 ) -> list[Transfer]:
-    """Return the commands at some places of a list."""
+    """Return the transfers at the given indexes of a batch as commands."""
     ids, references = columns.account_ids, transfers.references
-    payers, payees = ids[columns.payers[places]], ids[columns.payees[places]]
-    texts = (payers, payees, columns.transaction_ids[places])
+    payers, payees = ids[columns.payers[indexes]], ids[columns.payees[indexes]]
+    texts = (payers, payees, columns.transaction_ids[indexes])
     return [
         Transfer(
             from_account_id=payer,
@@ -151,34 +152,33 @@ def commands_of(
             amount_minor=amount_minor,
             currency=transfers.currency,
             transaction_id=transaction_id,
-            reference=references[place] if references else "",
+            reference=references[index] if references else "",
             caller=transfers.caller,
         )
-        for place, amount_minor, payer, payee, transaction_id in zip(
-            places,
-            columns.amounts_minor[places].tolist(),
+        for index, amount_minor, payer, payee, transaction_id in zip(
+            indexes,
+            columns.amounts_minor[indexes].tolist(),
             *(map(bytes.decode, column.tolist()) for column in texts),
             strict=True,
         )
     ]
 
 
-class Outcomes(Exact, frozen=True):
-    """The outcomes of the transfers of a list."""
+class Outcomes(StrictStruct, frozen=True):
+    """The outcomes of the transfers in a batch."""
 
     codes: bytes = b""
-    """For each transfer COMPLETED, REPEATED or the number of its `Rejection`. Empty if all were
-    completed."""
+    """Per transfer, COMPLETED, DUPLICATE or its `Rejection` value. Empty if all completed."""
     first_sequences: bytes = b""
-    """For each repeated transfer the sequence of its first outcome, 64 bits."""
+    """Per duplicate, the sequence of its original outcome, 64 bits."""
     first_codes: bytes = b""
-    """For each repeated transfer the code of its first outcome."""
+    """Per duplicate, the code of its original outcome."""
     accounts: bytes = b""
-    """For each of the list's accounts its number, 32 bits. See `numbers_of`."""
+    """Per account in the batch, its account number, 32 bits. See `numbers_of`."""
 
     @property
     def final_codes(self) -> bytes:
-        """The codes. A repeated transfer has that of its first outcome."""
+        """`codes`, with each DUPLICATE replaced by the code of the original outcome."""
         if not self.first_codes:
             return self.codes
         codes = np.frombuffer(self.codes, np.uint8).copy()
@@ -194,20 +194,21 @@ class Outcomes(Exact, frozen=True):
         return is_replayed.tobytes()
 
 
-def texts_in(letters: bytes, lengths: NDArray[Any]) -> Texts:
-    """Split letters into texts of these lengths."""
+def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
+    """Split bytes into strings of the given lengths."""
     size = 4 * -(-int(lengths.max(initial=1)) // 4)
-    if len(letters) < size * len(lengths):  # some are shorter
+    if len(data) < size * len(lengths):  # some are shorter
         padded = np.zeros((len(lengths), size), np.uint8)
-        padded[np.arange(size) < lengths[:, None]] = np.frombuffer(letters, np.uint8)
-        letters = padded.tobytes()
-    return np.frombuffer(letters, f"S{size}")
+        padded[np.arange(size) < lengths[:, None]] = np.frombuffer(data, np.uint8)
+        data = padded.tobytes()
+    return np.frombuffer(data, f"S{size}")
 
 
 def numbers_of(transfers: TransferBatch, known: Mapping[str, int], outcomes: Outcomes) -> Numbers:
-    """Return the number of each account of a decided list, -1 for one that was never opened.
+    """Return the number of each account in a decided batch, or -1 if it was never opened.
 
-    A partition numbers its accounts from 0, in the order of their opening. `known` has all numbers.
+    A partition numbers its accounts from 0 in the order they were opened. `known` maps all account
+    ids to their numbers.
     """
     if not outcomes.accounts:
         return legacy_formats.look_up_account_numbers(accounts_of(transfers), known)
@@ -215,7 +216,7 @@ def numbers_of(transfers: TransferBatch, known: Mapping[str, int], outcomes: Out
 
 
 def events_of(transfers: TransferBatch, outcomes: Outcomes) -> Iterator[Event]:
-    """Yield the events of a decided list in order."""
+    """Yield the events of a decided batch in order."""
     first_sequences = iter(np.frombuffer(outcomes.first_sequences, "<i8").tolist())
     commands = transfers_of(transfers)
     codes = outcomes.codes or repeat(COMPLETED, len(commands))
@@ -224,7 +225,7 @@ def events_of(transfers: TransferBatch, outcomes: Outcomes) -> Iterator[Event]:
 
 
 def event_of(command: Transfer, code: int, first_sequence: int = 0) -> Event:
-    """Return the event of a transfer with this outcome. Repeated ones have a first sequence."""
+    """Return the event for a transfer's outcome code. Duplicates need `first_sequence`."""
     if code == DUPLICATE:
         return TransferDeduplicated(command.from_account_id, command.transaction_id, first_sequence)
     content = (

@@ -1,7 +1,7 @@
-"""Changes of accounts, which readers push to proxies for live balances.
+"""Account changes, which readers push to proxies for live balances.
 
-A reader pushes the changes of a partition while any proxy says that it listens. Pushes may get
-lost. A proxy that notices a gap asks a reader with a `ChangesQuery`.
+A reader pushes a partition's changes while any proxy is subscribed. Pushes can be lost; a proxy
+that detects a gap fills it with a `ChangesQuery`.
 """
 
 from enum import IntEnum
@@ -24,7 +24,7 @@ class Direction(IntEnum):
     RELEASE = 4
     """A hold was released, and the posted balance stayed."""
     SETTINGS = 5
-    """The owner, the overdraft limit or the status changed. Ask a reader for the new terms."""
+    """The owner, overdraft limit or status changed. Query a reader for the new settings."""
 
 
 class Change(Struct, frozen=True, array_like=True):
@@ -39,7 +39,7 @@ class Change(Struct, frozen=True, array_like=True):
     held_minor: int
     transaction_id: str
     amount_minor: int
-    """Never negative: `direction` tells the sign."""
+    """Never negative: `direction` gives the sign."""
     direction: Direction
     reference: str = ""
 

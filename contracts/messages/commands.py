@@ -1,7 +1,7 @@
-"""Commands: requests to change something, imperative. Amounts are minor units.
+"""Commands: requests to change state, named in the imperative. Amounts are in minor units.
 
-The types bound amounts and lengths. A command outside of these bounds does not decode, so the
-rules about money never see one. Writers check the characters of ids when they read their queues.
+The types limit amounts and lengths. A command outside these limits fails to decode, so the business
+rules never see it. Writers validate the characters of ids when they read their queues.
 """
 
 from enum import IntEnum
@@ -16,7 +16,7 @@ from contracts.limits import (
     ID_LENGTH_MAX,
     REFERENCE_LENGTH_MAX,
 )
-from contracts.messages.exact import Exact
+from contracts.messages.strict import StrictStruct
 
 Id = Annotated[str, Meta(min_length=1, max_length=ID_LENGTH_MAX)]
 Currency = Annotated[str, Meta(min_length=3, max_length=3)]
@@ -26,26 +26,26 @@ Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
 Reference = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
 
 
-class Caller(Exact, frozen=True):
-    """The client that asked for a command, as a proxy has verified it."""
+class Caller(StrictStruct, frozen=True):
+    """The client that issued a command, as authenticated by a proxy."""
 
     name: Annotated[str, Meta(min_length=1, max_length=CALLER_LENGTH_MAX)]
-    """Lasting name, which several API keys may share. For a token it is issuer and subject."""
+    """Stable name, which several API keys may share. For a token, its issuer and subject."""
     may_debit_any: bool
     """Whether it may debit the accounts of all owners, and those without an owner."""
 
 
 class AccountStatus(IntEnum):
-    """Whether an account pays and receives."""
+    """Whether an account can pay and receive."""
 
     OPEN = 0
     FROZEN = 1
-    """It receives money, but pays none."""
+    """It can receive but not pay."""
     CLOSED = 2
-    """It neither pays nor receives. Its balance is 0."""
+    """It can neither pay nor receive, and its balance is 0."""
 
 
-class _OfAccount(Exact, frozen=True):
+class _OfAccount(StrictStruct, frozen=True):
     """The first field of commands about one account."""
 
     account_id: Id
@@ -68,8 +68,8 @@ class OpenAccount(_OfAccount, frozen=True, tag=1):
     """None if the wallet runs without authentication."""
 
 
-class Transfer(Exact, frozen=True, tag=2):
-    """Move an amount. (from_account_id, transaction_id) names the transfer for ever."""
+class Transfer(StrictStruct, frozen=True, tag=2):
+    """Move an amount. (from_account_id, transaction_id) is its permanent idempotency key."""
 
     from_account_id: Id
     to_account_id: Id
@@ -77,9 +77,9 @@ class Transfer(Exact, frozen=True, tag=2):
     currency: Currency
     transaction_id: Id
     coordination: Coordination = Coordination.CHOREOGRAPHY
-    """The way to use between partitions. A repeat may name another one and is still a repeat."""
+    """Commit protocol across partitions. A retry that names another one is still a duplicate."""
     reference: Reference = ""
-    """Text for both sides' statements."""
+    """Free text for the payer's and the payee's statements."""
     caller: Caller | None = None
     """None if the wallet runs without authentication. Then every client may debit every account."""
 
@@ -90,21 +90,22 @@ class Transfer(Exact, frozen=True, tag=2):
 
 
 class CloseTimestamp(_OfAccount, frozen=True, tag=3):
-    """Record the present time, so that no later event has an earlier one.
+    """Advance the closed timestamp: record the current time, so no later event can precede it.
 
-    Nothing else changes. The account may be any one of the partition.
+    Nothing else changes. Any account id of the partition serves for routing.
     """
 
 
 class ChangeAccount(_OfAccount, frozen=True, tag=4):
-    """Give an account new terms. A late or repeated command changes nothing more.
+    """Change an account's settings. A late or duplicate command has no further effect.
 
-    Terms that are None stay as they are.
+    Settings that are None are left unchanged.
     """
 
     known_sequence: int
-    """Sequence of the account's opening or newest change, as the client knows it. The command is
-    rejected if there was another change since."""
+    """Sequence of the account's opening or latest change, as last seen by the client. The command
+    is rejected if the account has changed since (optimistic concurrency control).
+    """
     owner: Owner | None
     overdraft_limit_minor: Limit | None
     status: AccountStatus | None
@@ -114,7 +115,7 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
     def applied_to(
         self, owner: str, overdraft_limit_minor: int, status: AccountStatus
     ) -> tuple[str, int, AccountStatus]:
-        """Return the terms after this change, given those before it."""
+        """Return the settings after this change, given those before it."""
         return (
             owner if self.owner is None else self.owner,
             overdraft_limit_minor
@@ -125,6 +126,6 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
 
 
 ClientCommand = OpenAccount | Transfer | ChangeAccount
-"""Commands that clients ask for."""
+"""Commands that clients can issue."""
 
 Command = ClientCommand | CloseTimestamp

@@ -1,29 +1,29 @@
-"""Events: recorded facts, in the past tense. A journal is a sequence of events and nothing else.
+"""Events: recorded facts, named in the past tense. A journal is a sequence of events.
 
-Journals keep tags and the order of fields for ever: never reuse a tag, only append fields. Recorded
-journals of every format are replayed in `tests/journals`.
+Journals store tags and field order permanently: never reuse a tag, and only append fields.
+`tests/journals` replays recorded journals of every format.
 
-Each command causes one event, whether it is accepted or rejected. If there is no room for it, or
-it is fenced off, it causes none, and the proxy sends it again. Commands are decided in order,
-except that one may wait for a locked account while others pass it. A repeated step causes no second
-event.
+Each command produces one event, whether it is accepted or rejected. A command that is dropped for
+lack of capacity, or by fencing, produces none, and the proxy resends it. Commands are decided in
+order, except that others may overtake one that waits for a locked account. A duplicate step
+produces no second event.
 """
 
 from contracts.coordination import Coordination, Step
 from contracts.messages.commands import AccountStatus
-from contracts.messages.exact import Exact
+from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
 
-class _Named(Exact, frozen=True):
-    """The first fields of events that only name a transfer."""
+class _OfKey(StrictStruct, frozen=True):
+    """The leading fields of events that carry only a transfer's idempotency key."""
 
     from_account_id: str
     transaction_id: str
 
 
-class _OfTransfer(Exact, frozen=True):
-    """The first fields of events that say what a transfer is."""
+class _OfTransfer(StrictStruct, frozen=True):
+    """The leading fields of events that carry a transfer's content."""
 
     from_account_id: str
     to_account_id: str
@@ -32,16 +32,17 @@ class _OfTransfer(Exact, frozen=True):
     transaction_id: str
 
 
-class EpochOpened(Exact, frozen=True, tag=0):
-    """A writer took over the partition; the frame around it carries the new epoch."""
+class EpochOpened(StrictStruct, frozen=True, tag=0):
+    """A writer took over the partition; the enclosing frame carries the new epoch."""
 
     writer_id: str
     fingerprint_key: bytes
-    """Secret key of the partition's fingerprints of transfers. The first epoch chooses it at
-    random, and every later one repeats it."""
+    """Secret key for the partition's transfer fingerprints. The first epoch chooses it at random,
+    and every later epoch carries it forward.
+    """
 
 
-class AccountOpened(Exact, frozen=True, tag=1):
+class AccountOpened(StrictStruct, frozen=True, tag=1):
     """An account was opened, with a posted balance of 0."""
 
     account_id: str
@@ -51,22 +52,22 @@ class AccountOpened(Exact, frozen=True, tag=1):
     """Name of the caller who may debit it; empty for none."""
 
 
-class AccountOpenDeduplicated(Exact, frozen=True, tag=2):
-    """An opening was repeated with the same content and gets the first answer."""
+class AccountOpenDeduplicated(StrictStruct, frozen=True, tag=2):
+    """A duplicate of an earlier opening arrived; the original response is replayed."""
 
     account_id: str
     first_sequence: int
 
 
-class AccountOpenRejected(Exact, frozen=True, tag=3):
-    """An opening was rejected."""
+class AccountOpenRejected(StrictStruct, frozen=True, tag=3):
+    """A request to open an account was rejected."""
 
     account_id: str
     reason: Rejection
 
 
-class AccountChanged(Exact, frozen=True, tag=13):
-    """An account got these terms."""
+class AccountChanged(StrictStruct, frozen=True, tag=13):
+    """An account's settings were changed to these values."""
 
     account_id: str
     owner: str
@@ -74,7 +75,7 @@ class AccountChanged(Exact, frozen=True, tag=13):
     status: AccountStatus
 
 
-class AccountChangeRejected(Exact, frozen=True, tag=14):
+class AccountChangeRejected(StrictStruct, frozen=True, tag=14):
     """A change of an account was rejected."""
 
     account_id: str
@@ -94,32 +95,34 @@ class TransferRejected(_OfTransfer, frozen=True, tag=5):
     reference: str = ""
 
 
-class TransferForbidden(Exact, frozen=True, tag=15):
-    """A caller tried to pay from an account that is not its own; nothing moved.
+class TransferForbidden(StrictStruct, frozen=True, tag=15):
+    """A caller tried to pay from an account it does not own; nothing moved.
 
-    The frame names the caller. The transfer's content is not stored, so that a stranger can't fill
-    the journal. Older journals have a `TransferRejected` with NOT_YOUR_ACCOUNT instead.
+    The frame identifies the caller. The transfer's content is not stored, so that an unauthorised
+    caller can't fill the journal. Older journals have a `TransferRejected` with ACCOUNT_NOT_OWNED
+    instead.
     """
 
 
-class TransferDeduplicated(_Named, frozen=True, tag=6):
-    """A transfer was repeated with the same content and gets the first answer."""
+class TransferDeduplicated(_OfKey, frozen=True, tag=6):
+    """A duplicate of a decided transfer arrived; the original response is replayed."""
 
     first_sequence: int
 
 
-class TimestampClosed(Exact, frozen=True, tag=12):
-    """The journal's time moved on. No later event has an earlier time.
+class TimestampClosed(StrictStruct, frozen=True, tag=12):
+    """The closed timestamp advanced: no later event has an earlier time.
 
-    A proxy asks for this if a client wants a past balance and no event is later.
+    A proxy requests this when a client queries a past balance and no event is later than that point
+    in time.
     """
 
 
-# --- transfers between partitions: in the payer's journal ---
+# --- cross-partition transfers: in the payer's journal ---
 
 
 class TransferStarted(_OfTransfer, frozen=True, tag=7):
-    """A transfer to another partition was started, and its name is taken.
+    """A cross-partition transfer started and consumed its idempotency key.
 
     With choreography the amount has left the payer. Otherwise nothing has moved yet.
     """
@@ -128,26 +131,26 @@ class TransferStarted(_OfTransfer, frozen=True, tag=7):
     reference: str = ""
 
 
-class TransferAwaited(_Named, frozen=True, tag=8):
-    """An unfinished transfer was repeated. Its outcome will answer both requests."""
+class TransferAwaited(_OfKey, frozen=True, tag=8):
+    """A duplicate of an unfinished transfer arrived. Its outcome resolves both requests."""
 
 
-class TransferFinished(_Named, frozen=True, tag=9):
-    """The payer's side of a started transfer ended. This is the transfer's outcome.
+class TransferFinished(_OfKey, frozen=True, tag=9):
+    """The payer's leg of a started transfer ended. This is the transfer's outcome.
 
-    Without a reason the money moved. With one, the payer has what it had before.
+    If `reason` is None the money moved. Otherwise the payer has what it had before.
     """
 
     step: Step
-    """The step that ended it: a last step that was taken, or a first step that was rejected."""
+    """The step that ended it: a final step that was taken, or a first step that was rejected."""
     reason: Rejection | None
 
 
-# --- transfers between partitions: in either journal ---
+# --- cross-partition transfers: in either journal ---
 
 
-class StepTaken(Exact, frozen=True, tag=10):
-    """One side of a transfer took a step. If it is the payer's side, more steps follow."""
+class StepTaken(StrictStruct, frozen=True, tag=10):
+    """One leg of a transfer took a step. On the payer's leg, more steps follow."""
 
     step: Step
     from_account_id: str
@@ -158,8 +161,8 @@ class StepTaken(Exact, frozen=True, tag=10):
     reference: str = ""
 
 
-class StepRejected(Exact, frozen=True, tag=11):
-    """The payee's side rejected its first step for ever. Nothing moved there."""
+class StepRejected(StrictStruct, frozen=True, tag=11):
+    """The payee's leg permanently rejected its first step. Nothing moved there."""
 
     step: Step
     from_account_id: str
@@ -181,15 +184,15 @@ class CoordinationBegun(_OfTransfer, frozen=True, tag=20):
     reference: str = ""
 
 
-class StepResponseRecorded(_Named, frozen=True, tag=21):
+class StepResponseRecorded(_OfKey, frozen=True, tag=21):
     """A step that the coordinator waited for was taken or rejected."""
 
     step: Step
     reason: Rejection | None
 
 
-class CoordinationTimedOut(_Named, frozen=True, tag=22):
-    """A side did not answer in time. Both are asked to give up."""
+class CoordinationTimedOut(_OfKey, frozen=True, tag=22):
+    """A leg did not respond in time, so the coordinator aborts both."""
 
 
 Event = (

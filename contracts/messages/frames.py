@@ -1,7 +1,7 @@
 """Frames: many commands, events or results in one NATS message.
 
-On the wire, the first byte of a frame tells its encoding. The struct follows as a MessagePack
-array. Only this module turns frames into bytes and back.
+On the wire, a frame is one byte that identifies its encoding, followed by the struct as a
+MessagePack array. Only this module encodes and decodes frames.
 """
 
 from collections.abc import Iterator
@@ -19,9 +19,9 @@ from contracts.messages.batches import InvalidBatchError, Outcomes, TransferBatc
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id
 from contracts.messages.events import Event
-from contracts.messages.exact import Exact
 from contracts.messages.results import BatchResult, Result
 from contracts.messages.steps import StepMessage
+from contracts.messages.strict import StrictStruct
 
 HASH_BYTES: Final = 32
 
@@ -35,29 +35,29 @@ class FrameDecodeError(Exception):
     """The bytes are not a frame of the expected kind and version."""
 
 
-class CommandFrame(Exact, frozen=True):
-    """Commands of one proxy. They are numbered from first_number on."""
+class CommandFrame(StrictStruct, frozen=True):
+    """Commands from one proxy, numbered consecutively from `first_number`."""
 
     sender_id: Id
     first_number: Annotated[int, Meta(ge=1, le=2**53)]
-    """A sender uses each number once, so (sender_id, first_number) names a frame."""
+    """A sender uses each number once, so (sender_id, first_number) identifies a frame."""
     commands: Annotated[list[Command], Meta(min_length=1, max_length=COMMAND_FRAME_COMMANDS_MAX)]
 
 
-class StepFrame(Exact, frozen=True):
+class StepFrame(StrictStruct, frozen=True):
     """Steps from one writer to one partition."""
 
     sender_id: Id
     first_number: Annotated[int, Meta(ge=1, le=2**53)]
-    """A sender uses each number once, so (sender_id, first_number) names a frame."""
+    """A sender uses each number once, so (sender_id, first_number) identifies a frame."""
     steps: Annotated[list[StepMessage], Meta(min_length=1, max_length=STEP_FRAME_STEPS_MAX)]
 
 
-class Source(Exact, frozen=True):
+class Source(StrictStruct, frozen=True):
     """The sender of the next `count` events of an event frame.
 
-    The events answer its commands or steps first_number, first_number + 1 and so on. A count of 0
-    only names the last frame that was taken from the queue.
+    The events result from its commands or steps first_number, first_number + 1 and so on. A source
+    with a count of 0 only identifies the last frame consumed from the queue.
     """
 
     sender_id: str
@@ -68,7 +68,7 @@ class Source(Exact, frozen=True):
     count: int
 
 
-class EventFrame(Exact, frozen=True):
+class EventFrame(StrictStruct, frozen=True):
     """Events of one partition, chained to the previous frame by its hash."""
 
     epoch: int
@@ -76,23 +76,25 @@ class EventFrame(Exact, frozen=True):
     """Sequence of the first event. The others follow without a gap."""
     prev_hash: bytes
     command_sequence: int
-    """Stream sequence of the last frame that was taken from the queue, 0 before the first. The
-    last source names that frame, unless its sender id is empty."""
+    """Stream sequence of the last frame consumed from the queue, 0 before the first. The last
+    source identifies that frame, unless its sender id is empty.
+    """
     sources: list[Source]
     """Senders of the events, in order. Their counts add up to the number of events."""
     events: list[Event]
     callers: tuple[Caller, ...] = ()
-    """The clients that asked for the events, each once. Empty without authentication."""
-    asked_by: tuple[int, ...] = ()
-    """The caller of each event: its place in `callers`, counted from 1, or 0 for none. Empty if
-    `callers` is empty."""
+    """The distinct clients that caused the events. Empty without authentication."""
+    caller_indexes: tuple[int, ...] = ()
+    """Per event, its caller's 1-based index in `callers`, or 0 for none. Empty if `callers` is
+    empty.
+    """
 
     def callers_of_events(self) -> Iterator[Caller | None]:
-        """Yield the caller of each event in order, None for an event that no client asked for."""
+        """Yield the caller of each event in order, or None if no client caused it."""
         if not self.callers:
             return repeat(None, len(self.events))
         known = (None, *self.callers)
-        return (known[place] for place in self.asked_by)
+        return (known[index] for index in self.caller_indexes)
 
     @property
     def count(self) -> int:
@@ -105,14 +107,14 @@ class EventFrame(Exact, frozen=True):
         return [source.at_ms for source in self.sources]
 
 
-class DecidedBatch(Exact, frozen=True):
-    """The events of one list of transfers. `expanded` returns them as an ordinary frame."""
+class DecidedBatch(StrictStruct, frozen=True):
+    """The events of one batch of transfers. `expanded` returns them as an ordinary frame."""
 
     epoch: int
     first_sequence: int
     prev_hash: bytes
     command_sequence: int
-    """Stream sequence of the list in the queue."""
+    """Stream sequence of the batch in the queue."""
     at_ms: int
     """Time of the decision, Unix ms."""
     transfers: TransferBatch
@@ -129,17 +131,17 @@ class DecidedBatch(Exact, frozen=True):
         return [self.at_ms]
 
     def expanded(self) -> EventFrame:
-        """Return the same events one by one. Raise InvalidBatchError."""
-        asked, count = self.transfers, self.count
+        """Return the equivalent frame with one event per transfer. Raise InvalidBatchError."""
+        batch, count = self.transfers, self.count
         return EventFrame(
             epoch=self.epoch,
             first_sequence=self.first_sequence,
             prev_hash=self.prev_hash,
             command_sequence=self.command_sequence,
-            sources=[Source(asked.sender_id, asked.first_number, self.at_ms, count)],
-            events=list(events_of(asked, self.outcomes)),
-            callers=(asked.caller,) if asked.caller else (),
-            asked_by=(1,) * count if asked.caller else (),
+            sources=[Source(batch.sender_id, batch.first_number, self.at_ms, count)],
+            events=list(events_of(batch, self.outcomes)),
+            callers=(batch.caller,) if batch.caller else (),
+            caller_indexes=(1,) * count if batch.caller else (),
         )
 
 
@@ -157,8 +159,8 @@ class ResultFrame(Struct, frozen=True, array_like=True):
 
 _T = TypeVar("_T")
 
-UNREADABLE: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""The errors that msgspec raises for bytes of another kind."""
+DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+"""The exceptions that msgspec raises for malformed input."""
 
 
 class _Codec(Generic[_T]):
@@ -175,22 +177,22 @@ class _Codec(Generic[_T]):
         return data
 
     def decode(self, data: bytes) -> _T:
-        """Return the frame. Raise Undecodable for another kind or encoding."""
+        """Return the frame. Raise FrameDecodeError for another kind or encoding."""
         if data[:1] != self._encoding:
             raise FrameDecodeError(f"{self._kind.__name__}: its first byte is {data[:1]!r}")
         try:
             return self._decoder.decode(memoryview(data)[1:])
-        except UNREADABLE as error:
+        except DECODE_ERRORS as error:
             raise FrameDecodeError(f"{self._kind.__name__}: {error}") from error
 
 
-class _DecidedListCodec(_Codec[DecidedBatch]):
+class _DecidedBatchCodec(_Codec[DecidedBatch]):
     def decode(self, data: bytes) -> DecidedBatch:
-        """Return the frame, which may be of a legacy format. Raise Undecodable."""
+        """Return the frame, which may be of a legacy format. Raise FrameDecodeError."""
         try:
             return super().decode(data)
         except FrameDecodeError:
-            with suppress(*UNREADABLE):
+            with suppress(*DECODE_ERRORS):
                 return super().decode(data[:1] + legacy_formats.join_account_ids(data[1:]))
             raise
 
@@ -199,23 +201,23 @@ COMMAND_FRAME: Final = _Codec(CommandFrame)
 TRANSFER_BATCH: Final = _Codec(TransferBatch, _COLUMNS)
 STEP_FRAME: Final = _Codec(StepFrame)
 EVENT_FRAME: Final = _Codec(EventFrame)
-DECIDED_BATCH: Final = _DecidedListCodec(DecidedBatch, _COLUMNS)
+DECIDED_BATCH: Final = _DecidedBatchCodec(DecidedBatch, _COLUMNS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)
 
 
 def decode_commands(data: bytes) -> CommandFrame | TransferBatch:
-    """Return a frame of commands in its own encoding. Raise Undecodable."""
+    """Return a frame of commands in its own encoding. Raise FrameDecodeError."""
     return (TRANSFER_BATCH if data[:1] == _COLUMNS else COMMAND_FRAME).decode(data)
 
 
 def decode_events(data: bytes) -> EventFrame | DecidedBatch:
-    """Return a frame of a journal in its own encoding. Raise Undecodable."""
+    """Return a frame of a journal in its own encoding. Raise FrameDecodeError."""
     return (DECIDED_BATCH if data[:1] == _COLUMNS else EVENT_FRAME).decode(data)
 
 
 def decode_event_frame(data: bytes) -> EventFrame:
-    """Return a frame of a journal with its events one by one. Raise Undecodable."""
+    """Return a frame of a journal with its events one by one. Raise FrameDecodeError."""
     frame = decode_events(data)
     try:
         return frame if isinstance(frame, EventFrame) else frame.expanded()
@@ -223,25 +225,25 @@ def decode_event_frame(data: bytes) -> EventFrame:
         raise FrameDecodeError(f"DecidedBatch: {error}") from error
 
 
-class _Outline(Struct, frozen=True, array_like=True):
-    """The beginning of an event frame, which is the same in all versions."""
+class _Header(Struct, frozen=True, array_like=True):
+    """The leading fields of an event frame, which are the same in all versions."""
 
     epoch: int
     first_sequence: int
     prev_hash: bytes
 
 
-_OUTLINE: Final = msgspec.msgpack.Decoder(_Outline)
+_HEADER: Final = msgspec.msgpack.Decoder(_Header)
 
 
-def named_predecessor(data: bytes) -> bytes | None:
-    """Return the hash that an event frame of any version names; None for other bytes."""
+def peek_prev_hash(data: bytes) -> bytes | None:
+    """Return the `prev_hash` of an event frame of any version, or None for other bytes."""
     try:
-        return _OUTLINE.decode(memoryview(data)[1:]).prev_hash
-    except UNREADABLE:
+        return _HEADER.decode(memoryview(data)[1:]).prev_hash
+    except DECODE_ERRORS:
         return None
 
 
 def frame_hash(data: bytes) -> bytes:
-    """Return the hash by which the next event frame names this one: BLAKE2b-256 of its bytes."""
+    """Return the BLAKE2b-256 hash of a frame, which the next frame stores as `prev_hash`."""
     return blake2b(data, digest_size=HASH_BYTES).digest()

@@ -1,4 +1,4 @@
-"""Queries to a reader, and their answers. Every answer names the sequence at which it is true."""
+"""Queries to a reader, and their responses. Responses state the sequence they reflect."""
 
 from enum import IntEnum
 from typing import Annotated, Final
@@ -14,23 +14,25 @@ from contracts.rejections import Rejection
 
 
 class AccountQuery(Struct, frozen=True, array_like=True, tag=1):
-    """Ask for an account now, at a past time, or at a past sequence."""
+    """Get an account's current state, or its state at a past timestamp or sequence."""
 
     account_id: str
     at_ms: int | None = None
-    """Past time, Unix ms. The answer is the state after the last event up to this time. It never
-    changes, because readers wait for a later event before they give it."""
+    """Point in time, Unix ms: the state after the last event up to then. The response is
+    repeatable, because readers wait for a later event (a closed timestamp) before they respond.
+    """
     at_sequence: int | None = None
-    """Past sequence. The answer is the state after this event."""
+    """Past sequence: the state after this event."""
     min_sequence: int = 0
-    """Sequence that the reader must have reached before it answers."""
+    """Sequence that the reader must reach before it responds."""
     owner: str | None = None
-    """Answer only if the account has this owner. Accounts of other owners count as missing.
-    None for clients that may read every account."""
+    """Required owner: accounts of other owners are reported as missing. None for clients that may
+    read every account.
+    """
 
 
 class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
-    """Ask for a page of an account's statement, newest first."""
+    """Get a page of an account's statement, newest first."""
 
     account_id: str
     limit: int
@@ -40,40 +42,41 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     owner: str | None = None
     """See AccountQuery."""
     from_ms: int | None = None
-    """Leave out entries before this time, Unix ms."""
+    """Exclude entries before this time, Unix ms."""
     at_ms: int | None = None
-    """Leave out entries after this time, Unix ms. The answer never changes: see AccountQuery."""
+    """Exclude entries after this time, Unix ms. The response is repeatable: see AccountQuery."""
     before_ms: int | None = None
-    """Time that the client knows of the event `before_sequence`. The reader verifies it."""
+    """The client's timestamp for the event `before_sequence`, which the reader verifies."""
 
 
 class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
-    """Ask for a transfer by its name."""
+    """Get a transfer by its idempotency key."""
 
     account_id: str
     """The payer."""
     transaction_id: str
     min_sequence: int = 0
     at_ms: int | None = None
-    """Time by which the transfer was decided or never will be, Unix ms. The reader says that it is
-    missing only if a later event exists."""
+    """Time by which the transfer was decided or never will be, Unix ms. The reader reports it as
+    missing only if a later event exists.
+    """
     owner: str | None = None
-    """Answer only if the payer's account has this owner, or had it when the transfer was made."""
+    """Required owner of the payer's account, either now or when the transfer was made."""
 
 
 class CreditStepsQuery(Struct, frozen=True, array_like=True, tag=4):
-    """Ask the payee's partition for the steps of a transfer from another partition."""
+    """Get the steps of an incoming cross-partition transfer from the payee's partition."""
 
     account_id: str
     """The payee."""
     from_account_id: str
     transaction_id: str
     is_paid: bool = False
-    """The payee has been paid, so answer only when the paying step is known."""
+    """The payee is known to have been paid, so wait for the paying step before responding."""
 
 
 class UnfinishedQuery(Struct, frozen=True, array_like=True, tag=5):
-    """Ask for the transfers that a partition has started and not finished, oldest first."""
+    """List the transfers that a partition has started but not finished, oldest first."""
 
     limit: int
 
@@ -86,20 +89,20 @@ class Gap(Struct, frozen=True, array_like=True):
     owner: str | None = None
     """See AccountQuery."""
     after_ms: int | None = None
-    """Time that the client knows of the event `after_sequence`. The reader verifies it."""
+    """The client's timestamp for the event `after_sequence`, which the reader verifies."""
 
 
 class ChangesQuery(Struct, frozen=True, array_like=True, tag=6):
-    """Ask for the changes of accounts, each since a sequence, and for their present state."""
+    """Get the current state of several accounts, and the changes to each since a sequence."""
 
     gaps: Annotated[list[Gap], Meta(max_length=CHANGES_QUERY_ACCOUNTS_MAX)]
     limit: int
-    """Largest number of changes for one account."""
+    """Maximum number of changes per account."""
     min_sequence: int = 0
 
 
 class AccountsQuery(Struct, frozen=True, array_like=True, tag=7):
-    """Ask for a partition's accounts in the order of their ids."""
+    """List a partition's accounts, ordered by id."""
 
     limit: int
     after_account_id: str = ""
@@ -109,7 +112,7 @@ class AccountsQuery(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Rank(Struct, frozen=True, array_like=True, order=True):
-    """The rank of an event among the events of all partitions. They are sorted by these fields."""
+    """The sort key that orders events across all partitions."""
 
     at_ms: int
     partition: int
@@ -117,7 +120,7 @@ class Rank(Struct, frozen=True, array_like=True, order=True):
 
 
 class TransfersQuery(Struct, frozen=True, array_like=True, tag=8):
-    """Ask for the newest transfers whose payers are in a partition and that have an outcome."""
+    """List the newest decided transfers whose payers are in a partition."""
 
     limit: int
     before: Rank | None = None
@@ -125,9 +128,9 @@ class TransfersQuery(Struct, frozen=True, array_like=True, tag=8):
 
 
 class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
-    """Ask for transfers that have an outcome, by their names."""
+    """Get decided transfers by their idempotency keys."""
 
-    names: Annotated[list[tuple[str, str]], Meta(max_length=OUTCOMES_QUERY_KEYS_MAX)]
+    keys: Annotated[list[tuple[str, str]], Meta(max_length=OUTCOMES_QUERY_KEYS_MAX)]
     """(from_account_id, transaction_id) of each."""
     min_sequence: int = 0
 
@@ -146,24 +149,24 @@ Query = (
 
 
 class Missing(IntEnum):
-    """The thing that a query did not find."""
+    """What a query failed to find."""
 
     ACCOUNT = 1
     TRANSFER = 2
     TIMESTAMP = 3
-    """The account was not open yet at that moment."""
+    """The account was not yet open at that point in time."""
     SEQUENCE = 4
-    """The reader did not reach the demanded sequence in time."""
+    """The reader did not reach the requested sequence in time."""
     LATER_EVENT = 5
-    """No event is later than the time in the query, so more may still happen before it."""
+    """The queried timestamp is not closed: no event is later, so more may still precede it."""
     VISIBLE_TRANSFER = 6
     """The caller does not own the payer's account, and made no such transfer while it did."""
     HISTORY = 7
-    """The event that a cursor names is not in this history, as after a restore from a backup."""
+    """The cursor's event is not in this history, for example after a restore from backup."""
 
 
 class NotFound(Struct, frozen=True, array_like=True, tag=1):
-    """Say what was missing at `sequence` of `partition`."""
+    """What was missing at `sequence` of `partition`."""
 
     partition: int
     sequence: int
@@ -213,7 +216,7 @@ class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
 
 
 class StepRecord(Struct, frozen=True, array_like=True):
-    """A step that one side of a transfer took or rejected."""
+    """A step that one leg of a transfer took or rejected."""
 
     step: Step | None
     """The step; None for the start of the transfer, which with choreography is its debit."""
@@ -239,8 +242,9 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     coordination: Coordination
     is_finished: bool
     steps: list[StepRecord]
-    """Steps of the payer's side, oldest first. Empty for a transfer within one partition, and in
-    lists."""
+    """Steps of the payer's leg, oldest first. Empty for a transfer within one partition, and in
+    listings.
+    """
     reference: str = ""
     from_account_id: str = ""
     transaction_id: str = ""
@@ -252,11 +256,11 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
 
 
 class CreditStepsResponse(Struct, frozen=True, array_like=True, tag=5):
-    """Steps of the payee's side, oldest first; none if the partition does not know the transfer."""
+    """Steps of the payee's leg, oldest first; empty if the partition doesn't know the transfer."""
 
     partition: int
     sequence: int
-    """Sequence at which this is true."""
+    """Sequence that this response reflects."""
     steps: list[StepRecord]
 
 
@@ -272,7 +276,7 @@ class UnfinishedTransfer(Struct, frozen=True, array_like=True):
     started_sequence: int
     started_at_ms: int
     last_step: Step | None
-    """Newest step of the payer's side; None if it was only started."""
+    """Latest step of the payer's leg; None if it has only started."""
     reference: str = ""
 
 
@@ -284,12 +288,12 @@ class UnfinishedResponse(Struct, frozen=True, array_like=True, tag=6):
     at_ms: int
     """Time of the newest event, Unix ms."""
     count: int
-    """Number of all unfinished transfers."""
+    """Total number of unfinished transfers."""
     transfers: list[UnfinishedTransfer]
 
 
 class AccountChanges(Struct, frozen=True, array_like=True):
-    """The present balances of an account, and its newest changes."""
+    """An account's current balances and latest changes."""
 
     currency: str
     overdraft_limit_minor: int
@@ -299,7 +303,7 @@ class AccountChanges(Struct, frozen=True, array_like=True):
     """`changes` holds every change after this sequence. If it is above the sequence in the query,
     there were more changes than the limit, and `changes` is empty."""
     changes: list[Change]
-    """Oldest first. Changes of terms are left out, because the present terms are here."""
+    """Oldest first. Settings changes are omitted, because the current settings are included."""
     owner: str = ""
     status: AccountStatus = AccountStatus.OPEN
     is_replaced: bool = False
@@ -314,28 +318,28 @@ class ChangesResponse(Struct, frozen=True, array_like=True, tag=7):
     at_ms: int
     """Time of that sequence's event."""
     accounts: list[AccountChanges | None]
-    """None for an unknown account. The list is shorter than the gaps if the rest did not fit."""
+    """None for an unknown account. Shorter than the query's gaps if the rest did not fit."""
     is_up_to_date: bool = True
     """Whether this reader had read the whole journal. Otherwise an account that is unknown here may
     be open, and another reader may know it."""
 
 
 class AccountsResponse(Struct, frozen=True, array_like=True, tag=9):
-    """Accounts of a partition by their ids, and in that order."""
+    """Accounts of a partition, keyed and ordered by id."""
 
     accounts: dict[str, AccountResponse]
     """Fewer than the limit if these are the last."""
 
 
 class TransfersResponse(Struct, frozen=True, array_like=True, tag=10):
-    """Transfers of a partition, newest first or in the order of the names in the query."""
+    """Transfers of a partition, newest first or in the order of the query's keys."""
 
     transfers: list[TransferResponse]
-    """Fewer than the query's limit if these are the last. Names without an outcome are left out."""
+    """Fewer than the query's limit if these are the last. Keys without an outcome are omitted."""
 
 
 class Overloaded(Struct, frozen=True, array_like=True, tag=8):
-    """Reject a query at once, because too many others wait for the reader's disk."""
+    """Load shedding: the query is rejected because too many others wait for the reader's disk."""
 
 
 Response = (
@@ -357,20 +361,20 @@ _RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(R
 
 
 def encode_query(query: Query) -> bytes:
-    """Return the bytes of a request to `subjects.query_subject`."""
+    """Encode a query for `subjects.query_subject`."""
     return _ENCODER.encode(query)
 
 
 def decode_query(data: bytes) -> Query:
-    """Return the query in a request. Raise msgspec.DecodeError if there is none."""
+    """Decode a query. Raise msgspec.DecodeError if it is malformed."""
     return _QUERIES.decode(data)
 
 
 def encode_response(response: Response) -> bytes:
-    """Return the bytes of a reader's reply."""
+    """Encode a reader's response."""
     return _ENCODER.encode(response)
 
 
 def decode_response(data: bytes) -> Response:
-    """Return the answer in a reply. Raise msgspec.DecodeError if there is none."""
+    """Decode a reader's response. Raise msgspec.DecodeError if it is malformed."""
     return _RESPONSES.decode(data)

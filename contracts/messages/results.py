@@ -1,4 +1,4 @@
-"""Results: a reader's answers to the commands of a proxy."""
+"""Results: the outcomes of commands, which readers push to the proxy that sent them."""
 
 from msgspec import Struct
 
@@ -7,38 +7,40 @@ from contracts.rejections import Rejection
 
 
 class Result(Struct, frozen=True, array_like=True, gc=False):
-    """The outcome of one request. The proxy still knows what was asked for."""
+    """The outcome of one request. The proxy still has the request, so it isn't echoed."""
 
     request_number: int
     rejection: Rejection | None
-    """Reason for a rejection; None if the command was done."""
+    """Reason for the rejection; None if the command succeeded."""
     balance_minor: int
     """Posted balance of the payer (or opened account) just after the deciding event."""
     sequence: int
-    """Sequence of the deciding event. A repeat names the first one."""
+    """Sequence of the deciding event; for a duplicate, that of the original."""
     at_ms: int
     """Time of the deciding event, Unix ms."""
     duplicate: bool
-    """Whether an earlier request was the same. A repeated transfer has only the sequence, and
-    the proxy asks for the outcome with an `OutcomesQuery`."""
+    """Whether the request duplicates an earlier one. A duplicate transfer carries only the
+    sequence, and the proxy fetches its outcome with an `OutcomesQuery`.
+    """
     coordination: Coordination = Coordination.NONE
-    """The way that was used; NONE also for a transfer that one partition rejected alone."""
+    """The commit protocol used; also NONE for a transfer that one partition rejected on its own."""
     to_sequence: int = 0
-    """Sequence of the event by which a payee in another partition got the amount. 0 if the reader
-    does not know it."""
+    """Sequence of the event that credited a payee in another partition; 0 if the reader doesn't
+    know it.
+    """
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):
-    """The outcomes of one list of transfers."""
+    """The outcomes of one batch of transfers."""
 
     first_number: int
     """Request number of the first transfer."""
     codes: bytes
-    """See `lists.Outcomes.final_codes`."""
+    """See `batches.Outcomes.final_codes`."""
     replayed: bytes = b""
-    """See `lists.Outcomes.replayed`."""
+    """See `batches.Outcomes.replayed`."""
 
 
 def duplicate_transfer(request_number: int, sequence: int) -> Result:
-    """Return the result of a repeated transfer: the sequence of its first outcome."""
+    """Return the result for a duplicate transfer: the sequence of its original outcome."""
     return Result(request_number, None, 0, sequence, 0, duplicate=True)

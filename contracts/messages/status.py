@@ -1,11 +1,11 @@
-"""Status reports that writers, readers and proxies give on `subjects.status_subject`."""
+"""Status reports that writers, readers and proxies serve on `subjects.status_subject`."""
 
 from typing import Final
 
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import UNREADABLE
+from contracts.messages.frames import DECODE_ERRORS
 
 
 class WriterPartition(Struct, frozen=True):
@@ -23,8 +23,9 @@ class WriterPartition(Struct, frozen=True):
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
     full: list[tuple[int, bool]] = []
-    """Destinations to which no further transfer can start: the payee's partition, and whether the
-    way needs the coordinator."""
+    """Destinations at capacity, to which no more transfers can start: (payee's partition, whether
+    the protocol needs the coordinator).
+    """
 
 
 class WriterCoordinator(Struct, frozen=True):
@@ -38,25 +39,25 @@ class WriterCoordinator(Struct, frozen=True):
 
 
 class WriterStatus(Struct, frozen=True, tag="writer"):
-    """A writer process, the partitions that it leads, and those that it could lead at once."""
+    """A writer process, the partitions it leads, and those for which it is a hot standby."""
 
     id: str
     partitions: list[WriterPartition]
     coordinators: list[WriterCoordinator]
     standing_by: list[int] = []
     """Partitions whose journals the writer has read to the end."""
-    rejected: list[int] = []
-    """Partitions that the writer can't lead until a person has acted. Its log says why."""
-    nats_faults: list[str] = []
-    """Faults of NATS servers, each a sentence for an operator."""
-    clock_fault: str = ""
-    """Fault of the clock that dates new events, in a sentence for an operator; else empty."""
+    quarantined: list[int] = []
+    """Partitions that the writer can't lead until an operator intervenes. Its log says why."""
+    nats_errors: list[str] = []
+    """Faults of NATS servers, one sentence each, for an operator."""
+    clock_error: str = ""
+    """Fault of the clock that timestamps new events, as a sentence for an operator, or empty."""
     memory_percent: int = 0
-    """Used part of the memory that the process may use."""
+    """Memory in use, as a percentage of the process's limit."""
 
 
 class ReaderPartition(Struct, frozen=True):
-    """A partition that a reader follows."""
+    """A partition whose journal a reader consumes."""
 
     partition: int
     sequence: int
@@ -69,26 +70,26 @@ class ReaderPartition(Struct, frozen=True):
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
     unchained_frames: int = 0
-    """Frames that this reader dropped since its start because they don't follow the chain."""
+    """Frames that this reader has skipped since startup because they don't extend the chain."""
 
 
 class ReaderStatus(Struct, frozen=True, tag="reader"):
-    """A reader process and the partitions it follows."""
+    """A reader process and the partitions it consumes."""
 
     id: str
     partitions: list[ReaderPartition]
     memory_percent: int = 0
-    """Used part of the memory that the process may use."""
+    """Memory in use, as a percentage of the process's limit."""
 
 
 class ProxyStatus(Struct, frozen=True, tag="proxy"):
-    """A proxy process, and how many transfers it has answered since its start."""
+    """A proxy process, and how many transfers it has responded to since startup."""
 
     id: str
     completed: int
     rejected: int
     latency_counts: list[int]
-    """Number of answers in each class of latency (`proxy.responses.metrics`)."""
+    """Latency histogram: responses per bucket (`proxy.responses.metrics`)."""
 
 
 ServiceStatus = WriterStatus | ReaderStatus | ProxyStatus
@@ -102,8 +103,8 @@ def encode_status(status: ServiceStatus) -> bytes:
 
 
 def decode_status(data: bytes) -> ServiceStatus:
-    """Return the report in a reply. Raise msgspec.DecodeError if there is none."""
+    """Decode a status report. Raise msgspec.DecodeError if it is malformed."""
     try:
         return _DECODER.decode(data)
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise msgspec.DecodeError(str(error)) from error

@@ -1,16 +1,16 @@
-"""Messages between partitions about transfers between partitions. Amounts are minor units.
+"""Commit protocol messages between partitions. Amounts are in minor units.
 
-Only writers may publish to the subjects of steps, because a forged credit would make money.
+Only writers may publish to the step subjects, because a forged credit would create money.
 """
 
 from contracts.coordination import Coordination, Step
 from contracts.messages.commands import Amount, Currency, Id, Reference
-from contracts.messages.exact import Exact
+from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
 
-class Coordinate(Exact, frozen=True, tag=1):
-    """Ask the coordinator to drive a transfer. Sent by the payer's partition."""
+class Coordinate(StrictStruct, frozen=True, tag=1):
+    """A request from the payer's partition that the coordinator drive a transfer."""
 
     from_account_id: Id
     to_account_id: Id
@@ -21,8 +21,8 @@ class Coordinate(Exact, frozen=True, tag=1):
     reference: Reference = ""
 
 
-class TakeStep(Exact, frozen=True, tag=2):
-    """Ask a partition to take a step and to answer. May be sent any number of times."""
+class TakeStep(StrictStruct, frozen=True, tag=2):
+    """A request that a partition take a step and respond. Idempotent, so safe to resend."""
 
     step: Step
     from_account_id: Id
@@ -31,14 +31,14 @@ class TakeStep(Exact, frozen=True, tag=2):
     currency: Currency
     transaction_id: Id
     reply_to: int
-    """Partition that gets the answer."""
+    """Partition that receives the response."""
     reason: Rejection | None = None
-    """Reason for which the transfer is given up, in a step that undoes something."""
+    """Why the transfer is being aborted; set on steps that undo or prevent another."""
     reference: Reference = ""
 
 
-class StepResponse(Exact, frozen=True, tag=3):
-    """Answer that a step was taken, now or earlier, or why it was rejected."""
+class StepResponse(StrictStruct, frozen=True, tag=3):
+    """Confirms that a step was taken, now or earlier, or gives the reason it was rejected."""
 
     step: Step
     from_account_id: Id
@@ -46,11 +46,11 @@ class StepResponse(Exact, frozen=True, tag=3):
     reason: Rejection | None
 
 
-class Tick(Exact, frozen=True, tag=4):
-    """Tell a partition that time has passed: it does what is due, and repeats unanswered steps."""
+class Tick(StrictStruct, frozen=True, tag=4):
+    """A timer event: the partition does what is due, and resends steps that have no response."""
 
     epoch: int
-    """Epoch in which the tick was sent. In a later one it is ignored."""
+    """Epoch in which the tick was sent. Later epochs ignore it."""
 
 
 StepMessage = Coordinate | TakeStep | StepResponse | Tick

@@ -1,7 +1,7 @@
-"""The ways to make a transfer between partitions all-or-nothing, each a table.
+"""The commit protocols for cross-partition transfers, each defined as a table.
 
-`PROTOCOLS` has one table for each way. `MOVES` holds everything that their steps do to accounts.
-Postings, partitions, the coordinator, backups and tests read the same tables.
+`PROTOCOLS` has one table per protocol, and `MOVES` has every effect of their steps on accounts.
+Postings, partitions, the coordinator, backups and tests all read the same tables.
 """
 
 from typing import Final
@@ -22,14 +22,14 @@ PROTOCOLS: Final = {
 MOVES: Final[Moves] = {
     at: move for protocol in PROTOCOLS.values() for at, move in protocol.moves.items()
 }
-"""All moves. Where two ways have the same state and step, they also have the same move."""
+"""All moves. Protocols that share a (state, step) pair also share its move."""
 
-TAKEN_BEFORE: Final = frozenset(
+ALREADY_TAKEN: Final = frozenset(
     (move.to, step) for (_, step), move in MOVES.items() if move.to not in FINAL
 )
-"""(state of a side, step) of steps that led to this state: such a step is a repeat."""
+"""(leg state, step) pairs where the step led to that state, so a request for it is a duplicate."""
 
-GIVING_UP: Final = frozenset(
+ABORTING_STEPS: Final = frozenset(
     step for (_, step), move in MOVES.items() if move.to is LegState.UNDONE
 )
 """Steps that undo or prevent another step."""

@@ -1,8 +1,8 @@
-"""The terms in which a way of coordination is written down: sides, moves and stages.
+"""The building blocks of a commit protocol: leg states, moves and stages.
 
-A transfer between partitions has two sides, the payer's and the payee's, each kept by its own
-partition. A step takes one side from a state to the next, and changes the account as its `Move`
-says. The driver asks for the steps. It is the payer's partition (`asks` and `reactions`) or the
+A cross-partition transfer has two legs, the payer's and the payee's, each owned by its own
+partition. A step takes one leg to its next state and changes the account as its `Move` specifies.
+Steps are requested by a driver: either the payer's partition (`requests` and `reactions`) or the
 coordinator (`stages`).
 """
 
@@ -16,26 +16,26 @@ from contracts.coordination import Step
 
 
 class LegState(IntEnum):
-    """The state of one side of a transfer."""
+    """The state of one leg of a transfer."""
 
     ABSENT = 0
-    """The payee's side before its first step."""
+    """The payee's leg before its first step."""
     STARTED = 1
-    """The payer's side before its first step: the transaction id is used, nothing has moved."""
+    """The payer's leg before its first step: the idempotency key is consumed, nothing has moved."""
     DEBITED = 2
     """The amount has left the payer, and may still come back."""
     HELD = 3
-    """The amount is set aside on the payer's account."""
+    """The amount is on hold in the payer's account."""
     RESERVED = 4
-    """Room for the amount is set aside on the payee's account."""
+    """Headroom for the amount is reserved in the payee's account."""
     LOCKED = 5
     """The account is locked, and the vote was yes."""
     CAPTURED = 6
-    """The amount has left the payer for good and will reach the payee."""
+    """The amount has irrevocably left the payer and will reach the payee."""
     DONE = 7
-    """The side has done its part for good."""
+    """The leg has committed."""
     UNDONE = 8
-    """The side gave up: nothing moved here, or it was moved back."""
+    """The leg has aborted: nothing moved here, or it was refunded."""
 
 
 FINAL: Final = frozenset({LegState.DONE, LegState.UNDONE})
@@ -48,11 +48,11 @@ class Move(Struct, frozen=True):
     posted: int = 0
     held: int = 0
     incoming: int = 0
-    """Room kept free below the largest balance."""
+    """Headroom reserved below the maximum balance."""
     may_be_rejected: bool = False
-    """The side checks its account first. Other steps are never rejected."""
+    """Whether the leg checks its account first. Other steps are never rejected."""
     receives: bool = False
-    """The check is for room, not for funds."""
+    """Whether that check is for headroom rather than funds."""
 
 
 Moves = Mapping[tuple[LegState, Step], Move]
@@ -60,7 +60,7 @@ Moves = Mapping[tuple[LegState, Step], Move]
 
 
 class Stage(Struct, frozen=True):
-    """Steps that the coordinator asks for at the same time, and where their answers lead."""
+    """Steps that the coordinator requests concurrently, and the stages that can follow."""
 
     steps: tuple[Step, ...]
     then: str
@@ -68,55 +68,55 @@ class Stage(Struct, frozen=True):
     otherwise: str | None = None
     """The next stage as soon as one was rejected. None: no step is ever rejected."""
     times_out: bool = False
-    """Whether the next stage is `otherwise` too when STEP_RESPONSE_TICKS_MAX ticks passed."""
+    """Whether the stage also moves to `otherwise` after STEP_RESPONSE_TICKS_MAX ticks."""
 
 
 FINISHED: Final = "finished"
-"""Comes after the last stage."""
+"""The terminal stage."""
 
 
 class Phase(Struct, frozen=True, array_like=True):
-    """The coordinator's place in a transfer."""
+    """The coordinator's progress in a transfer."""
 
     stage: str
     awaited: tuple[Step, ...]
-    """Steps of this stage without an answer. None when the transfer is finished."""
+    """Steps of this stage that have no response yet. Empty once the transfer is finished."""
 
 
 class Protocol(Struct, frozen=True):
-    """One way of coordination."""
+    """The transition tables of one commit protocol."""
 
     start: Move
-    """The effect of the start on the payer's side."""
+    """The effect of starting the transfer on the payer's leg."""
     moves: Moves
-    asks: Mapping[LegState, Step] = {}
-    """State of the payer's side → the step that it asks of the payee's partition."""
+    requests: Mapping[LegState, Step] = {}
+    """State of the payer's leg → the step that it requests from the payee's partition."""
     reactions: Mapping[tuple[Step, bool], Step] = {}
-    """(asked step, whether it was taken) → the payer's own next step."""
+    """(requested step, whether it was taken) → the payer's own next step."""
     stages: Mapping[str, Stage] = {}
     """The coordinator's stages. Empty if the payer's partition drives."""
     first: tuple[str, str] = ("", "")
-    """The first stage if the payer's id is the smaller one, and if the payee's is."""
+    """The first stage: (if the payer's id sorts first, if the payee's does)."""
 
-    def begun(self, payer_id: str, payee_id: str) -> Phase:
+    def first_phase(self, payer_id: str, payee_id: str) -> Phase:
         """Return the coordinator's first phase."""
         return self._enter(self.first[payer_id > payee_id])
 
-    def answered(self, phase: Phase, step: Step, *, is_taken: bool) -> Phase | None:
-        """Return the phase after an answer, None if it is late."""
+    def after_response(self, phase: Phase, step: Step, *, is_taken: bool) -> Phase | None:
+        """Return the phase after a step's response, or None if the response is stale."""
         stage = self.stages[phase.stage]
         if step not in phase.awaited or not (is_taken or stage.otherwise):
             return None
         if not is_taken:
             return self._enter(stage.otherwise)
-        awaited = tuple(each for each in phase.awaited if each is not step)
+        awaited = tuple(other for other in phase.awaited if other is not step)
         return Phase(phase.stage, awaited) if awaited else self._enter(stage.then)
 
     def timed_out(self, phase: Phase) -> Phase | None:
-        """Return the phase after too long a silence, None if the coordinator goes on waiting."""
+        """Return the phase after a timeout, or None if this stage never times out."""
         stage = self.stages[phase.stage]
         return self._enter(stage.otherwise) if stage.times_out else None
 
     def _enter(self, stage: str | None) -> Phase:
-        assert stage is not None, "a stage that is left early says where to"
+        assert stage is not None, "a stage that can fail names its successor"
         return Phase(stage, () if stage == FINISHED else self.stages[stage].steps)

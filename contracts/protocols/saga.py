@@ -1,6 +1,7 @@
-"""Both sagas: the amount leaves the payer, then reaches the payee or comes back.
+"""The two sagas: debit the payer, then credit the payee or compensate with a refund.
 
-While it is in flight, room for it is kept on the payer's account, so a refund always fits.
+While the amount is in transit, the payer's account reserves headroom, so a refund always fits.
+Source: Garcia-Molina and Salem, "Sagas" (1987).
 
 With choreography, each partition reacts to the other's step:
 
@@ -8,7 +9,7 @@ payer   start: debit ──▶ DEBITED ──┬─ credit taken ───▶ co
                                    └─ credit rejected ─▶ refund
 payee   credit ─▶ DONE, or rejected
 
-With orchestration, the coordinator asks for the same steps, one after the other.
+With orchestration, the coordinator requests the same steps in sequence.
 """
 
 from typing import Final
@@ -29,7 +30,7 @@ _MOVES: Final[Moves] = {
 CHOREOGRAPHY: Final = Protocol(
     start=_TAKE_FROM_PAYER,
     moves=_MOVES,
-    asks={LegState.DEBITED: Step.CREDIT},
+    requests={LegState.DEBITED: Step.CREDIT},
     reactions={(Step.CREDIT, True): Step.COMPLETE, (Step.CREDIT, False): Step.REFUND},
 )
 
@@ -37,7 +38,7 @@ ORCHESTRATION: Final = Protocol(
     start=Move(LegState.STARTED),
     moves={(LegState.STARTED, Step.DEBIT): _TAKE_FROM_PAYER, **_MOVES},
     first=("debiting", "debiting"),
-    stages={  # none times out: after the debit only an answer tells what to do
+    stages={  # no timeouts: after the debit, only a response can decide the outcome
         "debiting": Stage((Step.DEBIT,), "crediting", FINISHED),
         "crediting": Stage((Step.CREDIT,), "completing", "refunding"),
         "completing": Stage((Step.COMPLETE,), FINISHED),

@@ -1,13 +1,13 @@
-"""Try, confirm, cancel: both sides set the amount aside, then both or neither take it.
+"""Try-confirm-cancel (TCC): both legs reserve the amount, then both confirm or both cancel.
 
     TRYING (both) ─ both taken ─▶ CONFIRMING_DEBIT ─▶ CONFIRMING_CREDIT ─▶ COMPLETING ─▶ FINISHED
-        └ rejected, or out of time ─▶ CANCELLING (both) ─▶ FINISHED
+        └ rejected, or timed out ───▶ CANCELLING (both) ─▶ FINISHED
                                          ▲
                  CONFIRMING_DEBIT rejected: the hold had expired
 
-The payer's hold expires after some time, so its capture comes first and is the point of no return.
-Room that is set aside at the payee never expires, so its confirmation can't fail. The client gets
-its answer when the payee has the money.
+The payer's hold can expire, so its capture comes first and is the point of no return. The payee's
+headroom reservation never expires, so its confirmation can't fail. The client receives its response
+once the payee has the money.
 """
 
 from typing import Final

@@ -1,12 +1,12 @@
 """Two-phase commit: lock both accounts and vote, then commit both or abort both.
 
     PREPARING first ─ yes ─▶ PREPARING second ─ yes ─▶ COMMITTING credit ─▶ debit ─▶ FINISHED
-        └ no, or out of time     └ no, or out of time
+        └ no, or timed out       └ no, or timed out
                  └────────────────────┴─▶ ABORTING (both) ─▶ FINISHED
 
-The two accounts are locked one after the other in the order of their ids, so two transfers can't
-wait for each other's lock. A side that voted yes keeps its lock until it is told the outcome. The
-payee's side commits first: when the client gets its answer, the payee has the money.
+The two accounts are locked one at a time in id order, which prevents deadlock. A leg that voted yes
+keeps its lock until it learns the outcome. The payee's leg commits first, so the payee has the
+money by the time the client receives its response.
 """
 
 from typing import Final

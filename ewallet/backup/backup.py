@@ -1,4 +1,4 @@
-"""Take a backup of a running wallet from its broker, without slowing the wallet down."""
+"""Take an online backup from the broker, without blocking the wallet."""
 
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -7,8 +7,8 @@ from contracts.partitions import all_partitions, partition_name, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream
 from ewallet.backup.cut import Cut, InconsistentJournalsError
-from ewallet.backup.file import BackupWriter, End, Reached
-from ewallet.backup.journal_reader import JournalReading, read_journals
+from ewallet.backup.file import BackupWriter, End, JournalEnd
+from ewallet.backup.journal_reader import JournalReader, read_journals
 from infra.broker.port import Broker
 from infra.broker.verifier import Link
 from infra.runtime.journal_check import checked_mark
@@ -18,77 +18,78 @@ from infra.runtime.process import FatalError
 async def take_backup(
     broker: Broker, slots: SlotMap, sink: BackupWriter, data_dir: Path | None = None
 ) -> End:
-    """Write all journals, and return the end record. Everything durable before the call is inside.
+    """Write a consistent cut of all journals to `sink`, and return the end record.
 
-    The journals must reach the high-water marks in `data_dir`. Raise BrokenChainError, another
-    BrokerError, or Unfit if the journals contradict each other or a mark.
+    The backup includes everything that was durable before the call. Raise FatalError if the
+    journals contradict each other or the high-water marks in `data_dir`, and BrokenChainError or
+    another BrokerError if they cannot be read.
     """
-    numbers = all_partitions(slots.partition_count)
-    marks = {partition: await checked_mark(broker, partition, data_dir) for partition in numbers}
+    partitions = all_partitions(slots.partition_count)
+    marks = {partition: await checked_mark(broker, partition, data_dir) for partition in partitions}
     # Two rounds: the second sees all causes of what the first saw.
     before = {
-        partition: await broker.last_sequence(journal_stream(partition)) for partition in numbers
+        partition: await broker.last_sequence(journal_stream(partition)) for partition in partitions
     }
     cut = Cut()
-    async with read_journals(broker, marks) as readings:
-        for reading in readings:
-            _check_not_shorter(reading, before[reading.partition])
+    async with read_journals(broker, marks) as readers:
+        for reader in readers:
+            _check_not_shorter(reader, before[reader.partition])
         try:
-            async for partition, link in merge(readings, cut):
+            async for partition, link in merge(readers, cut):
                 sink.add(partition, link.message.data)
         except InconsistentJournalsError as error:
-            raise _contradicted(str(error)) from error
-        for reading in readings:
-            _check_reach(reading, before[reading.partition], cut)
+            raise _inconsistency_error(str(error)) from error
+        for reader in readers:
+            _check_reach(reader, before[reader.partition], cut)
     journals = {
-        partition_name(each.partition): Reached.of(each.tip, each.frames) for each in readings
+        partition_name(each.partition): JournalEnd.of(each.tip, each.frames) for each in readers
     }
     end = End(journals, cut.unfinished_count)
     sink.end(end)
     return end
 
 
-async def merge(readings: Sequence[JournalReading], cut: Cut) -> AsyncIterator[tuple[int, Link]]:
-    """Yield (partition, link) of every frame whose causes are all in the journals, after its causes.
+async def merge(readers: Sequence[JournalReader], cut: Cut) -> AsyncIterator[tuple[int, Link]]:
+    """Yield (partition, link) in causal order for each frame whose causes are in the journals.
 
-    Afterwards each reading's head is the first frame that was left out, because a cause came later,
-    or None. Raise Contradiction.
+    Afterwards each reader's head is the first frame that was excluded because a cause was written
+    too late, or None. Raise InconsistentJournalsError.
     """
-    for reading in readings:
-        await reading.advance()
+    for reader in readers:
+        await reader.advance()
     has_moved = True
     while has_moved:
         has_moved = False
-        for reading in readings:
-            while (link := reading.head) is not None and cut.missing(link.frame) is None:
+        for reader in readers:
+            while (link := reader.head) is not None and cut.missing(link.frame) is None:
                 cut.add(link.frame)
                 has_moved = True
-                yield reading.partition, link
-                await reading.advance()
+                yield reader.partition, link
+                await reader.advance()
 
 
-def _check_not_shorter(reading: JournalReading, before: int) -> None:
-    """Raise Unfit if a journal got shorter."""
-    if reading.end < before:
-        raise _contradicted(
-            f"{partition_title(reading.partition)} reached stream sequence {before}, and a moment later"
-            f" only {reading.end}"
+def _check_not_shorter(reader: JournalReader, before: int) -> None:
+    """Raise FatalError if a journal shrank between the two rounds."""
+    if reader.end < before:
+        raise _inconsistency_error(
+            f"{partition_title(reader.partition)} reached stream sequence {before},"
+            f" and a moment later only {reader.end}"
         )
 
 
-def _check_reach(reading: JournalReading, before: int, cut: Cut) -> None:
-    """Raise Unfit if a frame was left out that was durable before the backup."""
-    head = reading.head
+def _check_reach(reader: JournalReader, before: int, cut: Cut) -> None:
+    """Raise FatalError if the cut excludes a frame that was durable before the backup began."""
+    head = reader.head
     if head is not None and head.message.sequence <= before:
-        raise _contradicted(
-            f"{partition_title(reading.partition)}, stream sequence {head.message.sequence}:"
+        raise _inconsistency_error(
+            f"{partition_title(reader.partition)}, stream sequence {head.message.sequence}:"
             f" {cut.missing(head.frame)}, and no journal holds that"
         )
 
 
-def _contradicted(what: str) -> FatalError:
+def _inconsistency_error(what: str) -> FatalError:
     return FatalError(
         f"The journals contradict each other. {what}. One of them lost stored frames, or a NATS"
-        " server that is cut off answered with an old state. No backup was made. Look at the"
-        " servers and try again; if it stays so, stop the wallet and keep a copy of its data."
+        " server that is cut off responded with stale state. No backup was made. Check the"
+        " servers and retry; if the error persists, stop the wallet and keep a copy of its data."
     )

@@ -1,13 +1,13 @@
-"""A consistent cut: journal frames that together are a possible state of the wallet. Pure.
+"""A consistent cut: journal prefixes that together form a reachable state of the wallet. Pure.
 
-A prefix of each journal is not enough. With the payee's credit but without the payer's debit, a
-restore would create money. A consistent cut holds the cause of every event in it (Chandy and
-Lamport, "Distributed Snapshots", 1985). It equals the journals after all processes died at once and
-all messages between them were lost. Every way of coordination continues from there.
+Arbitrary prefixes are not enough: restoring the payee's credit without the payer's debit would
+create money. A consistent cut contains the cause of each of its events (Chandy and Lamport,
+"Distributed Snapshots", 1985). It is the state left behind if all processes crash at once and all
+in-flight messages are lost, and every commit protocol recovers from that.
 
-Only steps connect the events of two journals, and a partition sends a step only after its cause is
-durable. So a frame can be added as soon as the cut has the cause of each of its events: the event
-that asked for it, or that it answers. The tables of the four ways name the causes.
+Only steps link the events of two journals, and a partition sends a step only after its cause is
+durable. A frame can therefore be added once the cut has the cause of each of its events: the event
+that requested it, or that it responds to. The four protocol tables define these causes.
 """
 
 from collections.abc import Iterator
@@ -27,42 +27,44 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import DecidedBatch, EventFrame
-from contracts.protocols import GIVING_UP, MOVES, PROTOCOLS
+from contracts.protocols import ABORTING_STEPS, MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, Phase
 
-_CoordinatorsEvent = CoordinationBegun | StepResponseRecorded | CoordinationTimedOut
-_SharedEvent = TransferStarted | TransferFinished | StepTaken | StepRejected | _CoordinatorsEvent
-"""An event of a transfer between partitions. No other event has its cause elsewhere."""
-_SHARED: Final = frozenset(get_args(_SharedEvent))
+_CoordinatorEvent = CoordinationBegun | StepResponseRecorded | CoordinationTimedOut
+_CrossPartitionEvent = (
+    TransferStarted | TransferFinished | StepTaken | StepRejected | _CoordinatorEvent
+)
+"""An event of a cross-partition transfer. No other event has a cause in another journal."""
+_CROSS_PARTITION: Final = frozenset(get_args(_CrossPartitionEvent))
 
 _ENDS_PAYEE: Final = frozenset(
     step for (_, step), move in MOVES.items() if step in CREDIT_STEPS and move.to in FINAL
 )
-"""Steps that end the payee's side whenever they are taken."""
+"""Steps that always finish the payee's leg."""
 
 
 class InconsistentJournalsError(Exception):
-    """The journals hold events of a transfer that no wallet writes. The message names them."""
+    """The journals hold an impossible sequence of events for the transfer in the message."""
 
 
 class _Transfer(Struct):
-    """An unfinished transfer between partitions, as far as it is in the cut."""
+    """The state of an unfinished cross-partition transfer within the cut."""
 
     coordination: Coordination
     phase: Phase | None = None
     """The coordinator's phase."""
-    asked: set[Step] = field(default_factory=set)
-    """Steps that the coordinator asked for so far."""
+    requested: set[Step] = field(default_factory=set)
+    """Steps that the coordinator has requested so far."""
     taken: set[Step] = field(default_factory=set)
     is_payer_done: bool = False
-    """Whether the payer's side has ended."""
+    """Whether the payer's leg has finished."""
     is_payee_done: bool = False
 
 
 class Cut:
-    """A cut that grows frame by frame, and is consistent after each.
+    """A cut that grows frame by frame and is consistent after each one.
 
-    It needs memory for unfinished transfers only, because finished ones get no further events.
+    It tracks only unfinished transfers, because finished ones get no further events.
     """
 
     def __init__(self) -> None:
@@ -70,49 +72,49 @@ class Cut:
 
     @property
     def unfinished_count(self) -> int:
-        """Number of transfers between partitions that began in the cut and did not end."""
+        """The number of cross-partition transfers that started in the cut but did not finish."""
         return len(self._transfers)
 
     def missing(self, frame: EventFrame | DecidedBatch) -> str | None:
-        """Say which event of a frame has no cause in the cut. None: the frame can be added.
+        """Describe an event whose cause is not in the cut, or return None if there is none.
 
-        The frame is the next one of its journal. No cause is in the same frame, because a partition
-        waits until an event is durable before it sends a step.
+        The frame must be the next one in its journal. A cause is never in the same frame, because a
+        partition waits for an event to be durable before it sends a step.
         """
-        lacking = (event for event in _shared(frame) if not self._has_cause(event))
-        return next((f"{_titled(event)} lacks its cause" for event in lacking), None)
+        lacking = (event for event in _cross_partition_events(frame) if not self._has_cause(event))
+        return next((f"{_describe(event)} lacks its cause" for event in lacking), None)
 
     def add(self, frame: EventFrame | DecidedBatch) -> None:
-        """Add a frame of which no cause is missing. Raise Contradiction."""
-        for event in _shared(frame):
+        """Add a frame whose causes are all in the cut. Raise InconsistentJournalsError."""
+        for event in _cross_partition_events(frame):
             self._apply(event)
 
-    def _has_cause(self, event: _SharedEvent) -> bool:
-        """Return whether the cut holds the event that asked for this one, or that it answers."""
-        transfer = self._transfers.get(_named(event))
+    def _has_cause(self, event: _CrossPartitionEvent) -> bool:
+        """Return whether the cut has the event that requested this one, or that it responds to."""
+        transfer = self._transfers.get(_key_of(event))
         if transfer is None:
             return isinstance(event, TransferStarted)
         is_choreography = transfer.coordination is Coordination.CHOREOGRAPHY
         match event:
-            case StepResponseRecorded(step=step):  # a side that ended answers any step
+            case StepResponseRecorded(step=step):  # a finished leg responds to any step
                 is_of_payee = step in CREDIT_STEPS
                 is_done = transfer.is_payee_done if is_of_payee else transfer.is_payer_done
                 return is_done or (event.reason is None and step in transfer.taken)
             case TransferFinished(step=step) if step is not Step.EXPIRE_DEBIT:
                 if not is_choreography:
-                    return step in transfer.asked
+                    return step in transfer.requested
                 is_rejected = event.reason is not None
                 return transfer.is_payee_done if is_rejected else Step.CREDIT in transfer.taken
             case StepTaken() | StepRejected():
-                return is_choreography or event.step in transfer.asked
+                return is_choreography or event.step in transfer.requested
             case _:
                 return True
 
-    def _apply(self, event: _SharedEvent) -> None:
+    def _apply(self, event: _CrossPartitionEvent) -> None:
         if isinstance(event, TransferStarted):
-            self._transfers[_named(event)] = _Transfer(event.coordination)
+            self._transfers[_key_of(event)] = _Transfer(event.coordination)
             return
-        transfer = self._transfers[_named(event)]
+        transfer = self._transfers[_key_of(event)]
         match event:
             case StepTaken():
                 transfer.taken.add(event.step)
@@ -121,43 +123,45 @@ class Cut:
                 transfer.is_payee_done = True
             case TransferFinished():
                 transfer.is_payer_done = True
-                if event.reason is None or event.step in GIVING_UP:
+                if event.reason is None or event.step in ABORTING_STEPS:
                     transfer.taken.add(event.step)
                 if transfer.coordination is Coordination.CHOREOGRAPHY:
-                    del self._transfers[_named(event)]
+                    del self._transfers[_key_of(event)]
             case _:
                 phase = transfer.phase = _next_phase(transfer, event)
-                transfer.asked.update(phase.awaited)
+                transfer.requested.update(phase.awaited)
                 if not phase.awaited:
-                    del self._transfers[_named(event)]
+                    del self._transfers[_key_of(event)]
 
 
-def _next_phase(transfer: _Transfer, event: _CoordinatorsEvent) -> Phase:
-    """Return the coordinator's phase after an event. Raise Contradiction."""
+def _next_phase(transfer: _Transfer, event: _CoordinatorEvent) -> Phase:
+    """Return the coordinator's phase after an event. Raise InconsistentJournalsError."""
     protocol, phase = PROTOCOLS[transfer.coordination], transfer.phase
-    consumer = None
+    successor = None
     if isinstance(event, CoordinationBegun):
-        consumer = (
-            protocol.begun(event.from_account_id, event.to_account_id) if protocol.stages else None
+        successor = (
+            protocol.first_phase(event.from_account_id, event.to_account_id)
+            if protocol.stages
+            else None
         )
     elif phase is not None and isinstance(event, StepResponseRecorded):
-        consumer = protocol.answered(phase, event.step, is_taken=event.reason is None)
+        successor = protocol.after_response(phase, event.step, is_taken=event.reason is None)
     elif phase is not None:
-        consumer = protocol.timed_out(phase)
-    if consumer is None:
-        raise InconsistentJournalsError(f"{_titled(event)} in a phase in which it can't happen")
-    return consumer
+        successor = protocol.timed_out(phase)
+    if successor is None:
+        raise InconsistentJournalsError(f"{_describe(event)} in a phase in which it can't happen")
+    return successor
 
 
-def _shared(frame: EventFrame | DecidedBatch) -> Iterator[_SharedEvent]:
-    """Yield the events of transfers between partitions. A list stays within its partition."""
+def _cross_partition_events(frame: EventFrame | DecidedBatch) -> Iterator[_CrossPartitionEvent]:
+    """Yield the events of cross-partition transfers. A batch never crosses partitions."""
     events = frame.events if isinstance(frame, EventFrame) else ()
-    return (event for event in events if type(event) in _SHARED)  # type: ignore[misc]  # quicker than isinstance
+    return (event for event in events if type(event) in _CROSS_PARTITION)  # type: ignore[misc]  # quicker than isinstance
 
 
-def _named(event: _SharedEvent) -> IdempotencyKey:
+def _key_of(event: _CrossPartitionEvent) -> IdempotencyKey:
     return event.from_account_id, event.transaction_id
 
 
-def _titled(event: _SharedEvent) -> str:
-    return f"{type(event).__name__} of transfer {_named(event)}"
+def _describe(event: _CrossPartitionEvent) -> str:
+    return f"{type(event).__name__} of transfer {_key_of(event)}"

@@ -1,4 +1,4 @@
-"""Run a nats-server alone on a data folder, so that a backup can be restored into it."""
+"""Run a standalone nats-server on a data folder, as the target of a restore."""
 
 import asyncio
 import os
@@ -17,7 +17,7 @@ from infra.runtime.settings import ServerSettings, read_settings
 async def server_on(
     data_dir: Path, partitions: int, nats_server: str | None
 ) -> AsyncIterator[None]:
-    """Run a server on a data folder for a wallet with this number of partitions. Raise Unfit."""
+    """Run nats-server for a wallet with this many partitions. Raise FatalError."""
     binary = find_nats_server(nats_server)
     check_version(binary)
     folder = open_data_folder(data_dir)

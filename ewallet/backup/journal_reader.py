@@ -1,4 +1,4 @@
-"""Reads journals from their start up to their present ends, frame by frame."""
+"""Read journals frame by frame, from genesis to their current ends."""
 
 import asyncio
 from collections import deque
@@ -15,11 +15,11 @@ from infra.broker.verifier import ChainVerifier, Link
 from infra.runtime.journal_check import journal_end
 from infra.runtime.process import FatalError
 
-_SILENCE_S: Final = 60.0
+_IDLE_TIMEOUT_S: Final = 60.0
 
 
-class JournalReading:
-    """One journal up to the stream sequence `end`, verified against its high-water mark."""
+class JournalReader:
+    """Reads one journal up to stream sequence `end`, verifying it against its high-water mark."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class JournalReading:
     async def advance(self) -> None:
         """Read the next chained frame into `head`.
 
-        Raise BrokenChainError, another BrokerError, Unfit or UnsupportedFormatError.
+        Raise BrokenChainError, another BrokerError, FatalError or UnsupportedFormatError.
         """
         if self.head is not None:
             self.tip, self.head = self.head.tip, None
@@ -61,31 +61,31 @@ class JournalReading:
 
     async def _read_ahead(self) -> None:
         try:
-            async with asyncio.timeout(_SILENCE_S):
+            async with asyncio.timeout(_IDLE_TIMEOUT_S):
                 self._ahead.extend(await anext(self._groups))
         except TimeoutError:
             raise FatalError(
-                f"{partition_title(self.partition)}: nothing came from its journal for {_SILENCE_S:g} s,"
-                f" and it should reach stream sequence {self.end}. Look at the NATS servers, and"
-                " take the backup again."
+                f"{partition_title(self.partition)}: its journal delivered nothing for"
+                f" {_IDLE_TIMEOUT_S:g} s, but should reach stream sequence {self.end}. Check the"
+                " NATS servers, and take the backup again."
             ) from None
 
 
 @asynccontextmanager
 async def read_journals(
     broker: Broker, marks: Mapping[int, HighWaterMark | None]
-) -> AsyncIterator[list[JournalReading]]:
-    """Yield readings of some partitions' journals up to their present ends. Raise BrokerError.
+) -> AsyncIterator[list[JournalReader]]:
+    """Yield a reader for each partition's journal, up to its current end. Raise BrokerError.
 
-    `marks` maps each of these partitions to its high-water mark, if one is known.
+    `marks` maps each partition to read to its high-water mark, or to None if that is unknown.
     """
     ends = {
         partition: await journal_end(broker, partition, mark) for partition, mark in marks.items()
     }
     async with AsyncExitStack() as stack:
-        readings = []
+        readers = []
         for partition, end in ends.items():
-            consumer = await broker.follow(journal_stream(partition), after=None)
+            consumer = await broker.consume(journal_stream(partition), after=None)
             stack.push_async_callback(consumer.close)
-            readings.append(JournalReading(partition, end, consumer, marks[partition]))
-        yield readings
+            readers.append(JournalReader(partition, end, consumer, marks[partition]))
+        yield readers

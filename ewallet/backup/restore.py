@@ -1,7 +1,7 @@
 """Restore the journals of a backup into an empty broker.
 
-The slot map is stored last, and no service starts without it. An interrupted restore is continued
-with the same call.
+The slot map is stored last, and no service starts without it. To resume an interrupted restore, run
+it again.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from typing import Final
 from contracts.partitions import all_partitions, partition_name, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream, journal_subject
-from ewallet.backup.file import Backup, Reached
+from ewallet.backup.file import Backup, JournalEnd
 from ewallet.backup.journal_reader import read_journals
 from infra.broker.port import Broker
 from infra.broker.slot_map import RESTORING
@@ -23,12 +23,12 @@ _IN_FLIGHT_MAX: Final = 16
 
 
 async def restore_into(broker: Broker, backup: Backup) -> None:
-    """Store all journals of a backup, read them back, and let services start.
+    """Store all journals of a backup, verify them, and then allow services to start.
 
-    Raise Unfit or FatalBrokerError if the broker has other data, and UnsupportedFormatError if this
-    version can't read the journals. After a BrokerError the same call continues.
+    Raise FatalError or FatalBrokerError if the broker holds other data, and UnsupportedFormatError
+    if this version can't read the journals. After a BrokerError, calling again resumes.
     """
-    revision = await _keep_services_out(broker, backup)
+    revision = await _mark_restoring(broker, backup)
     await _append_all(broker, backup)
     for partition in all_partitions(backup.header.partitions):
         await _check_stored(broker, partition, backup.end.journals[partition_name(partition)])
@@ -36,18 +36,21 @@ async def restore_into(broker: Broker, backup: Backup) -> None:
     await broker.put(SLOT_MAP_SUBJECT, slots.encode(), expected_revision=revision)
 
 
-async def _keep_services_out(broker: Broker, backup: Backup) -> int:
-    """Store a note in place of the slot map. Return its revision, or raise Unfit for other data."""
-    note = RESTORING + backup.seal.hex().encode()
+async def _mark_restoring(broker: Broker, backup: Backup) -> int:
+    """Store a restore marker as the slot map and return its revision.
+
+    Raise FatalError if the broker holds other data.
+    """
+    marker = RESTORING + backup.checksum.hex().encode()
     found = await broker.value(SLOT_MAP_SUBJECT)
     if found is None:
-        numbers = all_partitions(backup.header.partitions)
-        await broker.provide_streams(backup.header.partitions)
+        partitions = all_partitions(backup.header.partitions)
+        await broker.ensure_streams(backup.header.partitions)
         if not any(
-            [await broker.last_sequence(journal_stream(partition)) for partition in numbers]
+            [await broker.last_sequence(journal_stream(partition)) for partition in partitions]
         ):
-            return await broker.put(SLOT_MAP_SUBJECT, note, expected_revision=0)
-    elif found.data == note:  # it was interrupted
+            return await broker.put(SLOT_MAP_SUBJECT, marker, expected_revision=0)
+    elif found.data == marker:  # it was interrupted
         return found.sequence
     raise FatalError(
         "There is a wallet already, or a part of another backup. Nothing was changed. Restore into"
@@ -56,7 +59,7 @@ async def _keep_services_out(broker: Broker, backup: Backup) -> int:
 
 
 async def _append_all(broker: Broker, backup: Backup) -> None:
-    """Append all frames, some at a time, except for those that an interrupted restore stored."""
+    """Append all frames, pipelined, skipping those that an interrupted restore already stored."""
     lengths = dict.fromkeys(all_partitions(backup.header.partitions), 0)
     stored = {
         partition: await broker.last_sequence(journal_stream(partition)) for partition in lengths
@@ -73,14 +76,14 @@ async def _append_all(broker: Broker, backup: Backup) -> None:
     await asyncio.gather(*in_flight)
 
 
-async def _check_stored(broker: Broker, partition: int, expected: Reached) -> None:
-    """Read a journal back. Raise Unfit if it differs from the backup."""
+async def _check_stored(broker: Broker, partition: int, expected: JournalEnd) -> None:
+    """Read a journal back. Raise FatalError if it differs from the backup."""
     length = await broker.last_sequence(journal_stream(partition))
-    async with read_journals(broker, {partition: None}) as [reading]:
-        await reading.advance()
-        while reading.head is not None:
-            await reading.advance()
-    found = Reached.of(reading.tip, reading.frames)
+    async with read_journals(broker, {partition: None}) as [reader]:
+        await reader.advance()
+        while reader.head is not None:
+            await reader.advance()
+    found = JournalEnd.of(reader.tip, reader.frames)
     if found != expected or length != expected.frames:
         raise FatalError(
             f"{partition_title(partition)}: the stored journal differs from the backup: it has"

@@ -1,1 +1,1 @@
-"""The command `ewallet`: one module for each group of subcommands."""
+"""The `ewallet` command, with one module per group of subcommands."""

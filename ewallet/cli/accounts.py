@@ -8,7 +8,7 @@ import click
 
 from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.options import IDENTIFIER
-from ewallet.cli.requests import Wallet, asks_wallet
+from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
 from ewallet_client import AsyncWalletClient
 from ewallet_client.types import AccountOpened, AccountUpdate
@@ -25,16 +25,16 @@ def accounts() -> None:
 @accounts.command("open")
 @click.argument("account_id", metavar="ID", type=IDENTIFIER)
 @click.option("--currency", required=True, help="ISO 4217 code, such as USD.")
-@click.option("--overdraft-limit", help="How far below zero it may go, such as 10.00.")
-@click.option("--owner", help="Name of the client that may pay from it. By default it is you.")
-@asks_wallet
+@click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
+@click.option("--owner", help="Name of the client that may pay from it. Defaults to you.")
+@wallet_options
 def open_account(wallet: Wallet, **settings: Any) -> None:
-    """Open the account ID. Doing it again changes nothing."""
+    """Open the account ID. The command is idempotent."""
     wallet.show(lambda client: client.open_account(**settings), opened_text)
 
 
 def opened_text(opened: AccountOpened) -> str:
-    """Return a line about an account that is open."""
+    """Return a one-line summary of an opened account."""
     return (
         f"{opened['account_id']} is open: {opened['currency']}, overdraft limit "
         f"{opened['overdraft_limit']}, partition {opened['partition']}"
@@ -44,10 +44,10 @@ def opened_text(opened: AccountOpened) -> str:
 @accounts.command("list")
 @click.option("--owner", help="List only the accounts of this owner.")
 @click.option("--limit", type=click.IntRange(min=1), help="Accounts per page.")
-@click.option("--page-token", help="Token of the page. The previous page shows it.")
-@asks_wallet
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@wallet_options
 def list_accounts(wallet: Wallet, **page: Any) -> None:
-    """List the accounts that you may read, in the order of their ids."""
+    """List the accounts that you may read, ordered by id."""
     wallet.show(
         lambda client: client.accounts(**page),
         lambda page: page_text(ACCOUNT_FIELDS, page["accounts"], page["next_page_token"]),
@@ -57,15 +57,15 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
 @accounts.command("change")
 @click.argument("account_id", metavar="ID", type=IDENTIFIER)
 @click.option("--owner", help="Name of the client that may pay from it.")
-@click.option("--overdraft-limit", help="How far below zero it may go, such as 10.00.")
+@click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
 @click.option(
     "--status",
     type=click.Choice(list(STATUSES)),
-    help="A frozen account pays nothing, and a closed one also receives nothing.",
+    help="A frozen account cannot pay; a closed one can neither pay nor receive.",
 )
-@asks_wallet
+@wallet_options
 def change_account(wallet: Wallet, **settings: Any) -> None:
-    """Change the account ID. Options that you leave out change nothing."""
+    """Change the settings of account ID. Omitted options keep their values."""
     wallet.show(
         lambda client: client.change_account(**settings),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
@@ -74,35 +74,35 @@ def change_account(wallet: Wallet, **settings: Any) -> None:
 
 @accounts.command("watch")
 @click.argument("account_ids", metavar="ID...", type=IDENTIFIER, nargs=-1, required=True)
-@asks_wallet
+@wallet_options
 def watch_accounts(wallet: Wallet, *, account_ids: tuple[str, ...]) -> None:
     """Show accounts and their changes until Ctrl-C.
 
-    The command reconnects by itself and misses nothing. If that takes longer than --timeout, it
-    ends. With --json each line is a message as /openapi.json describes it.
+    The command reconnects automatically without missing changes, and exits if reconnecting takes
+    longer than --timeout. With --json, each line is a message as described in /openapi.json.
     """
     width = max(map(len, account_ids))
     if not wallet.as_json:
         click.echo(watch_header(width))
 
-    def show(news: AccountUpdate) -> None:
-        click.echo(json_line(news) if wallet.as_json else watch_line(news, width))
+    def show(update: AccountUpdate) -> None:
+        click.echo(json_line(update) if wallet.as_json else watch_line(update, width))
 
     with suppress(KeyboardInterrupt):
-        wallet.ask(lambda client: watch(client, account_ids, show))
+        wallet.request(lambda client: watch(client, account_ids, show))
 
 
 async def watch(
     client: AsyncWalletClient, account_ids: Sequence[str], show: Callable[[AccountUpdate], None]
 ) -> None:
-    """Show messages about accounts until cancelled, and on standard error each lost connection."""
+    """Show account updates until cancelled, and report lost connections on stderr."""
 
-    def say_lost(reason: str) -> None:
+    def report_loss(reason: str) -> None:
         click.echo(f"trying again: {reason}", err=True)
 
-    async with client.subscribe(*account_ids, on_loss=say_lost) as live:
-        async for news in live:
-            show(news)
+    async with client.subscribe(*account_ids, on_loss=report_loss) as live:
+        async for update in live:
+            show(update)
 
 
 def watch_header(width: int) -> str:
@@ -111,19 +111,19 @@ def watch_header(width: int) -> str:
     return f"{'at':<24}  {'account':<{width}}{amounts}  change"
 
 
-def watch_line(news: AccountUpdate, width: int) -> str:
-    """Return a line about an account whose id has at most `width` characters."""
-    numbers = (news["balance"], news["held"], news["available"])
+def watch_line(update: AccountUpdate, width: int) -> str:
+    """Format an update for an account whose id has at most `width` characters."""
+    numbers = (update["balance"], update["held"], update["available"])
     amounts = "".join(f"{number:>{AMOUNT_WIDTH}}" for number in numbers)
-    line = f"{news['at']}  {news['account_id']:<{width}}{amounts}  {change_text(news)}"
-    return f"{line} (changes before it were left out)" if news["conflated"] else line.rstrip()
+    line = f"{update['at']}  {update['account_id']:<{width}}{amounts}  {change_text(update)}"
+    return f"{line} (changes before it were left out)" if update["conflated"] else line.rstrip()
 
 
-def change_text(news: AccountUpdate) -> str:
+def change_text(update: AccountUpdate) -> str:
     """Return what happened, in a few words."""
-    if news["type"] == "change":
-        change = f"{news['direction']} {news['amount']} {news['currency']}"
-        reference = f": {escape_line(news['reference'])}" if news.get("reference") else ""
-        return f"{change}, {news['transaction_id']}{reference}"
-    status = news.get("status", "open")
-    return f"{news['currency']}, account {status}"
+    if update["type"] == "change":
+        change = f"{update['direction']} {update['amount']} {update['currency']}"
+        reference = f": {escape_line(update['reference'])}" if update.get("reference") else ""
+        return f"{change}, {update['transaction_id']}{reference}"
+    status = update.get("status", "open")
+    return f"{update['currency']}, account {status}"

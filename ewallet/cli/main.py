@@ -1,7 +1,7 @@
-"""The command `ewallet`.
+"""The `ewallet` command.
 
-A subcommand's module is imported when the subcommand is called. So `ewallet up` does not load the
-HTTP client, and `ewallet balance` does not load the supervisor.
+Subcommands are imported lazily, so `ewallet up` does not load the HTTP client and `ewallet balance`
+does not load the supervisor.
 """
 
 from importlib import import_module

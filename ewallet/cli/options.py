@@ -1,4 +1,4 @@
-"""Options that are also settings, and the types of ids and ways of coordination."""
+"""Options that are also settings, and parameter types for ids and commit protocols."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -18,7 +18,7 @@ class IdentifierType(click.ParamType[str]):
     name = "id"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return the id. A wrong one fails here, before it could change a URL's meaning."""
+        """Return the id. An invalid one fails here, before it could change a URL's meaning."""
         if not is_identifier(value):
             self.fail(
                 f"{value!r} is not an id: 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -",
@@ -34,7 +34,7 @@ COORDINATION: Final = click.Choice(
     [name for protocol, name in COORDINATION_NAMES.items() if protocol is not Coordination.NONE],
     case_sensitive=False,
 )
-"""How a transfer between partitions is made all-or-nothing. Case does not matter, as in the API."""
+"""The commit protocol for cross-partition transfers. Case-insensitive, as in the API."""
 
 
 def setting(flag: str, **attributes: Any) -> Callable[[Function], Function]:
@@ -45,5 +45,5 @@ def setting(flag: str, **attributes: Any) -> Callable[[Function], Function]:
 
 ARCHIVE: Final = setting(
     "--archive",
-    help="Two folders on different disks for the old parts of the journals: /mnt/a:/mnt/b.",
+    help="Two folders on different disks for the journal archive: /mnt/a:/mnt/b.",
 )

@@ -1,11 +1,11 @@
-"""`ewallet balance` and `entries`: questions about one account."""
+"""`ewallet balance` and `ewallet entries`: queries about one account."""
 
 from typing import Any, Final
 
 import click
 
 from ewallet.cli.options import IDENTIFIER
-from ewallet.cli.requests import Wallet, asks_wallet
+from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
 from ewallet_client.types import Statement
 
@@ -19,9 +19,9 @@ ENTRY_FIELDS: Final = (
 @click.argument("account_id", metavar="ID", type=IDENTIFIER)
 @click.option("--at", help="Show the balance at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--sequence", type=click.IntRange(min=0), help="Show the balance at this sequence.")
-@asks_wallet
+@wallet_options
 def balance(wallet: Wallet, *, account_id: str, at: str | None, sequence: int | None) -> None:
-    """Show an account's balance, now or at a past moment."""
+    """Show an account's balance, now or at a point in time."""
     if at is not None and sequence is not None:
         raise click.UsageError("Give --at or --sequence, not both.")
     wallet.show(
@@ -32,11 +32,11 @@ def balance(wallet: Wallet, *, account_id: str, at: str | None, sequence: int | 
 
 @click.command()
 @click.argument("account_id", metavar="ID", type=IDENTIFIER)
-@click.option("--from", "since", help="Leave out entries before this time.")
-@click.option("--until", help="Leave out entries after this time, such as 2026-01-31T12:00:00Z.")
+@click.option("--from", "since", help="Omit entries before this time.")
+@click.option("--until", help="Omit entries after this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(min=1), help="Lines per page.")
-@click.option("--page-token", help="Token of the page. The previous page shows it.")
-@asks_wallet
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@wallet_options
 def entries(wallet: Wallet, **page: Any) -> None:
     """Show an account's statement, newest first."""
     wallet.show(lambda client: client.entries(**page), statement_text)

@@ -1,4 +1,4 @@
-"""Subcommands that ask a wallet: their common options, and how they print answers and faults."""
+"""Shared options, output and error handling for subcommands that use the HTTP API."""
 
 import asyncio
 import os
@@ -18,26 +18,26 @@ from ewallet_client import AsyncWalletClient, UnknownOutcomeError, WalletError
 Response = TypeVar("Response")
 
 EXIT_UNKNOWN_OUTCOME: Final = os.EX_TEMPFAIL
-"""75: the change may have happened or not. Run the same command again to find out."""
+"""75: the change may or may not have been applied. Rerun the command to find out."""
 
 
-class UnknownOutcome(click.ClickException):
-    """Ends a command whose change may have happened or not."""
+class UnknownOutcomeExit(click.ClickException):
+    """Exits a command whose change may or may not have been applied."""
 
     exit_code = EXIT_UNKNOWN_OUTCOME
 
 
 class Wallet(Struct, frozen=True):
-    """The wallet that a command asks."""
+    """The wallet that a command talks to."""
 
     as_json: bool
     options: Mapping[str, Any]
     """Arguments of AsyncWalletClient."""
 
-    def ask(self, query: Callable[[AsyncWalletClient], Awaitable[Response]]) -> Response:
-        """Return the answer. A fault ends the command with a sentence.
+    def request(self, query: Callable[[AsyncWalletClient], Awaitable[Response]]) -> Response:
+        """Return the response, or exit with an error message.
 
-        The exit code is 1, or EXIT_UNKNOWN_OUTCOME when a change may have happened.
+        The exit code is 1, or EXIT_UNKNOWN_OUTCOME if a change may have been applied.
         """
 
         async def session() -> Response:
@@ -46,23 +46,23 @@ class Wallet(Struct, frozen=True):
 
         try:
             return asyncio.run(session())
-        except WalletError as fault:
-            is_open = isinstance(fault, UnknownOutcomeError)
-            kind = UnknownOutcome if is_open else click.ClickException
-            raise kind(escape_text(f"{fault}{_hint(fault)}")) from fault
+        except WalletError as error:
+            is_unknown = isinstance(error, UnknownOutcomeError)
+            kind = UnknownOutcomeExit if is_unknown else click.ClickException
+            raise kind(escape_text(f"{error}{_hint(error)}")) from error
 
     def show(
         self,
         query: Callable[[AsyncWalletClient], Awaitable[Response]],
         text_of: Callable[[Response], str],
     ) -> None:
-        """Ask, and print the answer: its text, or the JSON document with --json."""
-        response = self.ask(query)
+        """Send a request and print the response, as text or, with --json, as JSON."""
+        response = self.request(query)
         click.echo(json_line(response) if self.as_json else text_of(response))
 
 
 def _hint(error: BaseException | None) -> str:
-    """Return which option may help with an error of the client, or with its cause."""
+    """Suggest an option that may fix a client error or its cause."""
     if isinstance(error, WalletError) and error.status == HTTPStatus.UNAUTHORIZED:
         return "\nName a valid API key with --key or EWALLET_KEY."
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
@@ -72,8 +72,8 @@ def _hint(error: BaseException | None) -> str:
     return "" if error is None else _hint(error.__cause__)
 
 
-def asks_wallet(command: Function) -> Function:
-    """Add the options that name a wallet to a command, and pass the command a `Wallet`."""
+def wallet_options(command: Function) -> Function:
+    """Add the connection options to a command, and pass it a `Wallet`."""
 
     def run(
         *, as_json: bool, url: str, timeout: float, key: Any, ca_file: Any, **options: Any
@@ -89,12 +89,12 @@ def asks_wallet(command: Function) -> Function:
             default=30.0,
             help="Seconds until the command gives up.",
         ),
-        setting("--key", help="API key or token. The variable keeps it out of lists of processes."),
+        setting("--key", help="API key or token. Use the variable to hide it from `ps`."),
         setting(
             "--ca-file",
-            help="PEM file of the authority of an https:// wallet, if the system lacks it.",
+            help="CA certificate (PEM) of an https:// wallet, if the system does not trust it.",
         ),
-        setting("--url", default="http://127.0.0.1:8080", help="Where the wallet listens."),
+        setting("--url", default="http://127.0.0.1:8080", help="Base URL of the wallet."),
     )
     with_options: Function = update_wrapper(run, command)
     for add in add_options:

@@ -1,29 +1,29 @@
-"""`ewallet status`: the processes that lead, follow and coordinate, and what is unfinished."""
+"""`ewallet status`: the writers, readers and coordinators, and unfinished transfers."""
 
 from datetime import UTC, datetime
 from typing import Final
 
 import click
 
-from ewallet.cli.requests import Wallet, asks_wallet
+from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import render_table
 from ewallet_client.types import CoordinatorStatus, PartitionStatus, WalletStatus
 
-_LED: Final = ("writer", "standbys", "epoch", "sequence", "unfinished", "oldest")
+_LEADER_COLUMNS: Final = ("writer", "standbys", "epoch", "sequence", "unfinished", "oldest")
 STATUS_HEADER: Final = (
-    *("partition", "accounts", *_LED),
+    *("partition", "accounts", *_LEADER_COLUMNS),
     *("reader", "projected", "stored", "lag (frames)"),
 )
-COORDINATOR_HEADER: Final = ("coordinator", *_LED)
+COORDINATOR_HEADER: Final = ("coordinator", *_LEADER_COLUMNS)
 
 
 @click.command()
-@asks_wallet
+@wallet_options
 def status(wallet: Wallet) -> None:
     """Show the writer and the readers of each partition.
 
-    "unfinished" counts transfers between partitions that have no outcome yet. "oldest" is the
-    age of the oldest by this machine's clock.
+    "unfinished" counts cross-partition transfers that have no outcome yet. "oldest" is the age of
+    the oldest one, by this machine's clock.
     """
     wallet.show(lambda client: client.status(), lambda seen: status_text(seen, datetime.now(UTC)))
 
@@ -55,7 +55,7 @@ def status_rows(part: PartitionStatus, now: datetime) -> list[tuple[object, ...]
 def coordinator_rows(
     coordinators: list[CoordinatorStatus], now: datetime
 ) -> list[tuple[object, ...]]:
-    """Return the rows under COORDINATOR_HEADER, or one that says that there is none."""
+    """Return the rows under COORDINATOR_HEADER, or a placeholder row if there are none."""
     return [
         (
             each["name"],
@@ -71,7 +71,7 @@ def coordinator_rows(
 
 
 def age_text(since: str | None, now: datetime) -> str | None:
-    """Return the seconds since an RFC 3339 moment, at least 0, as people read them."""
+    """Format the seconds since an RFC 3339 timestamp, clamped at 0."""
     if since is None:
         return None
     age_s = (now - datetime.fromisoformat(since)).total_seconds()

@@ -14,12 +14,12 @@ from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError
 from ewallet.cli.payment_file.loader import CsvOptions, PaymentFile, load
 from ewallet.cli.payment_file.validation import Batch
-from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, UnknownOutcome, Wallet
+from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, UnknownOutcomeExit, Wallet
 from ewallet_client import ArrowTable, AsyncWalletClient, RejectedError
 from ewallet_client.errors import describe_problem
 
 
-class FileRejected(click.ClickException):
+class InvalidFileExit(click.ClickException):
     """Ends the command before anything is sent."""
 
     exit_code = click.UsageError.exit_code
@@ -61,7 +61,7 @@ def transfer_file(
             else:
                 _pay(wallet, file, coordination)
     except InvalidFileError as error:
-        raise FileRejected(f"{error}\nNothing was sent.") from error
+        raise InvalidFileExit(f"{error}\nNothing was sent.") from error
 
 
 def _check_expected(file: PaymentFile, options: FileOptions) -> None:
@@ -187,9 +187,9 @@ def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
 
     try:
         with click.progressbar(length=file.count, label="transfers", file=sys.stderr) as bar:
-            wallet.ask(send)
+            wallet.request(send)
     except KeyboardInterrupt:
-        raise UnknownOutcome("Stopped. Run the command again to make all transfers.") from None
+        raise UnknownOutcomeExit("Stopped. Run the command again to finish the file.") from None
     finally:
         report.show(as_json=wallet.as_json)
     sys.exit(report.exit_code)

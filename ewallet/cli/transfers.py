@@ -1,4 +1,4 @@
-"""`ewallet transfer` moves money; `ewallet transfers` shows what became of it."""
+"""`ewallet transfer` moves money; `ewallet transfers` shows recorded transfers."""
 
 import secrets
 from typing import IO, Any, Final
@@ -8,7 +8,7 @@ import click
 from ewallet.cli.escaping import escape_line
 from ewallet.cli.options import COORDINATION, IDENTIFIER, setting
 from ewallet.cli.payment_file.loader import CsvOptions
-from ewallet.cli.requests import Wallet, asks_wallet
+from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import page_text, render_documents
 from ewallet.cli.transfer_file import FileOptions, parse_totals, transfer_file
 from ewallet_client.types import UnfinishedTransfers
@@ -71,24 +71,23 @@ UNFINISHED_FIELDS: Final = (
     help="Encoding of a CSV file that is neither UTF-8 nor UTF-16, such as cp1252.",
 )
 @click.option(
-    "--transaction-id", type=IDENTIFIER, help="Names the transfer; made up and shown if unset."
+    "--transaction-id", type=IDENTIFIER, help="Idempotency key; generated and printed if unset."
 )
-@click.option("--reference", help="A text of up to 140 characters for both statements.")
+@click.option("--reference", help="Up to 140 characters, shown on both statements.")
 @setting(
     "--coordination",
     type=COORDINATION,
-    help="How to make it all-or-nothing between partitions; the wallet's own way if unset.",
+    help="Commit protocol for a cross-partition transfer; the wallet's default if unset.",
 )
-@asks_wallet
+@wallet_options
 def transfer(
     wallet: Wallet, *, files: tuple[IO[bytes], ...], coordination: str | None, **order: Any
 ) -> None:
     """Move money from account FROM to account TO.
 
-    AMOUNT is a number such as 10.50, and CURRENCY a code such as USD. The command repeats the
-    request until the outcome is known, for --timeout seconds at most.
-    Exit code 75 means that the outcome is not known: run the command again with the same
-    --transaction-id.
+    AMOUNT is a number such as 10.50, and CURRENCY a code such as USD. The command retries until the
+    outcome is known, for at most --timeout seconds. Exit code 75 means that the outcome is unknown:
+    run the command again with the same --transaction-id.
 
     With --file, exit code 1 means that a transfer was rejected, and 2 that the file is invalid and
     nothing was sent. Running the command again is always safe: no transfer is made twice.
@@ -113,7 +112,7 @@ def transfer(
         raise click.UsageError("Missing argument: give FROM TO AMOUNT CURRENCY, or --file.")
     if order["transaction_id"] is None:
         order["transaction_id"] = secrets.token_hex(16)
-        # Said first, so that it is known whatever happens to this process.
+        # Printed first, so that the user can retry even if this process dies.
         click.echo(f"transaction id {order['transaction_id']}", err=True)
     given: dict[str, Any] = {**order, "coordination": coordination}
     wallet.show(lambda client: client.transfer(**given), transfer_text)
@@ -134,10 +133,10 @@ def transfers() -> None:
 
 @transfers.command("list")
 @click.option("--limit", type=click.IntRange(min=1), help="Transfers per page.")
-@click.option("--page-token", help="Token of the page. The previous page shows it.")
-@asks_wallet
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@wallet_options
 def list_transfers(wallet: Wallet, **page: Any) -> None:
-    """List the transfers of all accounts, the newest first."""
+    """List the transfers of all accounts, newest first."""
     wallet.show(
         lambda client: client.transfers(**page),
         lambda page: page_text(LIST_FIELDS, page["transfers"], page["next_page_token"]),
@@ -147,7 +146,7 @@ def list_transfers(wallet: Wallet, **page: Any) -> None:
 @transfers.command("show")
 @click.argument("from_account_id", metavar="FROM", type=IDENTIFIER)
 @click.argument("transaction_id", metavar="TRANSACTION_ID", type=IDENTIFIER)
-@asks_wallet
+@wallet_options
 def show_transfer(wallet: Wallet, *, from_account_id: str, transaction_id: str) -> None:
     """Show the outcome and the steps of a transfer. FROM is its payer."""
     wallet.show(
@@ -156,9 +155,9 @@ def show_transfer(wallet: Wallet, *, from_account_id: str, transaction_id: str) 
 
 
 def transfer_text(found: Any) -> str:
-    """Return a transfer's outcome in a line, and its steps, if it has some, in a table.
+    """Return a transfer's outcome on one line, followed by a table of its steps, if any.
 
-    Which fields the document has besides the shared ones depends on the outcome.
+    The fields of the document depend on the outcome.
     """
     reason = f" ({found['code']})" if "code" in found else ""
     balance = f", new balance {found['balance']}" if "balance" in found else ""
@@ -176,18 +175,18 @@ def transfer_text(found: Any) -> str:
 
 @transfers.command("unfinished")
 @click.option("--limit", type=click.IntRange(min=1), help="Number of transfers to show.")
-@asks_wallet
+@wallet_options
 def unfinished_transfers(wallet: Wallet, *, limit: int | None) -> None:
-    """Show transfers between partitions without an outcome.
+    """Show cross-partition transfers that have no outcome yet.
 
-    The oldest comes first. Ages are by the wallet's clock. The list shows only the payer's steps.
-    For those of the payee see `ewallet transfers show`.
+    The oldest comes first, and ages are by the wallet's clock. Only the payer's steps are shown;
+    use `ewallet transfers show` to see the payee's.
     """
     wallet.show(lambda client: client.unfinished_transfers(limit=limit), unfinished_text)
 
 
 def unfinished_text(found: UnfinishedTransfers) -> str:
-    """Return a table of unfinished transfers, and below it how many there are."""
+    """Return a table of unfinished transfers, followed by their total count."""
     shown = found["transfers"]
     table = render_documents(UNFINISHED_FIELDS, shown)
     return f"{table}\n{len(shown)} of {found['count']} unfinished"

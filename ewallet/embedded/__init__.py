@@ -1,1 +1,1 @@
-"""The whole wallet on one machine: `ewallet up` starts, watches and stops its processes."""
+"""The whole wallet on one machine: `ewallet up` and its process supervisor."""

@@ -1,8 +1,8 @@
-"""One supervised child process: started, restarted and stopped.
+"""A supervised child process.
 
     start ─▶ (ready) ─▶ exit ─▶ delay ─▶ start …
 
-A child that must not run exits with code EX_CONFIG (78), after one sentence on stderr. After every
+A child that hits a fatal error writes the reason to stderr and exits with EX_CONFIG (78). After any
 other exit it is restarted.
 """
 
@@ -19,15 +19,15 @@ from typing import Final
 from ewallet.embedded.data_folder import PRIVATE_FILE, rotate_log
 from ewallet.embedded.parent_death import die_with
 from infra.runtime.process import FatalError
-from infra.runtime.waiting import first_of
+from infra.runtime.waits import first_of
 
 EARLY_DEATH_S: Final = 1.0
-"""A child that ends sooner than this is restarted after a pause of the same length."""
+"""A child that exits sooner than this is restarted after a backoff of the same length."""
 STOP_GRACE_S: Final = 30.0
 """Time from SIGTERM to SIGKILL. A busy machine may stall for 10 s."""
 STILL_STARTING_S: Final = 5.0
-"""A child that is not ready is reported at this interval. Reading long journals takes time."""
-SENTENCE_BYTES_MAX: Final = 4_096
+"""How often to log that a child is not ready yet. Replaying long journals takes time."""
+LOG_LINE_BYTES_MAX: Final = 4_096
 
 _LOG = logging.getLogger("ewallet")
 
@@ -48,7 +48,7 @@ class Program:
 
 
 def exit_reason(code: int) -> str:
-    """Return in words how a process ended."""
+    """Describe how a process exited."""
     if code >= 0:
         return f"exited with code {code}"
     return f"was killed by {signal.Signals(-code).name}"
@@ -66,18 +66,18 @@ class Child:
         self.stopped_cleanly = True
         """False if it had to be killed."""
         self._stopping = asyncio.Event()
-        self._pause_s = 0.0
+        self._backoff_s = 0.0
         self._log_start = 0
 
     async def run(self) -> None:
-        """Keep the program running until `stop`. Raise Unfit if it refuses to run."""
+        """Keep the program running until `stop`. Raise FatalError if it refuses to run."""
         rotate_log(self.program.log)
         while not self._stopping.is_set():
             await self._run_once()
-            await first_of(self._stopping.wait(), timeout_s=self._pause_s)
+            await first_of(self._stopping.wait(), timeout_s=self._backoff_s)
 
     def stop(self) -> None:
-        """Send SIGTERM, and SIGKILL after the grace. Then `run` returns."""
+        """Send SIGTERM, and SIGKILL after the grace period. Then `run` returns."""
         self._stopping.set()
 
     async def _run_once(self) -> None:
@@ -87,7 +87,7 @@ class Child:
         process = await self._start()
         started_s = clock()
         self.process_id = process.pid
-        readiness = asyncio.create_task(self._follow_readiness(process))
+        readiness = asyncio.create_task(self._watch_readiness(process))
         try:
             await first_of(process.wait(), self._stopping.wait())
             if self._stopping.is_set():
@@ -98,8 +98,8 @@ class Child:
             with contextlib.suppress(asyncio.CancelledError):
                 await readiness
         if not self._stopping.is_set():
-            self._pause_s = EARLY_DEATH_S if clock() - started_s < EARLY_DEATH_S else 0.0
-            self._judge_exit(process.returncode or 0)
+            self._backoff_s = EARLY_DEATH_S if clock() - started_s < EARLY_DEATH_S else 0.0
+            self._handle_exit(process.returncode or 0)
 
     async def _start(self) -> asyncio.subprocess.Process:
         """Start the program. Its stderr is appended to the log, and its stdout is a pipe.
@@ -120,20 +120,20 @@ class Child:
                 pass_fds=tuple(program.pass_fds),
                 preexec_fn=die_with(os.getpid()),
             )
-        except OSError as fault:
+        except OSError as error:
             raise FatalError(
-                f"{program.name} cannot be started: {program.arguments[0]}: {fault.strerror}"
-            ) from fault
+                f"{program.name} cannot be started: {program.arguments[0]}: {error.strerror}"
+            ) from error
         finally:
             os.close(stderr)
 
-    async def _follow_readiness(self, process: asyncio.subprocess.Process) -> None:
+    async def _watch_readiness(self, process: asyncio.subprocess.Process) -> None:
         """Note when the process is ready, log while it is not, and drain its stdout."""
         name = self.program.name
         waiting = asyncio.ensure_future(self.program.await_ready(process))
         try:
             while not (await asyncio.wait({waiting}, timeout=STILL_STARTING_S))[0]:
-                _LOG.info("%s is still starting. Last log line: %s", name, self._last_sentence())
+                _LOG.info("%s is still starting. Last log line: %s", name, self._last_log_line())
             is_ready = waiting.result()
         finally:
             waiting.cancel()
@@ -148,21 +148,21 @@ class Child:
             _LOG.info("%s is ready again (process %d)", self.program.name, process_id)
         self.ready.set()
 
-    def _judge_exit(self, code: int) -> None:
-        """Log a fault. Raise Unfit if a restart can't help."""
+    def _handle_exit(self, code: int) -> None:
+        """Log an unexpected exit. Raise FatalError if a restart can't help."""
         program = self.program
         if code == os.EX_CONFIG:
-            raise FatalError(f"{program.name} refuses to run: {self._last_sentence()}")
+            raise FatalError(f"{program.name} refuses to run: {self._last_log_line()}")
         if program.essential and not self.ready.is_set():
             raise FatalError(
-                f"{program.name} {exit_reason(code)} before it was ready: {self._last_sentence()}"
+                f"{program.name} {exit_reason(code)} before it was ready: {self._last_log_line()}"
             )
         _LOG.warning(
             "%s %s and is restarted %s. Last log line: %s",
             program.name,
             exit_reason(code),
-            f"in {self._pause_s:g} s" if self._pause_s else "at once",
-            self._last_sentence(),
+            f"in {self._backoff_s:g} s" if self._backoff_s else "at once",
+            self._last_log_line(),
         )
 
     async def _end(self, process: asyncio.subprocess.Process) -> None:
@@ -179,13 +179,13 @@ class Child:
                 process.kill()
             await process.wait()
 
-    def _last_sentence(self) -> str:
+    def _last_log_line(self) -> str:
         """Return the last line that the process wrote into its log."""
         with self.program.log.open("rb") as log:
-            log.seek(max(self._log_start, _size(self.program.log) - SENTENCE_BYTES_MAX))
+            log.seek(max(self._log_start, _size(self.program.log) - LOG_LINE_BYTES_MAX))
             lines = log.read().decode("utf-8", "replace").split("\n")
-        said = [line.strip() for line in lines if line.strip()]
-        return said[-1] if said else f"none (log: {self.program.log})"
+        non_empty = [line.strip() for line in lines if line.strip()]
+        return non_empty[-1] if non_empty else f"none (log: {self.program.log})"
 
 
 def _size(log: Path) -> int:

@@ -3,9 +3,9 @@
 - lock: held by the `ewallet up` that runs on this folder, and by its nats-server
 - nats/: nats-server's store with the journals and the slot map
 - nats-server.conf: written at every start, with new passwords
-- history/: files of the writers and readers, made again from the journals if they are missing
-- witness/: the newest durable frame of each journal, to notice damage
-- sql.duckdb: the copy of all events that `ewallet sql` asks; made again if it is missing
+- history/: files of the writers and readers, rebuilt from the journals if missing
+- high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
+- sql.duckdb: the copy of all events that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
 """
 
@@ -29,7 +29,7 @@ PRIVATE_FOLDER = 0o700
 
 
 class DataFolder:
-    """The paths inside one data folder. The list at the top of this file says what they are for."""
+    """The paths inside a data folder, as described in the module docstring."""
 
     def __init__(self, root: Path) -> None:
         """Take an absolute path."""
@@ -49,23 +49,23 @@ class DataFolder:
 
 
 def open_data_folder(path: Path) -> DataFolder:
-    """Return the data folder at `path`, created if needed. Raise Unfit if that fails."""
+    """Return the data folder at `path`, creating it if needed. Raise FatalError on failure."""
     root = path.expanduser().absolute()
     try:
         (root / "logs").mkdir(mode=PRIVATE_FOLDER, parents=True, exist_ok=True)
         root.chmod(PRIVATE_FOLDER)
-    except OSError as fault:
+    except OSError as error:
         raise FatalError(
-            f"The data folder {root} cannot be made or written: {fault.strerror}"
-        ) from fault
+            f"The data folder {root} cannot be made or written: {error.strerror}"
+        ) from error
     return DataFolder(root)
 
 
 async def lock_folder(folder: DataFolder) -> int:
-    """Lock the folder, and return the lock's descriptor.
+    """Lock the folder and return the lock's file descriptor. Raise FatalError if it is in use.
 
-    nats-server inherits it. So the folder stays locked if this process is killed and the server
-    survives. The kernel frees the lock when both have ended. Raise Unfit if others have it.
+    nats-server inherits the descriptor, so the folder stays locked if this process is killed and
+    the server survives. The kernel releases the lock when both have exited.
     """
     descriptor = os.open(folder.lock, os.O_RDWR | os.O_CREAT, PRIVATE_FILE)
     try:
@@ -96,7 +96,7 @@ def _try_lock(descriptor: int) -> bool:
 
 @contextmanager
 def new_private_file(path: Path) -> Iterator[BinaryIO]:
-    """Open a file that only its owner can read. It gets its name when all of it is on the disk."""
+    """Open a file that only its owner can read. It appears atomically, once it is durable."""
     with new_file(path) as file:
         os.fchmod(file.fileno(), PRIVATE_FILE)
         yield file

@@ -1,7 +1,7 @@
-"""Lets a child process end with its parent.
+"""The parent-death signal (`PR_SET_PDEATHSIG` in prctl(2)), which kills orphaned children.
 
-On Linux the kernel kills the child when the supervisor dies, even by kill -9. Elsewhere the child
-continues. If it is the nats-server, it keeps the data folder locked.
+On Linux the kernel kills the child when the supervisor dies, even by SIGKILL. Elsewhere the child
+keeps running, and an orphaned nats-server keeps the data folder locked.
 """
 
 import ctypes
@@ -15,10 +15,9 @@ PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 
 
 def die_with(parent: int) -> Callable[[], None] | None:
-    """Return the function that a new child calls before its program starts; None without Linux.
+    """Return a `preexec_fn` that sets the parent-death signal, or None if this is not Linux.
 
-    The child must be started on the main thread, because the kernel watches the thread that starts
-    it.
+    Start the child from the main thread: the signal is sent when the spawning thread exits.
     """
     if sys.platform != "linux":
         return None

@@ -8,11 +8,11 @@ from infra.runtime.settings import resolve
 
 
 def reserve_http_port(host: str, port: int) -> int:
-    """Return `port` if it is free at `host`, or any free port for 0. Raise Unfit.
+    """Reserve and return `port` on `host`, or any free port for 0. Raise FatalError.
 
     The proxies share the port with SO_REUSEPORT. The probe binds without it, so it also fails if
-    another wallet's proxies listen. A second socket keeps the port until this process ends, so that
-    no outgoing connection gets it while no proxy listens.
+    another wallet's proxies are listening. A second socket reserves the port until this process
+    exits, so that no outgoing connection takes it while no proxy is listening.
     """
     family, address = resolve(host)[0]
     with (
@@ -28,17 +28,17 @@ def reserve_http_port(host: str, port: int) -> int:
             taken = int(probe.getsockname()[1])
             probe.close()
             kept.bind((address, taken))
-        except OSError as fault:
-            raise FatalError(_why_not(host, port, fault)) from fault
+        except OSError as error:
+            raise FatalError(_bind_error_message(host, port, error)) from error
         kept.detach()  # open until the process ends
         return taken
 
 
 def free_loopback_ports(count: int) -> list[int]:
-    """Return `count` free TCP ports of 127.0.0.1, which no other program gets by chance.
+    """Return `count` free TCP ports on 127.0.0.1, reserved until this process exits.
 
-    They are kept until this process ends. With SO_REUSEADDR, as nats-server sets it, a server can
-    still listen there.
+    The kernel won't assign them to other programs, but a server that sets SO_REUSEADDR, as
+    nats-server does, can still listen on them.
     """
     ports = []
     for _ in range(count):
@@ -51,15 +51,15 @@ def free_loopback_ports(count: int) -> list[int]:
 
 
 def http_url(host: str, port: int, *, is_https: bool = False) -> str:
-    """Return the URL that a client on this machine types."""
+    """Return the wallet's URL for a client on this machine."""
     name = f"[{host}]" if ":" in host else host
     return f"{'https' if is_https else 'http'}://{name}:{port}"
 
 
-def _why_not(host: str, port: int, fault: OSError) -> str:
-    if fault.errno == errno.EADDRINUSE:
+def _bind_error_message(host: str, port: int, error: OSError) -> str:
+    if error.errno == errno.EADDRINUSE:
         return (
             f"Port {port} on {host} is in use by another program: "
             "stop that program, or choose another port with --http-port or EWALLET_HTTP_PORT"
         )
-    return f"Port {port} on {host} cannot be listened on: {fault.strerror}"
+    return f"Port {port} on {host} cannot be listened on: {error.strerror}"

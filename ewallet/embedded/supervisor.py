@@ -32,29 +32,33 @@ async def supervise(
     """Run the children until `stop` is set. Return False if one had to be killed.
 
     Call `when_ready` once all are ready. If a child refuses to run, stop the others and raise
-    Unfit.
+    FatalError.
     """
-    asked = asyncio.create_task(stop.wait())
+    stop_requested = asyncio.create_task(stop.wait())
     try:
-        if await _start(group, asked):
+        if await _start(group, stop_requested):
             when_ready()
-            await asyncio.wait({asked, *group.tasks.values()}, return_when="FIRST_COMPLETED")
+            await asyncio.wait(
+                {stop_requested, *group.tasks.values()}, return_when="FIRST_COMPLETED"
+            )
     finally:
-        asked.cancel()
+        stop_requested.cancel()
         await _stop(group)
-    faults = [fault for task in group.tasks.values() if (fault := task.exception())]
-    if faults:
-        raise faults[0]
+    errors = [error for task in group.tasks.values() if (error := task.exception())]
+    if errors:
+        raise errors[0]
     return all(child.stopped_cleanly for child in group.tasks)
 
 
-async def _start(group: ProcessGroup, asked: asyncio.Task[bool]) -> bool:
-    """Start stage by stage. Return False if a child rejects, or a stop is requested meanwhile."""
+async def _start(group: ProcessGroup, stop_requested: asyncio.Task[bool]) -> bool:
+    """Start stage by stage. Return False if a child refuses to run or a stop is requested."""
     for stage in group.start_order:
         group.tasks.update({child: asyncio.create_task(child.run()) for child in stage})
         ready = asyncio.create_task(_all_ready(stage))
         try:
-            await asyncio.wait({ready, asked, *group.tasks.values()}, return_when="FIRST_COMPLETED")
+            await asyncio.wait(
+                {ready, stop_requested, *group.tasks.values()}, return_when="FIRST_COMPLETED"
+            )
             if not ready.done():
                 return False
         finally:

@@ -32,12 +32,12 @@ from proxy.http.certificate import read_certificate
 
 _LOG = logging.getLogger("ewallet")
 
-_SETTLED_LATER: Final = {
+_OVERRIDDEN: Final = {
     "EWALLET_NATS_URL": "",
     "EWALLET_NATS_PASSWORD_FILE": "",
     "EWALLET_HTTP_PORT": "",
 }
-"""Variables that have no meaning before this wallet sets them."""
+"""Variables that `ewallet up` sets itself, so inherited values are ignored."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -51,7 +51,7 @@ class UpSettings:
     proxies: int
     nats_server: str | None
     services: Mapping[str, str]
-    """The environment of all services, without what this wallet settles itself."""
+    """The environment of all services, except for what `ewallet up` sets itself."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,8 +81,8 @@ def run_up(settings: UpSettings) -> int:
     os.umask(0o077)  # only their owner can read the files of this process and its children
     try:
         return 0 if uvloop.run(_run(settings)) else 1
-    except FatalError as rejection:
-        click.echo(f"ewallet: {rejection}", err=True)
+    except FatalError as error:
+        click.echo(f"ewallet: {error}", err=True)
         return os.EX_CONFIG
 
 
@@ -94,19 +94,19 @@ async def _run(settings: UpSettings) -> bool:
     for number in ends:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
-        plan = await _settle(settings)
+        plan = await _preflight(settings)
         group = _group(plan)
-    except OSError as fault:
+    except OSError as error:
         raise FatalError(
-            f"The data folder {settings.data_dir.absolute()} can't be used: {fault}. Make room, or "
-            "let it and all files in it belong to the user who runs this."
-        ) from fault
+            f"The data folder {settings.data_dir.absolute()} can't be used: {error}. Free up disk "
+            "space, or make sure that it and its files belong to the user who runs this."
+        ) from error
     return await supervise(group, stop, lambda: _announce(plan, group))
 
 
-async def _settle(settings: UpSettings) -> Plan:
-    """Make all checks that are possible before a start. Raise Unfit."""
-    proxy = read_proxy_settings({**settings.services, **_SETTLED_LATER})
+async def _preflight(settings: UpSettings) -> Plan:
+    """Run the preflight checks and return the plan. Raise FatalError."""
+    proxy = read_proxy_settings({**settings.services, **_OVERRIDDEN})
     if proxy.is_insecure and not proxy.has_authentication:
         _LOG.warning("WARNING: every client that reaches %s can move all money", proxy.host)
     read_certificate(proxy.tls_cert, proxy.tls_key)
@@ -143,7 +143,7 @@ def _group(plan: Plan) -> ProcessGroup:
     ]
     return ProcessGroup(
         start_order=[[server], [*writers, reader, *proxies]],
-        # Senders stop before receivers, so that all requests under way are finished.
+        # Senders stop before receivers, so that in-flight requests drain.
         stop_order=[proxies, writers, [reader], [server]],
     )
 

@@ -1,1 +1,1 @@
-"""Business events as lines of JSON, read from the journals."""
+"""The event feed: business events from the journals, as JSON Lines and as SQL tables."""

@@ -1,4 +1,4 @@
-"""Reads journals and writes the lines of their events, from the start or after stored cursors."""
+"""Consume the journals and emit their events as lines, from the start or from stored cursors."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -53,13 +53,13 @@ async def write_lines(  # the last two are options
 ) -> None:
     """Write a line for each business event after the cursors, or for new events if they are None.
 
-    A partition without a cursor is read from its start. Go on until cancelled, or with `until_now`
-    up to the present end. The journals must reach the high-water marks in `data_dir`. Raise
+    A partition without a cursor is read from its start. Run until cancelled or, with `until_now`,
+    up to the current end. The journals must reach the high-water marks in `data_dir`. Raise
     HistoryReplacedError, JournalMismatchError, BrokenChainError or another BrokerError.
 
-    Write nothing before all partitions are followed and all cursors are verified. Until then, the
-    death of NATS or of all writers ends this with a BrokerError. Afterwards it goes on when they
-    are back.
+    Nothing is written until every partition has a consumer and every cursor is verified. Until
+    then, losing NATS or all writers raises BrokerError; afterwards the feed resumes when they are
+    back.
     """
     starts = {
         partition: None if cursors is None else Cursor(partition, 0, "")
@@ -70,24 +70,24 @@ async def write_lines(  # the last two are options
             raise HistoryReplacedError(cursor, "the wallet has no such partition")
         starts[cursor.partition] = cursor
 
-    async def begin(partition: int, cursor: Cursor | None) -> _Reading:
+    async def begin(partition: int, cursor: Cursor | None) -> _PartitionFeed:
         mark = await checked_mark(broker, partition, data_dir)
         end = await journal_end(broker, partition, mark)
         start = await find_start(broker, partition, cursor.sequence - 1 if cursor else inf, end)
-        consumer = await broker.follow(journal_stream(partition), after=start.message)
+        consumer = await broker.consume(journal_stream(partition), after=start.message)
         stack.push_async_callback(consumer.close)
         chain = ChainVerifier(partition, start.tip, end=end, mark=mark)
-        reading = _Reading(partition, cursor, chain, end, consumer)
-        await reading.seek()
-        return reading
+        feed = _PartitionFeed(partition, cursor, chain, end, consumer)
+        await feed.seek()
+        return feed
 
     async with AsyncExitStack() as stack:
-        readings = await asyncio.gather(*(begin(*start) for start in starts.items()))
-        await asyncio.gather(*(each.write_lines(write, until_now=until_now) for each in readings))
+        feeds = await asyncio.gather(*(begin(*start) for start in starts.items()))
+        await asyncio.gather(*(each.write_lines(write, until_now=until_now) for each in feeds))
 
 
-class _Reading:
-    """One reading of a journal, which begins before its cursor."""
+class _PartitionFeed:
+    """The feed of one partition. It starts reading before its cursor, in order to verify it."""
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class _Reading:
                 await write(lines)
 
     async def _lines_of(self, messages: list[StoredMessage]) -> bytes:
-        # In a thread, so that a long catch-up does not keep the client from answering NATS.
+        # In a thread, so that a long catch-up does not block the NATS connection.
         return await asyncio.to_thread(b"".join, map(self._lines, messages))
 
     def _lines(self, message: StoredMessage) -> bytes:

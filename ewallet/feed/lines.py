@@ -1,7 +1,7 @@
-"""Events as lines of JSON. Pure. docs/guide/events.md describes the lines.
+"""Events as JSON Lines, as described in docs/guide/events.md. Pure.
 
-One type of line says that money moved: `transfer_completed`. Between partitions it is the event by
-which the payee gets the amount. That step can't be undone, and its event holds the whole content.
+Only `transfer_completed` says that money moved. For a cross-partition transfer it is the event that
+credits the payee: that step is irreversible, and its event has all the transfer's fields.
 """
 
 from collections.abc import Callable, Mapping
@@ -23,9 +23,9 @@ from contracts.messages.events import (
 from contracts.messages.frames import EventFrame
 from contracts.money import format_amount
 from contracts.postings import posted_by
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import KEY_NOT_CONSUMED
 from proxy.problems import BY_REJECTION
-from proxy.requests.instants import format_instant
+from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import TransferFields
 
 Fields = dict[str, object]
@@ -37,7 +37,7 @@ def lines_of(partition: int, frame: EventFrame, *, after: int, frame_hash: str) 
     `frame_hash` identifies the history up to this frame, for consumers that resume.
     """
     times = chain.from_iterable(
-        repeat(format_instant(source.at_ms), source.count) for source in frame.sources
+        repeat(format_timestamp(source.at_ms), source.count) for source in frame.sources
     )
     lines = []
     for sequence, at, event, caller in zip(
@@ -72,7 +72,7 @@ def _account_changed(event: AccountChanged) -> Fields:
     return {
         "type": "account_changed",
         "account_id": event.account_id,
-        # The event does not hold the currency, which says where the decimals begin.
+        # The event has no currency, so the amount cannot be formatted as a decimal.
         "overdraft_limit_minor": event.overdraft_limit_minor,
         "owner": event.owner,
         "status": event.status.name.lower(),
@@ -80,23 +80,23 @@ def _account_changed(event: AccountChanged) -> Fields:
 
 
 def _transfer_completed(event: TransferCompleted) -> Fields:
-    return {"type": "transfer_completed", **_settings(event)}
+    return {"type": "transfer_completed", **_transfer_fields(event)}
 
 
 def _transfer_rejected(event: TransferRejected) -> Fields | None:
-    """Leave out what did not use up the transaction id: it may name another transfer."""
-    if event.reason in NOT_REMEMBERED:
+    """Omit rejections that did not consume the idempotency key: another transfer may use it."""
+    if event.reason in KEY_NOT_CONSUMED:
         return None
     return {
         "type": "transfer_rejected",
-        **_settings(event),
+        **_transfer_fields(event),
         "code": BY_REJECTION[event.reason].code,
     }
 
 
 def _transfer_started(event: TransferStarted) -> Fields:
     coordination = COORDINATION_NAMES[event.coordination]
-    return {"type": "transfer_started", **_settings(event), "coordination": coordination}
+    return {"type": "transfer_started", **_transfer_fields(event), "coordination": coordination}
 
 
 def _transfer_finished(event: TransferFinished) -> Fields:
@@ -112,19 +112,18 @@ def _transfer_finished(event: TransferFinished) -> Fields:
 
 
 def _step_taken(event: StepTaken) -> Fields | None:
-    """Return the fields of a step that moved money, also if the payer's side goes on after it.
+    """Return the fields of a step that moved money, even if the payer's leg continues after it.
 
-    In two of the ways the amount leaves the payer with the start (choreography) or the outcome
-    (2PC) instead.
+    Two protocols debit the payer elsewhere: choreography at the start, and 2PC with the outcome.
     """
     posted = posted_by(event.step)
     if not posted:
         return None
     kind = "transfer_completed" if posted > 0 else "transfer_debited"
-    return {"type": kind, **_settings(event), "step": event.step.name.lower()}
+    return {"type": kind, **_transfer_fields(event), "step": event.step.name.lower()}
 
 
-def _settings(
+def _transfer_fields(
     event: TransferCompleted | TransferRejected | TransferStarted | StepTaken,
 ) -> TransferFields:
     return {
@@ -146,4 +145,4 @@ FIELDS: Final[Mapping[type, Callable[[Any], Fields | None]]] = {
     TransferFinished: _transfer_finished,
     StepTaken: _step_taken,
 }
-"""The function that gives an event's own fields. Other events matter only inside of the wallet."""
+"""The function that returns each event type's fields. Other events are internal to the wallet."""

@@ -1,7 +1,8 @@
-"""Finds the place from which to read a journal, so that a long past is not read again.
+"""Find where to start reading a journal, by binary search, to avoid replaying all of it.
 
-A frame counts only if it follows the tip. So a reading that begins in the middle needs a frame that
-counts. It is recognised by its successors: late frames of a deposed writer have hardly any.
+A frame is valid only if it extends the hash chain, so a read that starts mid-journal needs a frame
+that is known to be chained. Such a frame is recognised by its successors: the late frames of a
+fenced writer have hardly any.
 """
 
 from collections.abc import Sequence
@@ -9,17 +10,17 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.chain import Chained, Tip, follow, genesis, tip_after
+from contracts.chain import Chained, Tip, genesis, tip_after, verify_frame
 from contracts.messages.frames import DecidedBatch, EventFrame, FrameDecodeError, decode_events
 from contracts.subjects import journal_stream
 from infra.broker.port import Broker, BrokerError, JournalTruncatedError, StoredMessage
 
 WINDOW: Final = 32
-"""Number of messages that show which frames count."""
+"""The number of messages inspected to decide which frames are chained."""
 
 
 class Start(Struct, frozen=True):
-    """A place in a journal."""
+    """A position in a journal."""
 
     message: StoredMessage | None
     """The message to read after; None for the journal's start."""
@@ -28,22 +29,22 @@ class Start(Struct, frozen=True):
 
 
 async def find_start(broker: Broker, partition: int, after: float, end: int) -> Start:
-    """Return a place from which all events after the sequence `after` can be read.
+    """Return a position from which all events after the sequence `after` can be read.
 
-    `end` is the stream sequence of the journal's last message. The place is close to the event, or
-    in rare doubt the journal's start. Raise BrokerError.
+    `end` is the stream sequence of the journal's last message. The position is close to the event
+    or, in rare ambiguous cases, the journal's start. Raise BrokerError.
     """
     stream = journal_stream(partition)
 
-    async def stored(place: int) -> StoredMessage:
-        message = await broker.stored_message(stream, place)
+    async def stored(position: int) -> StoredMessage:
+        message = await broker.stored_message(stream, position)
         if message is None:
-            raise BrokerError(f"Message {place} of {stream} can't be read now. Try again")
+            raise BrokerError(f"Message {position} of {stream} can't be read now. Try again")
         return message
 
-    async def is_before(place: int) -> bool:
+    async def is_before(position: int) -> bool:
         try:
-            frame = _frame(await stored(place))
+            frame = _frame(await stored(position))
         except JournalTruncatedError:  # without the archive, only what NATS has can be read
             return True
         return frame is not None and frame.first_sequence <= after
@@ -77,7 +78,7 @@ def _successors(tip: Tip, messages: Sequence[StoredMessage]) -> int:
     """Return how many of the messages continue the chain from a tip."""
     count = 0
     for message in messages:
-        link = follow(tip, message.data)
+        link = verify_frame(tip, message.data)
         if isinstance(link, Chained):
             tip = link.tip
             count += 1

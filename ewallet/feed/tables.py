@@ -1,4 +1,4 @@
-"""The SQL of `ewallet sql`: a table of events, and the views that users ask.
+"""The SQL of `ewallet sql`: a table of events, and the views that users query.
 
 `events` has a column for each field of the lines that docs/guide/events.md describes. Everything
 else is a view of it, so storing an event costs one row, and a view can change at any time.

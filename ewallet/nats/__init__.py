@@ -1,1 +1,1 @@
-"""The wallet's nats-server: its program, configuration, users, and files."""
+"""The wallet's nats-server: its binary, configuration, accounts and permissions."""

@@ -1,7 +1,8 @@
 """Two NATS accounts: one for streams and writers, and one for readers and proxies. Pure.
 
-NATS sends an answer to any reply subject that a client names, even if the client may not write
-there. In an account of their own, readers and proxies can't name a subject that a stream stores.
+NATS delivers a response to any reply subject that a client names, even one that the client may not
+publish to. Isolated in their own account, readers and proxies can't name a subject that a stream
+stores.
 """
 
 from collections.abc import Mapping
@@ -13,12 +14,12 @@ from contracts.subjects import (
     consumer_subject,
     status_subject,
 )
-from ewallet.nats.permissions import ASKED, Role
+from ewallet.nats.permissions import API_PREFIX, Role
 
 WALLET: Final = "WALLET"
 """Also the folder of the streams in a server's store."""
 REQUESTERS: Final = "ASKERS"
-"""The account of readers and proxies. It has no streams: they ask those of the other account."""
+"""The account of readers and proxies. It has no streams; they use those of the other account."""
 
 _COMMANDS: Final = "wallet.cmd.*"
 _REQUESTS: Final = {
@@ -34,8 +35,8 @@ _TO_REQUESTERS: Final = (*(f"{inbox}>" for inbox in REQUESTERS_INBOXES), f"{LEAD
 def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:
     """Return the `accounts` block of a nats-server configuration.
 
-    The mappings rename requests to JetStream. Otherwise JetStream would answer them twice, once for
-    the askers' account, which has no streams.
+    The mappings rename JetStream requests. Otherwise JetStream would respond twice, once for the
+    requesters' account, which has no streams.
     """
     return {
         WALLET: {
@@ -54,13 +55,16 @@ def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:
             "imports": [
                 _imported("service", WALLET, _COMMANDS),
                 *(
-                    _imported("service", WALLET, f"$JS.API.{request}") | {"to": f"{ASKED}{mapped}"}
+                    _imported("service", WALLET, f"$JS.API.{request}")
+                    | {"to": f"{API_PREFIX}{mapped}"}
                     for request, mapped in _REQUESTS.items()
                 ),
                 *(_imported("stream", WALLET, subject) for subject in _TO_REQUESTERS),
             ],
             "mappings": {
-                **{f"$JS.API.{each}": f"{ASKED}{mapped}" for each, mapped in _REQUESTS.items()},
+                **{
+                    f"$JS.API.{each}": f"{API_PREFIX}{mapped}" for each, mapped in _REQUESTS.items()
+                },
                 "$JS.API.CONSUMER.CREATE.*.*": "wallet.consumer.$1.$2",
             },
         },

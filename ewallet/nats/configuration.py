@@ -34,7 +34,7 @@ class NatsSettings:
 
     @property
     def monitor_url(self) -> str:
-        """The URL for monitoring, which needs no password."""
+        """The monitoring URL, which is unauthenticated."""
         return f"http://{HOST}:{self.monitor_port}"
 
     def url(self, role: Role) -> str:

@@ -16,14 +16,16 @@ from contracts import subjects
 from contracts.partitions import all_partitions
 
 _RESPONSES: Final = tuple(f"{inbox}>" for inbox in subjects.REQUESTERS_INBOXES)
-"""The subjects for answers. NATS's `allow_responses` would allow a role to write anywhere: it could
-send itself a message with any reply subject."""
+"""Reply subjects. NATS's `allow_responses` would let a role publish anywhere.
+
+The role could send itself a message with any reply subject.
+"""
 
 _READ_WALLET: Final = f"STREAM.MSG.GET.{subjects.WALLET_STREAM}"
 """Reads the slot map and the list of API keys, which has only their hashes."""
 
-ASKED: Final = "wallet.api."
-"""Prefix of requests to JetStream on their way from the account of readers and proxies."""
+API_PREFIX: Final = "wallet.api."
+"""The prefix of JetStream requests in transit from the account of readers and proxies."""
 
 _ELECTIONS: Final = f"{subjects.LEADER_ELECTED}.*"
 
@@ -105,15 +107,18 @@ def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
 
 
 def _reader(partitions: Sequence[int]) -> Permissions:
-    """Return the permissions of a reader, which asks writers for its consumers."""
+    """Return the permissions of a reader, whose consumers are created for it by writers."""
     journals = [subjects.journal_stream(partition) for partition in partitions]
     return Permissions(
         publish=(
             subjects.result_subject("*"),
             *(subjects.change_subject(partition) for partition in partitions),
-            *(f"{ASKED}STREAM.INFO.{stream}" for stream in (*journals, subjects.WALLET_STREAM)),
-            *(f"{ASKED}STREAM.MSG.GET.{stream}" for stream in journals),
-            *(f"{ASKED}CONSUMER.DELETE.{stream}.*" for stream in journals),
+            *(
+                f"{API_PREFIX}STREAM.INFO.{stream}"
+                for stream in (*journals, subjects.WALLET_STREAM)
+            ),
+            *(f"{API_PREFIX}STREAM.MSG.GET.{stream}" for stream in journals),
+            *(f"{API_PREFIX}CONSUMER.DELETE.{stream}.*" for stream in journals),
             *(subjects.consumer_subject(stream) for stream in journals),
             *(f"$JS.FC.{stream}.>" for stream in journals),
             _inbox(Role.PROXY),
@@ -137,7 +142,7 @@ def _proxy(partitions: Sequence[int]) -> Permissions:
             *(subjects.query_all_subject(partition) for partition in partitions),
             *(subjects.listen_subject(partition) for partition in partitions),
             subjects.status_subject("*"),
-            f"{ASKED}{_READ_WALLET}",
+            f"{API_PREFIX}{_READ_WALLET}",
             _inbox(Role.PROXY),
         ),
         subscribe=(

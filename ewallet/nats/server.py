@@ -62,7 +62,7 @@ async def await_server(port: int, server_name: str) -> None:
 
 
 async def _is_greeted_by(port: int, server_name: str) -> bool:
-    """Return whether this server listens on a loopback port. A NATS server speaks first."""
+    """Return whether the named server listens on a loopback port, judging by its INFO line."""
     try:
         async with asyncio.timeout(1.0):
             reader, writer = await asyncio.open_connection(HOST, port)

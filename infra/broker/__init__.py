@@ -1,5 +1,6 @@
-"""The message broker, for all three services.
+"""The message broker that all three services use.
 
-`port` defines what the services need. `nats` implements it with NATS JetStream, and `memory` for
-tests and simulations. `witness` remembers durable frames outside the broker.
+`port` defines the interface. `nats` implements it on NATS JetStream, and `memory` implements it for
+tests and simulations. `high_water_mark` records each journal's newest durable frame outside the
+broker.
 """

@@ -1,15 +1,16 @@
-"""The old parts of journals, which NATS need not keep any longer.
+"""The archive: old parts of journals, stored in files so that NATS can truncate them.
 
     <folder>/EVT_0-1766520000123456789/1        a journal's first messages
     <folder>/EVT_0-1766520000123456789/48214    its messages from stream sequence 48,214 on
 
-The long number says when the journal was made, so wallets with the same folders never mix.
+The long number is the journal's creation time, so wallets that share folders never collide.
 
-Each part lies in two folders on different disks. Its content depends on the journal alone, so all
-writers would store the same. It names its journal, so a misplaced file counts as damaged.
-Small damage is repaired when a file is read (`infra.storage.checked_file`). After more damage the part is
-read from the other folder, and written again. Every reading compares both copies, and writers
-verify the hash chain of all parts in turn. So no damage waits until it has reached both.
+Each part is mirrored in two folders on different disks. Its content depends only on the journal, so
+every writer would store the same bytes. It names its journal, so a misplaced file counts as
+corrupt. Minor corruption is repaired on read (`infra.storage.checked_file`); beyond that, the part
+is read from the other folder and rewritten. Every read compares both copies, and writers scrub all
+parts in rotation, verifying their hash chain, so that damage is found before it reaches both
+copies.
 """
 
 import logging
@@ -25,7 +26,7 @@ from msgspec import Struct
 
 from contracts.chain import genesis, tip_after
 from contracts.messages.frames import FrameDecodeError
-from contracts.partitions import partition_named, partition_title
+from contracts.partitions import parse_partition_name, partition_title
 from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_subject
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
@@ -34,17 +35,18 @@ from infra.storage.checked_file import CheckedFile, CorruptFileError, sync_folde
 _log = logging.getLogger(__name__)
 
 PART_BYTES: Final = 8 * 1_024 * 1_024
-"""Bytes that fill a part. The number never changes, because several writers may store the
-same part at the same time."""
+"""Size at which a part is full. It must never change, because several writers may store the same
+part concurrently.
+"""
 
 _MONTH_MINUTES: Final = 30 * 24 * 60
-"""Each part is checked in one minute of a month."""
+"""Length of the scrub cycle: each part is checked in one minute of each month."""
 
 _SIZE_BYTES: Final = 8
 
 
 class _Part(Struct, frozen=True):
-    """The content of a file."""
+    """The content of an archive file."""
 
     journal: str
     """The journal's `Extent.archived_as`."""
@@ -56,30 +58,31 @@ _CONTENT: Final = msgspec.msgpack.Decoder(_Part | list[StoredMessage])
 
 
 class Archive(Struct, frozen=True):
-    """The old parts of journals, which `Extent.archived_as` names."""
+    """The archived parts of journals. A journal is identified by its `Extent.archived_as`."""
 
     folders: tuple[Path, ...]
     """Two folders on different disks. Readers may lack one of them."""
     keep_bytes: int = 2 * PART_BYTES
-    """Bytes of each journal that stay in NATS at least."""
+    """Minimum number of bytes of each journal that stay in NATS."""
     keep_days: int = 0
-    """Days before its newest event that stay in NATS, too."""
+    """Events this many days older than the newest one, or less, also stay in NATS."""
     part_bytes: int = PART_BYTES
 
     def messages(self, journal: str, first: int) -> Sequence[StoredMessage]:
-        """Return the messages from a stream sequence to the end of their part.
+        """Return the messages from stream sequence `first` to the end of their part.
 
-        There are none if the archive ends before it. Raise FatalBrokerError if all copies are damaged,
-        or if they differ.
+        The result is empty if the archive ends before `first`. Raise FatalBrokerError if all copies
+        are corrupt or the copies differ.
         """
         parts = self._parts(journal)
         at = bisect_right(parts, first) - 1
         return self._read(journal, parts[at])[first - parts[at] :] if at >= 0 else ()
 
     def store(self, folder: Path, journal: str, messages: Sequence[StoredMessage]) -> None:
-        """Store a part in one folder, and read it back from the disk. Replace no other part.
+        """Store a part in one folder and read it back from disk. Never overwrite an intact part.
 
-        Raise OSError, Damaged, or FatalBrokerError if the folder lacks the journal's older parts.
+        Raise OSError or CorruptFileError, or FatalBrokerError if the folder lacks the journal's
+        older parts or holds a different part under this name.
         """
         first = messages[0].sequence
         path = folder / journal / str(first)
@@ -91,11 +94,11 @@ class Archive(Struct, frozen=True):
         path.parent.mkdir(exist_ok=True)
         sync_folder(folder)
         try:
-            stored = _read(path)  # as by a writer that died before NATS deleted the messages
+            stored = _read(path)  # a writer may have stored it and died before truncating
         except CorruptFileError:
             with suppress(FileNotFoundError):  # another writer stored it at the same time
                 _write(path, messages)
-            _forget_cached(path)
+            _drop_page_cache(path)
             stored = _read(path)
         if stored != list(messages):
             raise FatalBrokerError(
@@ -104,19 +107,18 @@ class Archive(Struct, frozen=True):
             )
 
     def check(self, journal: str, minute: int) -> StoredMessage | None:
-        """Read both copies of the parts that have their turn, repair them, and verify their chain.
+        """Scrub the parts due in this minute: read both copies, repair them, verify the chain.
 
-        Return the archive's last message if the newest part had its turn. No other part vouches for
-        that message, so the caller compares it with NATS. Raise UnsupportedFormatError, or
-        FatalBrokerError if all copies of a part are damaged or missing, if they differ, or if the chain
-        is broken.
+        If the newest part was due, return its last message. No later part vouches for that message,
+        so the caller compares it with NATS. Raise UnsupportedFormatError, or FatalBrokerError if
+        all copies of a part are corrupt or missing, the copies differ, or the chain is broken.
         """
         parts, newest = self._parts(journal), None
         for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
             first = parts[at]
             for folder in self.folders:
                 with suppress(OSError):
-                    _forget_cached(folder / journal / str(first))
+                    _drop_page_cache(folder / journal / str(first))
             before = self._read(journal, parts[at - 1])[-1] if at else None
             expected = 1 if before is None else before.sequence + 1
             messages = self._read(journal, expected)  # raises FatalBrokerError if a part is missing
@@ -135,20 +137,21 @@ class Archive(Struct, frozen=True):
         return sorted(found)
 
     def _read(self, journal: str, first: int) -> list[StoredMessage]:
-        """Return a part after a look at all copies, and write damaged ones again."""
+        """Read and compare all copies of a part, rewrite the corrupt ones, and return it."""
         found, lost = dict[Path, list[StoredMessage]](), list[Path]()
         for folder in self.folders:
             path = folder / journal / str(first)
             try:
                 found[path] = _read(path)
-            except (CorruptFileError, OSError) as fault:
+            except (CorruptFileError, OSError) as error:
                 if path.parent.is_dir():  # otherwise its disk may not be mounted here
-                    _log.warning("%s. Another copy is used. Check this disk.", fault)
+                    _log.warning("%s. Using another copy. Check this disk.", error)
                     lost.append(path)
         if not found:
             raise FatalBrokerError(
-                f"{partition_title(_partition_of(journal))}: its journal is unreadable from stream sequence"
-                f" {first} on. {journal}/{first} can't be read from any folder of EWALLET_ARCHIVE"
+                f"{partition_title(_partition_of(journal))}: its journal is unreadable from stream"
+                f" sequence {first} on. {journal}/{first}"
+                " can't be read from any folder of EWALLET_ARCHIVE"
                 f" ({', '.join(map(str, self.folders))}). Mount both disks, or restore that file"
                 " from a copy."
             )
@@ -156,7 +159,7 @@ class Archive(Struct, frozen=True):
         if any(other != messages for other in others):
             raise FatalBrokerError(
                 f"{' and '.join(map(str, found))} have different events, so one of them was"
-                " changed. Move that one away. It is written again from the other one"
+                " changed. Move that one away. It will be rewritten from the other one"
             )
         for path in lost:
             with suppress(OSError):
@@ -166,7 +169,7 @@ class Archive(Struct, frozen=True):
 
 def _partition_of(journal: str) -> int:
     """Return the partition of a journal's name in the archive."""
-    return partition_named(journal.removeprefix(JOURNAL_STREAM_PREFIX).partition("-")[0])
+    return parse_partition_name(journal.removeprefix(JOURNAL_STREAM_PREFIX).partition("-")[0])
 
 
 def _verify(partition: int, before: StoredMessage | None, part: Sequence[StoredMessage]) -> None:
@@ -175,8 +178,8 @@ def _verify(partition: int, before: StoredMessage | None, part: Sequence[StoredM
         tip = genesis(partition) if before is None else tip_after(before.data)
     except FrameDecodeError as error:
         raise FatalBrokerError(
-            f"{partition_title(partition)}: the archived message at stream sequence {part[0].sequence - 1}"
-            " is no frame. Restore its file from a copy."
+            f"{partition_title(partition)}: the archived message at stream sequence"
+            f" {part[0].sequence - 1} is not a frame. Restore its file from a copy."
         ) from error
     chain, reached = ChainVerifier(partition, tip, end=part[-1].sequence), None
     for message in part:
@@ -207,8 +210,8 @@ def _read(path: Path) -> list[StoredMessage]:
     return messages
 
 
-def _forget_cached(path: Path) -> None:
-    """Let the next reading of a synced file come from the disk, not from memory."""
+def _drop_page_cache(path: Path) -> None:
+    """Evict a synced file from the page cache, so that the next read comes from disk."""
     if hasattr(os, "posix_fadvise"):
         with path.open("rb") as file:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

@@ -1,7 +1,7 @@
-"""Reads journals whose old part is in the archive as if NATS had them whole.
+"""Reads truncated journals transparently, from the archive first and then from NATS.
 
-archive: 1 … 48,213          a part ends with a message that NATS keeps as its first one,
-NATS:         48,213 …       so sequence and time prove that both belong together
+archive: 1 … 48,213          the last archived message is also the first one in NATS,
+NATS:         48,213 …       so its sequence and timestamp prove that the two belong together
 """
 
 import asyncio
@@ -24,7 +24,7 @@ _GROUP_MESSAGES: Final = 64
 
 
 class ArchivedJournals(ABC):
-    """The part of a broker that reads journals."""
+    """The journal-reading half of a broker, which falls back to the archive."""
 
     archive: Archive | None = None
 
@@ -33,29 +33,29 @@ class ArchivedJournals(ABC):
         """See the port."""
 
     @abstractmethod
-    async def _follow(
+    async def _consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> Consumer:
-        """Follow a stream. Raise JournalTruncatedError if it begins later."""
+        """Consume a stream. Raise JournalTruncatedError if it starts after `after`."""
 
     @abstractmethod
     async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
-        """Return a message of a stream. Raise JournalTruncatedError if the stream begins later."""
+        """Return one message. Raise JournalTruncatedError if the stream starts after it."""
 
     async def last_sequence(self, stream: str) -> int:
         """See the port."""
         return (await self.extent(stream)).last
 
-    async def follow(
+    async def consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> Consumer:
         """See the port."""
         if self.archive is None or may_rewind:
-            return await self._follow(stream, after=after, may_rewind=may_rewind)
-        follow, archived = partial(self._follow, stream), partial(self._archived, stream)
-        consumer = _ArchivedConsumer(follow, archived, after)
+            return await self._consume(stream, after=after, may_rewind=may_rewind)
+        consume, archived = partial(self._consume, stream), partial(self._archived, stream)
+        consumer = _ArchivedConsumer(consume, archived, after)
         with suppress(JournalTruncatedError):  # then the archive is read first
-            await consumer.follow_stream()
+            await consumer.consume_stream()
         return consumer
 
     async def stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
@@ -69,7 +69,7 @@ class ArchivedJournals(ABC):
             return archived[0]
 
     async def _archived(self, stream: str, first: int) -> Sequence[StoredMessage]:
-        """Return some messages that NATS no longer has, from a sequence on; none if unknown."""
+        """Return archived messages from sequence `first` on, or nothing if there are none."""
         extent = await self.extent(stream)
         if self.archive is None or first > extent.first:
             return ()
@@ -77,19 +77,19 @@ class ArchivedJournals(ABC):
 
 
 class _ArchivedConsumer:
-    """See `Consumer`. Reads the archive while the stream lacks the next message."""
+    """A `Consumer` that reads from the archive while the stream lacks the next message."""
 
     def __init__(
         self,
-        follow: Callable[..., Coroutine[Any, Any, Consumer]],
+        consume: Callable[..., Coroutine[Any, Any, Consumer]],
         archived: Callable[[int], Coroutine[Any, Any, Sequence[StoredMessage]]],
         after: StoredMessage | None,
     ) -> None:
-        self._follow = follow
+        self._consume = consume
         self._archived = archived
         self._last = after
         self._consumer: Consumer | None = None
-        """Reads the stream, None while the archive is read."""
+        """The stream's consumer, or None while reading from the archive."""
         self._is_closed = False
 
     @property
@@ -102,16 +102,16 @@ class _ArchivedConsumer:
         self._is_closed = True
         await self._leave_stream()
 
-    async def follow_stream(self) -> Consumer:
-        """Follow the stream after the last message. Raise JournalTruncatedError if it lacks that."""
-        self._consumer = await self._follow(after=self._last)
+    async def consume_stream(self) -> Consumer:
+        """Consume the stream after the last message read. Raise JournalTruncatedError."""
+        self._consumer = await self._consume(after=self._last)
         return self._consumer
 
     async def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
         """See the port."""
         while not self._is_closed:
             try:
-                async for messages in self._consumer or await self.follow_stream():
+                async for messages in self._consumer or await self.consume_stream():
                     self._last = messages[-1]
                     yield messages
             except FatalBrokerError:
@@ -125,7 +125,7 @@ class _ArchivedConsumer:
                     messages = list(archived[at : at + _GROUP_MESSAGES])
                     self._last = messages[-1]
                     yield messages
-                    await asyncio.sleep(0)  # other tasks get their turn during a long catch-up
+                    await asyncio.sleep(0)  # let other tasks run during a long catch-up
 
     async def _leave_stream(self) -> None:
         consumer, self._consumer = self._consumer, None

@@ -1,11 +1,12 @@
-"""Witness files: the newest durable frame of a journal, remembered outside the broker's store.
+"""High-water marks: the newest durable frame of each journal, recorded outside the broker.
 
-A nats-server that finds its files damaged cuts them, and starts as if nothing was missing. The
-witness shows that a journal ends too early or has another history, before anything is appended.
+A nats-server that finds its files corrupt truncates them and starts as if nothing were missing. The
+high-water mark reveals that a journal ends too early or has diverged, before anything is appended
+to it.
 
-A write is not synced: it survives the death of the process, but maybe not a power cut. Then the
-witness is old, never wrong. A damaged file counts as empty: the other service has a witness of its
-own, and each snapshot names the last frame that it includes.
+Writes are not fsynced, so they survive a process crash but perhaps not a power cut. The mark is
+then stale, but never wrong. A corrupt file counts as empty: the other service keeps its own mark,
+and each snapshot records the last frame that it includes.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _CHECKSUM_BYTES: Final = 24
 
 
 class HighWaterMark(NamedTuple):
-    """A durable frame."""
+    """Identifies a durable frame."""
 
     sequence: int
     """The sequence of its last event."""
@@ -39,13 +40,13 @@ class HighWaterMarkInUseError(Exception):
     """Another process has the file open."""
 
 
-def high_water_mark_path(data_dir: Path, partition: int, keeper: str) -> Path:
-    """Return the path of a keeper's ("writer" or "reader") witness of a partition's journal."""
-    return data_dir / "witness" / f"{partition_name(partition)}-{keeper}.witness"
+def high_water_mark_path(data_dir: Path, partition: int, owner: str) -> Path:
+    """Return the path of a partition's high-water mark. `owner` names a writer, or is "reader"."""
+    return data_dir / "high-water-marks" / f"{partition_name(partition)}-{owner}.mark"
 
 
 def read_high_water_mark(path: Path) -> HighWaterMark | None:
-    """Return the newest witnessed frame, None if there is none or the file is damaged."""
+    """Return the recorded high-water mark, or None if the file is missing, empty or corrupt."""
     record = path.read_bytes()[: _BODY.size + _CHECKSUM_BYTES] if path.exists() else b""
     if len(record) < _BODY.size:
         return None
@@ -55,10 +56,10 @@ def read_high_water_mark(path: Path) -> HighWaterMark | None:
 
 
 def newest_high_water_mark_path(data_dir: Path, partition: int) -> Path | None:
-    """Return the witness of a partition that reaches furthest, among all keepers in a data folder."""
+    """Return the path of a partition's furthest high-water mark in a data folder, or None."""
     reached = dict[Path, int]()
     pattern = high_water_mark_path(data_dir, partition, "*")
-    with suppress(PermissionError):  # a command may run as another user than the services
+    with suppress(PermissionError):  # a command may run as a different user from the services
         for path in pattern.parent.glob(pattern.name):
             if mark := read_high_water_mark(path):
                 reached[path] = mark.stream_sequence
@@ -66,7 +67,7 @@ def newest_high_water_mark_path(data_dir: Path, partition: int) -> Path | None:
 
 
 class HighWaterMarkFile:
-    """One witness file, open for writing. Only one process at a time may open it."""
+    """A high-water mark file, open for writing and locked against other processes."""
 
     def __init__(self, path: Path) -> None:
         """Open the file, or create an empty one. Raise HighWaterMarkInUseError."""
@@ -82,9 +83,9 @@ class HighWaterMarkFile:
         self.newest = read_high_water_mark(path)
 
     def record(self, sequence: int, frame_hash: bytes, stream_sequence: int) -> None:
-        """Write a durable frame: its last event's sequence, its hash and its stream sequence.
+        """Record a durable frame: its last event's sequence, its hash and its stream sequence.
 
-        Ignore a frame that is not newer than the newest one, as when a journal is read again.
+        The mark never moves back: older frames, such as those of a journal replay, are ignored.
         """
         if self.newest is not None and stream_sequence <= self.newest.stream_sequence:
             return

@@ -1,14 +1,14 @@
-"""The broker as the services see it, and the faults it may raise.
+"""The broker interface that the services depend on, and its errors.
 
 BrokerError
-├── Disconnected   nothing was sent
-├── AppendRejectedError  a server rejected an append: the stream does not end where the sender thought
-├── AppendTimeoutError  no answer: the append may be stored or not; read the stream to find out
-├── NotAcceptedError       nothing was stored: no stream accepts that subject now
-├── NoResponseError     no answer to a request came in time
-└── FatalBrokerError    the server can't be trusted with a journal; a restart won't help
+├── DisconnectedError    nothing was sent
+├── AppendRejectedError  a server rejected an append, e.g. for a wrong expected sequence
+├── AppendTimeoutError   the append may or may not be stored; read the stream to find out
+├── NotAcceptedError     nothing was stored: no stream currently accepts the subject
+├── NoResponseError      a request got no response in time
+└── FatalBrokerError     the server can't be trusted with a journal; a restart won't help
     ├── JournalLostError       a journal of an existing wallet is gone
-    └── JournalTruncatedError  NATS no longer has the wanted messages, and no archive is known
+    └── JournalTruncatedError  NATS no longer has the messages, and no archive is known
 """
 
 import asyncio
@@ -18,38 +18,38 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 APPEND_S_MAX: Final = 2.5
-"""Default timeout of an append. It is longer than a healthy disk stalls."""
+"""Default append timeout. It exceeds the stalls of a healthy disk."""
 
 
 class BrokerError(Exception):
-    """An operating failure between this process and the broker."""
+    """An operational failure between this process and the broker."""
 
 
 class DisconnectedError(BrokerError):
-    """There is no connection now. Nothing was sent."""
+    """The connection is down. Nothing was sent."""
 
 
 class AppendRejectedError(BrokerError):
-    """A server rejected the message (wrong expected sequence, full, …) and stored nothing.
+    """A server rejected the message (wrong expected sequence, stream full, …) and did not store it.
 
-    It may have been the stream's former leader, while the present one did store the message.
+    The rejection may come from the stream's former leader while the current leader did store it.
     """
 
 
 class AppendTimeoutError(BrokerError):
-    """The append was not answered in time. Only reading the stream tells if it is stored."""
+    """The append was not acknowledged in time. Only reading the stream reveals its outcome."""
 
 
 class NotAcceptedError(BrokerError):
-    """No stream accepts the message now, as during an election. Nothing is stored."""
+    """No stream currently accepts the message, e.g. during an election. Nothing was stored."""
 
 
 class NoResponseError(BrokerError):
-    """A request was not answered in time, or has no subscriber."""
+    """A request timed out or has no subscriber."""
 
 
 class FatalBrokerError(BrokerError):
-    """The server or its streams are not fit for a ledger. The message says what to do."""
+    """The server or its streams are unsafe for a ledger. The message says what to do."""
 
 
 class StoredMessage(Struct, frozen=True, array_like=True):
@@ -60,12 +60,13 @@ class StoredMessage(Struct, frozen=True, array_like=True):
     at_ns: int
     """The broker's timestamp, Unix ns. With the sequence it identifies the message."""
     subject: str
-    """The broker checks who may publish there, so it tells a writer's frame from a proxy's."""
+    """The broker authorises publishers by subject, so this tells a writer's frame from a proxy's.
+    """
     data: bytes
 
 
 class JournalLostError(FatalBrokerError):
-    """A journal of an existing wallet is gone. It is not created again, which would hide that."""
+    """A journal of an existing wallet is gone. It is not recreated, which would hide the loss."""
 
     def __init__(self, stream: str) -> None:
         super().__init__(
@@ -81,45 +82,45 @@ class JournalTruncatedError(FatalBrokerError):
     def __init__(self, stream: str) -> None:
         super().__init__(
             f"NATS no longer has the beginning of the journal {stream}, and no archive that can be"
-            " read here has it. Let EWALLET_ARCHIVE name its two folders, and mount their disks."
+            " read here has it. Set EWALLET_ARCHIVE to its two folders, and mount their disks."
         )
 
 
 class Extent(Struct, frozen=True):
-    """The messages that a stream has now."""
+    """The range of messages that a stream currently holds."""
 
     first: int
-    """Stream sequence of the first one."""
+    """Stream sequence of the first message."""
     last: int
-    """Stream sequence of the last one, 0 if the stream never had a message."""
+    """Stream sequence of the last message, or 0 if the stream never had one."""
     byte_count: int
-    covers_ns: int
-    """Time between the first and the last one."""
+    span_ns: int
+    """Time between the first and the last message."""
     may_truncate: bool
-    """Whether the stream was made so that `shorten` works."""
+    """Whether the stream's configuration allows `Broker.truncate`."""
     archived_as: str
-    """Name of its folders in the archive. No other stream ever has the same."""
+    """Name of the stream's folders in the archive, unique across all streams ever created."""
     has_lost: bool = False
-    """Whether messages are missing, and no other server has a copy of the stream."""
+    """Whether messages are missing and no other server has a replica of the stream."""
 
 
 class Consumer(Protocol):
-    """An ordered, gapless reading of one stream that survives reconnects."""
+    """An ordered, gapless consumer of one stream that survives reconnects."""
 
     def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
-        """Yield messages in order, some dozens at a time, never an empty list.
+        """Yield messages in order, in non-empty groups of up to a few dozen.
 
-        The iteration survives disconnects. If a loop is left, the next one continues where it was.
+        Iteration survives disconnects. After a loop exits, the next one resumes where it stopped.
         """
         ...
 
     @property
     def backlog(self) -> int:
-        """Messages that were received and not yielded yet."""
+        """Number of messages received but not yet yielded."""
         ...
 
     async def close(self) -> None:
-        """Stop, and end the iteration."""
+        """Stop consuming and end the iteration."""
         ...
 
 
@@ -135,37 +136,38 @@ class Broker(Protocol):
     """One connection to the broker."""
 
     async def publish(self, subject: str, data: bytes) -> None:
-        """Send a message without waiting. Raise Disconnected rather than send it later."""
+        """Send a message, fire and forget. Raise DisconnectedError rather than buffer it."""
         ...
 
     async def offer(self, subject: str, data: bytes) -> None:
-        """Send a message to a stream, and return when it is stored.
+        """Send a message to a stream and wait until it is stored.
 
-        Raise Disconnected or NotAcceptedError if it is not stored, NoResponseError if that is unknown.
+        Raise DisconnectedError or NotAcceptedError if it was not stored, and NoResponseError if the
+        outcome is unknown.
         """
         ...
 
     async def append(
         self, subject: str, data: bytes, *, expected_last_sequence: int
     ) -> asyncio.Future[int]:
-        """Send a message to a stream now, and return the future sequence of the durable message.
+        """Send a conditional append now, and return a future of its stream sequence once durable.
 
-        Messages are sent in the order of the calls. The call raises Disconnected. The future raises
-        AppendRejectedError or AppendTimeoutError, after APPEND_S_MAX at the latest unless the connection has
-        another timeout.
+        Messages are sent in call order. The call raises DisconnectedError. The future raises
+        AppendRejectedError, or AppendTimeoutError within the connection's append timeout
+        (APPEND_S_MAX by default).
         """
         ...
 
-    async def provide_streams(self, partition_count: int) -> None:
-        """Create what is missing of journals, queues, and the buckets of keys.
+    async def ensure_streams(self, partition_count: int) -> None:
+        """Create any missing journals, queues and key-value buckets.
 
-        A wallet exists once it has a slot map. From then on a missing journal is lost, and not
-        created again. Raise FatalBrokerError if a stream is misconfigured.
+        A wallet exists once it has a slot map. From then on, a missing journal counts as lost and
+        is not recreated. Raise FatalBrokerError if a stream is misconfigured.
         """
         ...
 
     async def restore_queue(self, stream: str) -> None:
-        """Create a queue of `provide_streams` again if it vanished with its server."""
+        """Recreate a queue of `ensure_streams` if it was lost with its server."""
         ...
 
     async def put(
@@ -174,49 +176,49 @@ class Broker(Protocol):
         data: bytes,
         *,
         expected_revision: int | None = None,
-        lasts_s: int | None = None,
+        ttl_s: int | None = None,
     ) -> int:
-        """Store a lease, the slot map or another value under its key. Return the revision.
+        """Store a lease, the slot map or another value under its key, and return the revision.
 
-        After `lasts_s` the broker may delete it. With `expected_revision`, store it only if the
-        key's present value has that revision (0: if there is no value). Raise AppendRejectedError if not,
-        NoResponseError if it is unknown whether the value is stored.
+        The broker may delete the value after `ttl_s`. With `expected_revision` this is a
+        compare-and-set (0 means that the key has no value), which raises AppendRejectedError on a
+        mismatch. Raise NoResponseError if the outcome is unknown.
         """
         ...
 
     async def value(self, subject: str) -> StoredMessage | None:
-        """Return the present value of a key in the wallet's bucket, None without one.
+        """Return the current value of a key in the wallet's bucket, or None.
 
-        Its sequence is its revision.
+        The message's sequence is the revision.
         """
         ...
 
-    async def follow(
+    async def consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> Consumer:
-        """Read a stream in order, from its start or after a message.
+        """Consume a stream in order, from its start or after a given message.
 
-        After a crash, a stream in memory may lack messages that were read before, and use their
-        sequences again. With `may_rewind` such a stream is read from its start. Without it, the
-        iteration raises FatalBrokerError. Only streams of `provide_streams` may rewind.
+        After a crash, an in-memory stream may lose messages that were already read and reuse their
+        sequences. With `may_rewind` the consumer then restarts from the beginning; without it, the
+        iteration raises FatalBrokerError. Only streams created by `ensure_streams` may rewind.
         """
         ...
 
     async def last_sequence(self, stream: str) -> int:
-        """Return the sequence of a stream's last message, as its leader knows it.
+        """Return the sequence of a stream's last message, according to the stream's leader.
 
-        It is 0 if the stream never had a message. Raise JournalLostError.
+        Return 0 if the stream never had a message. Raise JournalLostError.
         """
         ...
 
     async def extent(self, stream: str) -> Extent:
-        """Return which messages a stream has, as its leader knows it. Raise JournalLostError."""
+        """Return a stream's extent, according to its leader. Raise JournalLostError."""
         ...
 
     async def truncate(self, stream: str, first: int) -> None:
-        """Delete all messages of a journal before a stream sequence, for good.
+        """Permanently delete all messages of a journal before stream sequence `first`.
 
-        The archive must hold them, and the message at that sequence too.
+        The archive must hold those messages, and also the one at `first`.
         """
         ...
 
@@ -229,26 +231,26 @@ class Broker(Protocol):
     ) -> SubjectSubscription:
         """Call the handler with each message, in order, until the subscription ends.
 
-        `closed` raises what a handler raises, so that a bug ends the process.
+        `closed` re-raises a handler's exception, so that a bug terminates the process.
         """
         ...
 
     async def serve(
         self, subject: str, handler: Callable[[bytes], Awaitable[bytes | None]], *, queue: str = ""
     ) -> SubjectSubscription:
-        """Answer proxies' requests, many at a time, until the subscription ends.
+        """Serve proxies' requests concurrently until the subscription ends.
 
-        With a queue group, each request goes to one member. If the handler returns None, no answer
-        is sent.
+        With a queue group, each request goes to one member. If the handler returns None, no
+        response is sent.
         """
         ...
 
     async def request(self, subject: str, data: bytes, *, timeout_s: float) -> bytes:
-        """Return the first answer. Raise NoResponseError."""
+        """Return the first response. Raise NoResponseError."""
         ...
 
     async def request_all(self, subject: str, data: bytes, *, timeout_s: float) -> list[bytes]:
-        """Return all answers that come within the time."""
+        """Return all responses that arrive within the timeout."""
         ...
 
     async def close(self) -> None:
@@ -261,9 +263,9 @@ class Broker(Protocol):
         ...
 
     async def connected(self) -> None:
-        """Return when a message can be sent: at once, or after the reconnect."""
+        """Wait until the connection is up. Return immediately if it already is."""
         ...
 
     async def closed(self) -> None:
-        """Return when the connection is closed for good. Raise what a handler raised."""
+        """Wait until the connection is permanently closed. Re-raise a handler's exception."""
         ...

@@ -1,6 +1,6 @@
-"""The slot map in the wallet's bucket: it shows that there is a wallet, and its partitions.
+"""The slot map in the wallet's bucket. It marks the wallet as existing and lists its partitions.
 
-During a restore, a note in its place keeps all services out.
+During a restore, a marker is stored under its key instead, which keeps all services out.
 """
 
 from contextlib import suppress
@@ -11,13 +11,13 @@ from contracts.subjects import SLOT_MAP_SUBJECT
 from infra.broker.port import AppendRejectedError, Broker, BrokerError, FatalBrokerError
 
 RESTORING: Final = b"restoring "
-"""Begins the note. The backup's seal follows."""
+"""Prefix of the restore marker. The backup's seal follows it."""
 
 
-async def provide_slot_map(broker: Broker, wanted: SlotMap) -> None:
+async def ensure_slot_map(broker: Broker, wanted: SlotMap) -> None:
     """Store the slot map if there is none. The wallet's streams must exist.
 
-    Raise FatalBrokerError if the stored one is damaged or has another number of partitions.
+    Raise FatalBrokerError if the stored map is corrupt or has a different partition count.
     """
     with suppress(AppendRejectedError):  # there is one already
         await broker.put(SLOT_MAP_SUBJECT, wanted.encode(), expected_revision=0)
@@ -25,7 +25,7 @@ async def provide_slot_map(broker: Broker, wanted: SlotMap) -> None:
     if found != wanted:
         raise FatalBrokerError(
             f"The slot map belongs to a wallet of {found.partition_count} partitions, not "
-            f"{wanted.partition_count}. The number is fixed when a wallet is made: set "
+            f"{wanted.partition_count}. The number is fixed when a wallet is created: set "
             f"EWALLET_PARTITIONS={found.partition_count}, or use another server or data folder."
         )
 
@@ -37,10 +37,10 @@ async def read_slot_map(broker: Broker) -> SlotMap:
     """
     found = await broker.value(SLOT_MAP_SUBJECT)
     if found is None:
-        raise BrokerError("There is no slot map yet: the writer makes it.")
+        raise BrokerError("There is no slot map yet: the writer creates it.")
     if found.data.startswith(RESTORING):
         raise FatalBrokerError(
-            "A backup is being restored into this broker, and a part of it is missing yet. Wait"
+            "A backup is being restored into this broker, and the restore is not complete. Wait"
             " for `ewallet restore`; if it was interrupted, run it again with the same file."
         )
     try:

@@ -1,21 +1,21 @@
-"""Verifies the hash chain of a journal. Every program that reads a journal does so through this.
+"""Verifies the hash chain of a journal. Every program that reads a journal uses this module.
 
-`contracts.chain.follow` says whether one message continues the chain. This module decides whether a
-message that doesn't is harmless (fenced, a duplicate, or no frame at all) or evidence of damage:
+`contracts.chain` determines whether one message continues the chain. This module decides whether a
+message that doesn't is harmless (fenced, a duplicate, or not a frame) or evidence of damage:
 
 - An orphan is a frame that continues a history which the journal lacks. The chain is broken unless
   a later frame continues it from the tip (ADR 29).
 - The chain must pass through the high-water mark, if one is known.
 
-A frame's content is vouched for only by its successor's hash. So during catch-up each frame is held
-back until its successor arrives, and a changed frame is never applied, printed or backed up. At the
-end of the journal nothing is held back, so live results are not delayed.
+Only its successor's hash vouches for a frame's content. During catch-up each frame is therefore
+held back until its successor arrives, so a modified frame is never applied, printed or backed up.
+At the end of the journal nothing is held back, so live results are not delayed.
 """
 
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from contracts.chain import Chained, Tip, follow
+from contracts.chain import Chained, Tip, verify_frame
 from contracts.messages.frames import DecidedBatch, EventFrame
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
@@ -24,17 +24,19 @@ from infra.broker.port import FatalBrokerError, StoredMessage
 
 ORPHANS_MAX: Final = 16
 """Consecutive orphans that may be harmless. Early writers had up to 8 frames in flight, and if
-another message took the place of the first one, the others were stored without it."""
+another message displaced the first one, the rest were stored without it.
+"""
 
 
 class BrokenChainError(FatalBrokerError):
-    """A journal was changed, or lost a frame."""
+    """A journal was modified or has lost a frame."""
 
     def __init__(self, partition: int, sequence: int, evidence: str) -> None:
         """`sequence` is that of the last event that the chain reaches."""
         super().__init__(
-            f"{partition_title(partition)}: the hash chain of the journal {journal_stream(partition)} is broken"
-            f" at sequence {sequence}: {evidence}. Stop the wallet and keep a copy of its data."
+            f"{partition_title(partition)}: the hash chain of the journal"
+            f" {journal_stream(partition)} is broken at sequence {sequence}: {evidence}."
+            " Stop the wallet and keep a copy of its data."
             " Then restore the damaged file from a copy, or the newest backup into a new folder."
         )
 
@@ -60,10 +62,11 @@ class ChainVerifier:
         mark: HighWaterMark | None = None,
         on_skip: Callable[[StoredMessage, str], None] = lambda _message, _why: None,
     ) -> None:
-        """Continue after a trusted tip.
+        """Start verifying after a trusted tip.
 
-        `end` is the stream sequence of the journal's last message now, and `mark` its high-water
-        mark, which is not after `end`. `on_skip` gets each skipped message and the reason.
+        `end` is the stream sequence of the journal's current last message, and `mark` is its
+        high-water mark, which must not be after `end`. `on_skip` is called with each skipped
+        message and the reason.
         """
         self.tip = tip
         """The tip after all messages so far, including a frame that is held back."""
@@ -81,7 +84,7 @@ class ChainVerifier:
 
         Raise BrokenChainError or UnsupportedFormatError.
         """
-        step = follow(self.tip, message.data)
+        step = verify_frame(self.tip, message.data)
         is_at_end = message.sequence >= self._end
         released: list[Link] = []
         if isinstance(step, Chained):
@@ -90,10 +93,10 @@ class ChainVerifier:
             self._orphans.clear()
         else:
             if step.is_orphan:
-                self._orphans.append(f"message {message.sequence} {step.why}")
+                self._orphans.append(f"message {message.sequence} {step.reason}")
             if len(self._orphans) > (0 if is_at_end else ORPHANS_MAX):
                 raise BrokenChainError(self._partition, self.tip.sequence, self._orphans[0])
-            self._on_skip(message, step.why)
+            self._on_skip(message, step.reason)
         self._check_mark(message)
         if is_at_end:
             released += self._held

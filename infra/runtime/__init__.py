@@ -1,1 +1,1 @@
-"""The parts that all service processes share: settings, start, rejections and end."""
+"""What all service processes share: settings, startup, quarantine and shutdown."""

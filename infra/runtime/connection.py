@@ -1,4 +1,4 @@
-"""Connects a process to the NATS servers that its settings name."""
+"""Connects a process to the NATS servers in its settings."""
 
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import APPEND_S_MAX

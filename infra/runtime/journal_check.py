@@ -1,4 +1,4 @@
-"""Checks, before a journal is followed, that it still holds the frames that were read before."""
+"""Checks, before a journal is consumed, that it still holds the frames read from it earlier."""
 
 from pathlib import Path
 
@@ -21,10 +21,10 @@ class JournalMismatchError(FatalError):
 async def checked_mark(
     broker: Broker, partition: int, data_dir: Path | None
 ) -> HighWaterMark | None:
-    """Return a journal's high-water mark for a command, which keeps none of its own.
+    """Return a journal's high-water mark for a CLI command, which keeps none of its own.
 
-    It is the newest one of the services that use a data folder, None if there is none. Raise
-    JournalMismatchError if the journal lacks its frame.
+    This is the furthest mark of the services that use `data_dir`, or None. Raise
+    JournalMismatchError if the journal lacks the marked frame.
     """
     path = None if data_dir is None else newest_high_water_mark_path(data_dir, partition)
     if path is None:
@@ -44,10 +44,10 @@ async def journal_end(broker: Broker, partition: int, mark: HighWaterMark | None
 async def check_journal(
     broker: Broker, partition: int, known: HighWaterMark | None, what: str
 ) -> StoredMessage | None:
-    """Return the message of a frame that was read before, None if no frame was.
+    """Return the message that holds the `known` frame, or None if no frame is known.
 
-    `what` names the file or folder that remembers it. Raise JournalMismatchError if the journal does not
-    hold the frame in its place.
+    `what` names the file or folder that recorded the frame. Raise JournalMismatchError if the
+    journal does not hold that frame at its stream sequence.
     """
     if known is None or not known.stream_sequence:
         return None
@@ -57,9 +57,9 @@ async def check_journal(
         return message
     now = "gone" if message is None else "another one"
     raise JournalMismatchError(
-        f"{partition_title(partition)}: message {known.stream_sequence} of the journal {stream} held "
-        f"events up to sequence {known.sequence}, as {what} shows. Now it is {now}. Nothing is "
-        "served. Stop the wallet, and keep a copy of its data. Then restore the journal from a "
+        f"{partition_title(partition)}: message {known.stream_sequence} of the journal {stream} "
+        f"held events up to sequence {known.sequence}, as {what} shows. Now it is {now}. Nothing "
+        "is served. Stop the wallet, and keep a copy of its data. Then restore the journal from a "
         "copy that holds these events, or the newest backup into a new folder. Only if you know "
         f"that the journal is right, remove {what}."
     )

@@ -1,23 +1,24 @@
-"""Measures how full the memory is, so that the wallet stops growing before it runs out."""
+"""Measures memory usage, so that the wallet stops growing before it runs out of memory."""
 
 from pathlib import Path
 from typing import Final
 
 MEMORY_PERCENT_MAX: Final = 90
-"""Beyond this the wallet opens no accounts. Everything else needs hardly more memory."""
+"""Above this usage no new accounts are opened. Other operations need hardly any extra memory."""
 
 _LIMITS: Final = {
     "sys/fs/cgroup/memory.max": "anon",
     "sys/fs/cgroup/memory/memory.limit_in_bytes": "total_rss",
 }
-"""Files with a container's limit, in the two versions of Linux control groups. `memory.stat` beside
-them has the memory of all its processes under these names."""
+"""A container's memory limit file in cgroup v2 and v1 → the key in the adjacent `memory.stat` that
+holds the usage of all its processes.
+"""
 
 
 def memory_percent(root: Path = Path("/")) -> int:
-    """Return the used part of the container's memory, or without a limit, of the machine's.
+    """Return memory usage in percent of the container's limit, or else of the machine's memory.
 
-    Return 0 where the system doesn't tell.
+    Return 0 if the system doesn't report it.
     """
     try:
         machine = _numbers(root / "proc/meminfo")
@@ -32,6 +33,6 @@ def memory_percent(root: Path = Path("/")) -> int:
 
 
 def _numbers(path: Path) -> dict[str, int]:
-    """Return the numbers of a file with a name and a number in each line."""
+    """Parse a file with a name and an integer on each line."""
     lines = map(str.split, path.read_text().splitlines())
     return {name: int(number) for name, number, *_ in lines}

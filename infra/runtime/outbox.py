@@ -1,4 +1,4 @@
-"""An outbox: messages of one turn of the event loop leave together, by destination."""
+"""An outbox that coalesces the messages of one event loop iteration by destination."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -9,19 +9,19 @@ M = TypeVar("M")
 
 
 class Outbox(Generic[D, M]):
-    """Messages that are about to be sent. The owner sends them and bounds their number."""
+    """Messages waiting to be sent. The owner sends them and limits their number."""
 
     def __init__(self) -> None:
         self._unsent: dict[D, list[M]] = {}
         self._filled = asyncio.Event()
 
     def add(self, destination: D, messages: Iterable[M]) -> None:
-        """Send messages at the end of this turn, after those that were added before."""
+        """Queue messages, in order, to be sent at the end of this event loop iteration."""
         self._unsent.setdefault(destination, []).extend(messages)
         self._filled.set()
 
     async def run(self, send: Callable[[D, list[M]], Awaitable[None]]) -> None:
-        """Send to one destination after the other, until cancelled."""
+        """Send queued messages, one destination at a time, until cancelled."""
         while True:
             await self._filled.wait()
             self._filled.clear()

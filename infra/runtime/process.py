@@ -1,14 +1,14 @@
-"""The life of a service process: start, readiness, signals and exit codes.
+"""The lifecycle of a service process: startup, readiness, signals and exit codes.
 
-A service logs to standard error and prints the line `ready` to standard output once it works. It
-exits with
+A service logs to standard error and prints the line `ready` to standard output once it is serving.
+It exits with
 
 - 0 after SIGTERM or SIGINT;
-- EXIT_FATAL, after a sentence that says what to do, if a restart would not help;
-- 1 otherwise. Its supervisor then starts it again.
+- EXIT_FATAL, after a message that says what to do, if a restart would not help;
+- 1 otherwise, in which case its supervisor restarts it.
 
-For containers EWALLET_READY_FILE names a file that a ready service touches every second. Health
-checks look at the file's age.
+For containers, EWALLET_READY_FILE names a file that a ready service touches every second. Health
+checks test the file's age.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ import uvloop
 from contracts.chain import UnsupportedFormatError
 from infra.broker.high_water_mark import HighWaterMarkInUseError
 from infra.broker.port import Broker, BrokerError, FatalBrokerError
-from infra.runtime.waiting import first_of
+from infra.runtime.waits import first_of
 
 _log = logging.getLogger(__name__)
 
@@ -40,27 +40,30 @@ EXIT_FATAL: Final = 78
 T = TypeVar("T")
 
 _RETRY_S: Final = 0.1
-"""Pause before a starting process repeats a request."""
-_BEAT_S: Final = 1.0
+"""Delay before a starting process retries a request."""
+_HEARTBEAT_S: Final = 1.0
 _OTHER_FILES: Final = 100
-"""Files that every service has open, such as its connection to NATS."""
+"""Allowance for the file descriptors that every service needs, such as its NATS connection."""
 _GC_THRESHOLDS: Final = (20_000, 50, 1_000)
-"""Reference cycles are rare here. With Python's own thresholds, a recovery spends 5 % of its time
-on looking for them."""
+"""Reference cycles are rare here. With Python's default thresholds, a recovery spends 5 % of its
+time looking for them.
+"""
 
 _MALLOC_OPTIONS: Final = {-8: 1, -3: 32 * 1_024 * 1_024, -1: 128 * 1_024 * 1_024}
-"""M_ARENA_MAX, M_MMAP_THRESHOLD and M_TRIM_THRESHOLD of glibc. With its own values, a service gives
-the memory of each list of transfers back to the system and soon asks for it again. That takes a
-quarter of a reader's CPU."""
+"""glibc's M_ARENA_MAX, M_MMAP_THRESHOLD and M_TRIM_THRESHOLD. With the defaults, a service returns
+each batch's memory to the kernel and soon requests it again, which takes a quarter of a reader's
+CPU time.
+"""
 
 _UV_THREADS: Final = "32"
-"""libuv looks up names in half of its threads. With its default of 4 threads, two lookups that get
-no answer, as after a machine died, hold up all others for 10 s. libuv starts all threads at once,
-or aborts. So a container's `pids_limit` must allow them."""
+"""libuv runs DNS lookups on half of its threads. With the default of 4 threads, two lookups that
+hang, e.g. after a machine died, block all others for 10 s. libuv starts all its threads at once or
+aborts, so a container's `pids_limit` must allow for them.
+"""
 
 
 class FatalError(Exception):
-    """A reason for which the process must not run. The message says what to do."""
+    """The process must not run, and a restart won't help. The message says what to do."""
 
 
 FATAL_ERRORS: Final = (
@@ -72,17 +75,20 @@ FATAL_ERRORS: Final = (
 
 
 class TransientError(Exception):
-    """An operating failure that a restart may cure."""
+    """An operational failure that a restart may fix."""
 
 
-class Stopped(Exception):
-    """The process was told to stop while it waited for something."""
+class StopRequestedError(Exception):
+    """The process received a stop signal while it was waiting for something."""
 
 
 def run_service(name: str, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
-    """Run `serve(stop)` on uvloop until it returns or raises Stopped, after stop is set."""
+    """Run `serve(stop)` on uvloop, and exit with the appropriate code if it fails.
+
+    SIGTERM and SIGINT set `stop`; `serve` should then return or raise StopRequestedError.
+    """
     if not __debug__:
-        sys.exit(_rejected(f"{name}: do not run with python -O: asserts guard the money."))
+        sys.exit(_report_fatal(f"{name}: do not run with python -O: asserts guard the money."))
     logging.basicConfig(
         level=logging.INFO, format=f"%(asctime)s {name} %(levelname)s %(name)s: %(message)s"
     )
@@ -96,7 +102,7 @@ def run_service(name: str, serve: Callable[[asyncio.Event], Awaitable[None]]) ->
 
 
 def _keep_freed_memory() -> None:
-    """Let the C library use freed memory again, up to 128 MiB. Only glibc has these options."""
+    """Make malloc keep up to 128 MiB of freed memory for reuse. Only glibc has these options."""
     if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
         for option, value in _MALLOC_OPTIONS.items():
             mallopt(option, value)
@@ -105,7 +111,7 @@ def _keep_freed_memory() -> None:
 def _exit_code(name: str, causes: list[Exception]) -> int:
     for cause in causes:
         if isinstance(cause, FATAL_ERRORS):
-            return _rejected(f"{name}: {cause}")
+            return _report_fatal(f"{name}: {cause}")
     for cause in causes:
         if isinstance(cause, (BrokerError, TransientError)):
             _log.error("%s", cause)
@@ -115,7 +121,7 @@ def _exit_code(name: str, causes: list[Exception]) -> int:
 
 
 def causes(error: Exception) -> Iterator[Exception]:
-    """Yield the errors inside of exception groups."""
+    """Yield the leaf exceptions of nested exception groups, or the error itself."""
     if isinstance(error, ExceptionGroup):
         for inner in error.exceptions:
             yield from causes(inner)
@@ -123,13 +129,13 @@ def causes(error: Exception) -> Iterator[Exception]:
         yield error
 
 
-def _rejected(sentence: str) -> int:
-    sys.stderr.write(f"{sentence}\n")
+def _report_fatal(message: str) -> int:
+    sys.stderr.write(f"{message}\n")
     return EXIT_FATAL
 
 
-def allow_files(count: int) -> None:
-    """Raise the limit of open files for this many and some others, as far as the system allows."""
+def raise_open_file_limit(count: int) -> None:
+    """Raise the soft limit on open files to `count` plus an allowance, up to the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = count + _OTHER_FILES
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -137,17 +143,17 @@ def allow_files(count: int) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
 
 
-def say_ready() -> None:
-    """Tell the supervisor that the process works now.
+def signal_ready() -> None:
+    """Signal to the supervisor that the process is ready.
 
-    Also exempt everything built so far from garbage collection. Together with _GC_THRESHOLDS this
-    saves about 7 % of a proxy's CPU.
+    Also exempt all existing objects from garbage collection. Together with _GC_THRESHOLDS, this
+    saves about 7 % of a proxy's CPU time.
     """
     gc.collect()
     gc.freeze()
     print("ready", flush=True)
     if ready_file := _ready_file():
-        _beat(asyncio.get_running_loop(), ready_file)
+        _heartbeat(asyncio.get_running_loop(), ready_file)
 
 
 def _ready_file() -> Path | None:
@@ -155,10 +161,10 @@ def _ready_file() -> Path | None:
     return Path(path) if path else None
 
 
-def _beat(loop: asyncio.AbstractEventLoop, ready_file: Path) -> None:
-    """Touch the file now and every second. If the event loop hangs, the file grows old."""
+def _heartbeat(loop: asyncio.AbstractEventLoop, ready_file: Path) -> None:
+    """Touch the file now and every second. If the event loop hangs, the file goes stale."""
     ready_file.touch()
-    loop.call_later(_BEAT_S, _beat, loop, ready_file)
+    loop.call_later(_HEARTBEAT_S, _heartbeat, loop, ready_file)
 
 
 async def run_until(stop: asyncio.Event, *works: Coroutine[Any, Any, None]) -> None:
@@ -177,46 +183,46 @@ async def run_until(stop: asyncio.Event, *works: Coroutine[Any, Any, None]) -> N
 
 
 async def unless_stopped(stop: asyncio.Event, work: Coroutine[Any, Any, T]) -> T:
-    """Return the work's result. If stop is set first, cancel the work and raise Stopped."""
+    """Return the result of `work`. If `stop` is set first, cancel it; raise StopRequestedError."""
     working = asyncio.create_task(work)
     await first_of(working, stop.wait())
     if working.cancelled():
-        raise Stopped
+        raise StopRequestedError
     return working.result()
 
 
-async def retry_until_success(broker: Broker, ask: Callable[[], Awaitable[T]], what: str) -> T:
-    """Repeat a broker request until it succeeds, and return its result.
+async def retry_until_success(broker: Broker, request: Callable[[], Awaitable[T]], what: str) -> T:
+    """Retry a broker request until it succeeds, and return its result.
 
-    Another process may still have to create what is asked for, so this waits without a limit.
-    `what` names it in the log. Raise FatalBrokerError if the request does, and BrokerError if the
-    connection is closed for good.
+    There is no deadline, because another process may not have created the requested resource yet.
+    `what` names the resource in the log. Propagate FatalBrokerError, and raise BrokerError if the
+    connection is permanently closed.
     """
-    told = ""
+    last_logged = ""
     while True:
         try:
-            return await ask()
+            return await request()
         except FatalBrokerError:
             raise
-        except BrokerError as fault:
-            if str(fault) != told:
-                told = str(fault)
-                _log.warning("waiting for %s: %s", what, told)
+        except BrokerError as error:
+            if str(error) != last_logged:
+                last_logged = str(error)
+                _log.warning("waiting for %s: %s", what, last_logged)
         with suppress(TimeoutError):
             async with asyncio.timeout(_RETRY_S):
                 await until_closed(broker)
 
 
 async def until_closed(broker: Broker) -> None:
-    """Wait until the connection is closed for good, then raise BrokerError to end the process."""
+    """Wait until the connection is permanently closed, then raise BrokerError to exit."""
     await broker.closed()
-    raise BrokerError("the connection to the broker is closed for good")
+    raise BrokerError("the connection to the broker is permanently closed")
 
 
-def _tell_unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Handle an error that no task awaited, but skip failed lookups of names.
+def _handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Report errors that no task awaited, except failed DNS lookups.
 
-    There are several each second while a server's name can't be resolved.
+    Those occur several times a second while a server's name can't be resolved.
     """
     if not isinstance(context.get("exception"), socket.gaierror):
         loop.default_exception_handler(context)
@@ -225,14 +231,14 @@ def _tell_unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) ->
 async def _until_stopped(serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
-    loop.set_exception_handler(_tell_unhandled)
+    loop.set_exception_handler(_handle_loop_error)
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     ready_file = _ready_file()
     try:
         if ready_file:
-            ready_file.unlink(missing_ok=True)  # of a process before this one
-        with suppress(Stopped):
+            ready_file.unlink(missing_ok=True)  # left by a previous process
+        with suppress(StopRequestedError):
             await serve(stop)
     finally:
         if ready_file:

@@ -1,7 +1,7 @@
-"""Partitions that a process no longer works for, while it goes on with the others.
+"""Quarantine: a process takes a failed partition out of service and keeps serving the others.
 
-A damaged journal, or a bug that its history sets off, concerns one partition. That partition stays rejected
-until a person has looked at it and starts the process again.
+A corrupt journal, or a bug triggered by its contents, affects only one partition. That partition
+stays quarantined until an operator has investigated and restarted the process.
 """
 
 import asyncio
@@ -16,36 +16,38 @@ _log = logging.getLogger(__name__)
 
 
 class Quarantine:
-    """The rejected partitions of one process."""
+    """The quarantined partitions of one process."""
 
     def __init__(self, needed: Collection[int]) -> None:
         self.needed = frozenset(needed)
-        """The process ends once all of these are rejected, with the last reason."""
+        """Once all of these are quarantined, the process exits with the last error."""
         self.reasons: dict[int, str] = {}
-        """Partition → a sentence for the operator."""
+        """Partition → explanation for the operator."""
 
     async def contain(
         self, partition: int, work: Coroutine[Any, Any, None], reject: Callable[[], None]
     ) -> None:
-        """Do a partition's work until cancelled. If it fails, call `reject` and leave others alone."""
+        """Run a partition's work until cancelled. On failure, quarantine it and call `reject`."""
         try:
             await work
-        except Exception as error:  # noqa: BLE001  # logged, and the partition stands still
+        except Exception as error:  # noqa: BLE001  # logged, and the partition stops
             self.note(partition, error)
             reject()
         await asyncio.Event().wait()
 
     def note(self, partition: int, error: Exception) -> None:
-        """Log why a partition is rejected. Raise the error if no needed partition is left."""
+        """Quarantine a partition and log why. Re-raise `error` if no needed partition is left."""
         name, found = partition_title(partition), list(causes(error))
         known = next((cause for cause in found if isinstance(cause, FATAL_ERRORS)), None)
         if known is None:
-            self.reasons[partition] = f"A bug stopped it: {found[0]!r}. The log says where."
+            self.reasons[partition] = (
+                f"A bug stopped it: {found[0]!r}. See the log for the traceback."
+            )
             _log.critical("%s: a bug stopped it", name, exc_info=found[0])
         else:
             self.reasons[partition] = str(known)
         _log.error(
-            "%s is rejected, the others go on: %s Restart this process once that is repaired.",
+            "%s is quarantined, the others keep running: %s Restart this process after the repair.",
             name,
             self.reasons[partition],
         )

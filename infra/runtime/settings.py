@@ -1,8 +1,8 @@
-"""Settings of the services. Each is a field of a class, and a variable of the environment.
+"""Service settings. Each one is a dataclass field that is read from an environment variable.
 
     port: int = setting("EWALLET_HTTP_PORT", "Port to listen on.", number(1, 65_535), default=8080)
 
-`make docs` writes docs/reference/settings.md from these fields.
+`make docs` generates docs/reference/settings.md from these fields.
 """
 
 import re
@@ -18,32 +18,32 @@ from infra.broker.archive import Archive
 from infra.runtime.process import FatalError
 
 SNAPSHOT_EVENTS_DEFAULT: Final = 100_000
-"""A recovery replays this many in one to two seconds."""
+"""A recovery replays this many events in one to two seconds."""
 
 _ADDRESS: Final = re.compile(
     r"(nats|tls)://([^@,\s]+@)?([^:/@,\s]+|\[[0-9A-Fa-f:]+\])(:[0-9]{1,5})?"
 )
-"""The address of a NATS server, perhaps with a user and a password."""
+"""The address of a NATS server, optionally with a user and a password."""
 
 _COPIES: Final = 2
 
 
 class Setting(NamedTuple):
-    """The variable of a field, what it means, and the function that reads its text.
+    """A field's environment variable, description and parser.
 
-    That function raises ValueError with what the text must be.
+    The parser raises ValueError with a phrase that completes "<variable> must …".
     """
 
     variable: str
-    means: str
+    description: str
     read: Callable[[str], Any]
 
 
 def setting(
-    variable: str, means: str, read: Callable[[str], Any] = str, *, default: Any = MISSING
+    variable: str, description: str, read: Callable[[str], Any] = str, *, default: Any = MISSING
 ) -> Any:
-    """Return the field of a data class that is read from a variable. See Setting."""
-    return field(default=default, metadata={"setting": Setting(variable, means, read)})
+    """Return a dataclass field that is read from an environment variable. See Setting."""
+    return field(default=default, metadata={"setting": Setting(variable, description, read)})
 
 
 def settings_of(kind: type) -> Iterator[tuple[Field[Any], Setting]]:
@@ -55,9 +55,9 @@ S = TypeVar("S")
 
 
 def read_settings(kind: type[S], environment: Mapping[str, str]) -> S:
-    """Read settings. Raise Unfit with a sentence that names a wrong or missing variable."""
+    """Read settings from the environment. Raise FatalError for an invalid or missing one."""
     found = {}
-    for each, (variable, means, read) in settings_of(kind):
+    for each, (variable, description, read) in settings_of(kind):
         text = environment.get(variable)
         if text:
             try:
@@ -65,26 +65,26 @@ def read_settings(kind: type[S], environment: Mapping[str, str]) -> S:
             except ValueError as error:
                 raise FatalError(f"{variable} must {error}, not {text!r}.") from error
         elif each.default is MISSING:
-            raise FatalError(f"{variable} must be set. {means}")
+            raise FatalError(f"{variable} must be set. {description}")
     return kind(**found)
 
 
-# --- what texts must be ---
+# --- parsers ---
 
 
-def number(least: int, most: int) -> Callable[[str], int]:
-    """Return the function that reads a whole number within bounds."""
+def number(minimum: int, maximum: int) -> Callable[[str], int]:
+    """Return a parser for an integer from `minimum` to `maximum`, inclusive."""
 
     def read(text: str) -> int:
-        if not (text.isascii() and text.isdigit()) or not least <= int(text) <= most:
-            raise ValueError(f"be a whole number from {least} to {most}")
+        if not (text.isascii() and text.isdigit()) or not minimum <= int(text) <= maximum:
+            raise ValueError(f"be a whole number from {minimum} to {maximum}")
         return int(text)
 
     return read
 
 
 def one_of(*names: str) -> Callable[[str], str]:
-    """Return the function that reads one of several names."""
+    """Return a parser that accepts only the given names."""
 
     def read(text: str) -> str:
         if text not in names:
@@ -95,7 +95,7 @@ def one_of(*names: str) -> Callable[[str], str]:
 
 
 def texts(expected: str, is_valid: Callable[[str], object]) -> Callable[[str], tuple[str, ...]]:
-    """Return the function that reads texts between commas. `expected` says what they are."""
+    """Return a parser for comma-separated values. `expected` describes them in the error."""
 
     def read(text: str) -> tuple[str, ...]:
         found = tuple(each.strip() for each in text.split(",")) if text.strip() else ()
@@ -107,14 +107,14 @@ def texts(expected: str, is_valid: Callable[[str], object]) -> Callable[[str], t
 
 
 def switch(text: str) -> bool:
-    """Read whether something is switched on."""
+    """Parse a boolean flag: "1" or "0"."""
     if text not in {"0", "1"}:
         raise ValueError("be 1 to switch it on, or 0")
     return text == "1"
 
 
 def matching(pattern: str) -> Callable[[str], str]:
-    """Return the function that reads a text of this form."""
+    """Return a parser for a string that fully matches a regular expression."""
 
     def read(text: str) -> str:
         if not re.fullmatch(pattern, text):
@@ -126,7 +126,7 @@ def matching(pattern: str) -> Callable[[str], str]:
 
 def _addresses(text: str) -> str:
     if not all(_ADDRESS.fullmatch(each.strip()) for each in text.split(",")):
-        # Without the text, because it may hold a password.
+        # Don't echo the value, because it may contain a password.
         raise FatalError(
             "EWALLET_NATS_URL must list nats:// or tls:// addresses, such as nats://a:4222,"
             "nats://b:4222."
@@ -137,8 +137,8 @@ def _addresses(text: str) -> str:
 def _secret(path: str) -> str:
     try:
         secret = Path(path).read_text(encoding="utf-8").removesuffix("\n")
-    except (OSError, UnicodeDecodeError) as fault:
-        raise ValueError(f"name a file that can be read ({fault})") from fault
+    except (OSError, UnicodeDecodeError) as error:
+        raise ValueError(f"name a file that can be read ({error})") from error
     if not secret:
         raise ValueError("name a file that is not empty")
     return secret
@@ -171,12 +171,12 @@ class ServerSettings:
     )
     nats_ca_file: str | None = setting(
         "EWALLET_NATS_CA_FILE",
-        "PEM file of the authorities of tls:// servers, if the system lacks them.",
+        "PEM file with the CA certificates for tls:// servers, if the system lacks them.",
         default=None,
     )
     archive: Archive | None = setting(
         "EWALLET_ARCHIVE",
-        "Two folders on different disks for the old parts of the journals: /mnt/a:/mnt/b.",
+        "Two folders on different disks for archived parts of the journals: /mnt/a:/mnt/b.",
         _archive,
         default=None,
     )
@@ -188,7 +188,7 @@ class ServiceSettings(ServerSettings):
 
     has_authentication: bool = setting(
         "EWALLET_AUTH",
-        "1: let clients in only with an API key or a token. All proxies and writers need it.",
+        "1: require an API key or a token from clients. Set it on all proxies and writers.",
         switch,
         default=False,
     )
@@ -197,14 +197,14 @@ class ServiceSettings(ServerSettings):
         "File to touch every second while ready, for health checks.",
         default=None,
     )
-    """Read by `infra.runtime.process`, before there are settings."""
+    """Read by `infra.runtime.process` before the settings are loaded."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class JournalSettings(ServiceSettings):
-    """The settings of writers and readers, which follow journals and store files.
+    """The settings of writers and readers, which consume journals and store files.
 
-    A proxy has no files, and reads the number of partitions from the wallet's slot map.
+    A proxy has no files, and reads the partition count from the wallet's slot map.
     """
 
     partition_count: int = setting(
@@ -212,13 +212,13 @@ class JournalSettings(ServiceSettings):
     )
     data_dir: Path = setting(
         "EWALLET_DATA_DIR",
-        "Folder of the history and the witnesses.",
+        "Folder for the history and the high-water marks.",
         Path,
         default=Path(".ewallet"),
     )
     snapshot_events: int = setting(
         "EWALLET_SNAPSHOT_EVENTS",
-        "New events until a writer or reader stores its next snapshot.",
+        "Number of new events after which a writer or reader writes its next snapshot.",
         number(1, 10**9),
         default=SNAPSHOT_EVENTS_DEFAULT,
     )
@@ -228,14 +228,14 @@ class JournalSettings(ServiceSettings):
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether only this machine can reach the host. Raise Unfit if it does not resolve."""
+    """Return whether the host has only loopback addresses. Raise FatalError if it is unknown."""
     return all(ip_address(address).is_loopback for _, address in resolve(host))
 
 
 def resolve(host: str) -> list[tuple[socket.AddressFamily, str]]:
-    """Return the (family, address) pairs of a host, at least one, or raise Unfit."""
+    """Return a host's (family, address) pairs, at least one, or raise FatalError."""
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except OSError as fault:
-        raise FatalError(f"The HTTP host {host!r} is not known: {fault.strerror}") from fault
+    except OSError as error:
+        raise FatalError(f"The HTTP host {host!r} is not known: {error.strerror}") from error
     return [(family, str(address[0]).split("%")[0]) for family, _, _, _, address in found]

@@ -1,6 +1,6 @@
 """Keep nats-py from importing aiohttp. Import this module before nats-py.
 
-nats-py needs aiohttp only for WebSocket connections to servers, which we never make. A service that
+nats-py needs aiohttp only for WebSocket connections to servers, which we never open. A service that
 serves no HTTP starts a third faster without it.
 """
 

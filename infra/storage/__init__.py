@@ -1,1 +1,6 @@
-"""A process's own files about the past. They are sorted, never change, and repair themselves."""
+"""Local storage of a writer or reader: an LSM tree of immutable, self-repairing files.
+
+New entries collect in a memtable, are flushed to sorted files with each snapshot, and are merged by
+size-tiered compaction (O'Neil et al., "The Log-Structured Merge-Tree", 1996). The journal is the
+write-ahead log, so everything here can be rebuilt from it.
+"""

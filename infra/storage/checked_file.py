@@ -1,13 +1,13 @@
-"""Files that notice damage when they are read, and repair it.
+"""Checksummed files that detect corruption on read and repair it from parity.
 
-    block     4,092 bytes of content, and their checksum
-    stripe    up to 1,008 such blocks, then 16 blocks of parity
+    block     4,092 bytes of content and a CRC-32
+    stripe    up to 1,008 such blocks, followed by 16 parity blocks
 
-Every 16th block of a stripe is in the same parity block, which is their XOR. If one of them is
-lost, the others restore it. So a stripe survives the loss of 64 KiB in a row.
+Parity is interleaved: each parity block is the XOR of every 16th block of its stripe, and can
+reconstruct any one of them. A stripe therefore survives the loss of 64 KiB of consecutive blocks.
 
-After a power cut, a disk may hold an older file's block in the place of a new one. So all checksums
-depend on the file's salt, which comes from its first block. A block of another file is damage.
+After a power cut, a disk may return a stale block of an older file. Checksums are therefore seeded
+with the file's salt, derived from its first block, so a block of another file counts as corrupt.
 """
 
 import logging
@@ -28,12 +28,12 @@ _CHECKSUM_BYTES: Final = 4
 _CONTENT_BYTES: Final = _BLOCK_BYTES - _CHECKSUM_BYTES
 _PARITY_BLOCKS: Final = 16
 _CONTENT_BLOCKS: Final = 63 * _PARITY_BLOCKS
-"""Blocks of content in a whole stripe."""
+"""Content blocks in a full stripe."""
 _STRIPE_BLOCKS: Final = _CONTENT_BLOCKS + _PARITY_BLOCKS
 
 
 def sync_folder(folder: Path) -> None:
-    """Fsync a folder, so that the names in it survive a power cut."""
+    """Fsync a folder, so that its entries survive a power cut."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -42,22 +42,22 @@ def sync_folder(folder: Path) -> None:
 
 
 class CorruptFileError(Exception):
-    """A part of a file is lost, and parity can't restore it. The message names the file."""
+    """Part of a file is lost and can't be reconstructed from parity. The message names the file."""
 
 
 @contextmanager
 def new_file(path: Path) -> Iterator[BinaryIO]:
-    """Open a file for writing. It gets its name when all of it is on the disk."""
-    draft = path.with_name(f"{path.name}.new")
+    """Write a file atomically: it is renamed to `path` once all of it is durable."""
+    temporary = path.with_name(f"{path.name}.new")
     try:
-        with draft.open("wb") as file:
+        with temporary.open("wb") as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
     except BaseException:
-        draft.unlink(missing_ok=True)  # it may have filled the disk
+        temporary.unlink(missing_ok=True)  # it may have filled the disk
         raise
-    draft.replace(path)
+    temporary.replace(path)
     sync_folder(path.parent)
 
 
@@ -70,27 +70,27 @@ def write_file(path: Path, content: Iterable[bytes]) -> None:
                 salt = zlib.crc32(part[:_CONTENT_BYTES].ljust(_CONTENT_BYTES, b"\0"))
             file.write(_stripe(part, number * _CONTENT_BLOCKS, salt))
             file.flush()
-            os.fsync(file.fileno())  # part by part, because NATS may wait for the same disk
+            os.fsync(file.fileno())  # per stripe, because NATS may be waiting for the same disk
 
 
 class CheckedFile:
-    """A file of `write_file`, open for reading. Several threads may read it.
+    """A file written by `write_file`, open for reading. Thread-safe.
 
-    It stays readable after it was deleted, and is closed with its last reference.
+    It stays readable after it is deleted, and is closed when its last reference is dropped.
     """
 
     def __init__(self, path: Path) -> None:
-        """Open the file. Raise Damaged if it is missing or can't be read."""
+        """Open the file. Raise CorruptFileError if it is missing or unreadable."""
         self.path = path
         try:
-            self._descriptor = _opened(path)
+            self._descriptor = _open(path)
         except FileNotFoundError as error:
             raise CorruptFileError(f"{path} is missing") from error
         self.size = os.fstat(self._descriptor).st_size
         stripes, rest = divmod(self.size // _BLOCK_BYTES, _STRIPE_BLOCKS)
         self._block_count = stripes * _CONTENT_BLOCKS + max(rest - _PARITY_BLOCKS, 0)
         self.salt = 0
-        """Tells the file from others. The first block is read without it."""
+        """Distinguishes this file from others. The first block's checksum is unsalted."""
         self.salt = zlib.crc32(self.read(0, _CONTENT_BYTES))
 
     def __del__(self) -> None:
@@ -98,24 +98,24 @@ class CheckedFile:
             os.close(self._descriptor)
 
     def read(self, at: int, size: int) -> bytes:
-        """Return `size` bytes from a place on. Raise Damaged if they can't be read."""
+        """Return `size` bytes of content from offset `at`. Raise CorruptFileError."""
         first, end = at // _CONTENT_BYTES, -(-(at + size) // _CONTENT_BYTES)
         if end > self._block_count:
-            raise CorruptFileError(f"{self.path} ends too early")
+            raise CorruptFileError(f"{self.path} is truncated")
         content = b"".join(self._contents(first, end))
         start = at - first * _CONTENT_BYTES
         return content[start : start + size]
 
     def prefetch(self, at: int, size: int) -> None:
-        """Ask the system to read some bytes ahead, if it can."""
+        """Advise the kernel to read a range of content ahead, where that is supported."""
         if hasattr(os, "posix_fadvise"):
-            stripe, place = divmod(at // _CONTENT_BYTES, _CONTENT_BLOCKS)
-            start = (stripe * _STRIPE_BLOCKS + place) * _BLOCK_BYTES
+            stripe, position = divmod(at // _CONTENT_BYTES, _CONTENT_BLOCKS)
+            start = (stripe * _STRIPE_BLOCKS + position) * _BLOCK_BYTES
             size += _BLOCK_BYTES  # it may begin at the end of a block
             os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
 
     def _contents(self, first: int, end: int) -> Iterator[bytes]:
-        """Yield the contents of the blocks from first to before end."""
+        """Yield the verified content of the blocks in [first, end)."""
         while first < end:
             count = min(end - first, _CONTENT_BLOCKS - first % _CONTENT_BLOCKS)
             blocks = self._raw(first, count)
@@ -124,52 +124,52 @@ class CheckedFile:
                 content = blocks[at : at + _CONTENT_BYTES]
                 checksum = blocks[at + _CONTENT_BYTES : at + _BLOCK_BYTES]
                 is_intact = _checksum(content, first + number, self.salt) == checksum
-                yield content if is_intact else self._restored(first + number)
+                yield content if is_intact else self._repair(first + number)
             first += count
 
     def _raw(self, number: int, count: int = 1) -> bytes:
-        """Return consecutive blocks of one stripe as they are on the disk."""
-        stripe, place = divmod(number, _CONTENT_BLOCKS)
-        return self._pread(stripe * _STRIPE_BLOCKS + place, count)
+        """Return consecutive blocks of one stripe, unverified."""
+        stripe, position = divmod(number, _CONTENT_BLOCKS)
+        return self._pread(stripe * _STRIPE_BLOCKS + position, count)
 
-    def _pread(self, place: int, count: int) -> bytes:
+    def _pread(self, position: int, count: int) -> bytes:
         try:
-            blocks = os.pread(self._descriptor, count * _BLOCK_BYTES, place * _BLOCK_BYTES)
+            blocks = os.pread(self._descriptor, count * _BLOCK_BYTES, position * _BLOCK_BYTES)
         except OSError as error:
             _log.warning("%s can't be read in full: %s", self.path, error)
             if count > 1:  # one bad sector must not hide the others
-                return b"".join(self._pread(place + number, 1) for number in range(count))
+                return b"".join(self._pread(position + number, 1) for number in range(count))
             blocks = b""
         return blocks.ljust(count * _BLOCK_BYTES, b"\0")
 
-    def _restored(self, number: int) -> bytes:
-        """Restore a damaged block, write it, and return its content. Raise Damaged."""
-        stripe, place = divmod(number, _CONTENT_BLOCKS)
+    def _repair(self, number: int) -> bytes:
+        """Reconstruct a block, write it back, and return its content. Raise CorruptFileError."""
+        stripe, position = divmod(number, _CONTENT_BLOCKS)
         start = stripe * _STRIPE_BLOCKS
         count = min(_CONTENT_BLOCKS, self._block_count - stripe * _CONTENT_BLOCKS)
-        parity_block = place % _PARITY_BLOCKS
+        parity_block = position % _PARITY_BLOCKS
         restored = np.zeros(_BLOCK_BYTES, np.uint8)
         for other in (*range(parity_block, count, _PARITY_BLOCKS), count + parity_block):
-            if other != place:
+            if other != position:
                 restored ^= np.frombuffer(self._pread(start + other, 1), np.uint8)
         block = restored.tobytes()
         content = block[:_CONTENT_BYTES]
         if _checksum(content, number, self.salt) != block[_CONTENT_BYTES:]:
             raise CorruptFileError(
-                f"{self.path} is damaged at byte {(start + place) * _BLOCK_BYTES}"
+                f"{self.path} is damaged at byte {(start + position) * _BLOCK_BYTES}"
             )
         with suppress(OSError):
-            os.pwrite(self._descriptor, block, (start + place) * _BLOCK_BYTES)
+            os.pwrite(self._descriptor, block, (start + position) * _BLOCK_BYTES)
         _log.warning(
-            "%s was damaged at byte %s, and is repaired. Check this disk.",
+            "%s was damaged at byte %s and has been repaired. Check this disk.",
             self.path,
-            (start + place) * _BLOCK_BYTES,
+            (start + position) * _BLOCK_BYTES,
         )
         return content
 
 
-def _opened(path: Path) -> int:
-    """Open a file for reading, and for repairs if that is allowed."""
+def _open(path: Path) -> int:
+    """Open a file read-write so that it can be repaired, or read-only if that is denied."""
     try:
         return os.open(path, os.O_RDWR | os.O_CLOEXEC)
     except OSError as error:
@@ -179,15 +179,15 @@ def _opened(path: Path) -> int:
 
 
 def _parts(content: Iterable[bytes], size: int) -> Iterator[bytearray]:
-    """Yield the content in parts of one size. The last one may be shorter."""
-    gathered = bytearray()
-    for some in content:
-        gathered += some
-        while len(gathered) >= size:
-            yield gathered[:size]
-            del gathered[:size]
-    if gathered:
-        yield gathered
+    """Regroup the content into parts of `size` bytes. The last one may be shorter."""
+    pending = bytearray()
+    for chunk in content:
+        pending += chunk
+        while len(pending) >= size:
+            yield pending[:size]
+            del pending[:size]
+    if pending:
+        yield pending
 
 
 def _stripe(content: bytearray, first: int, salt: int) -> memoryview:
@@ -197,7 +197,7 @@ def _stripe(content: bytearray, first: int, salt: int) -> memoryview:
     blocks, parity = stripe[:count], stripe[count:]
     padded = np.frombuffer(content.ljust(count * _CONTENT_BYTES, b"\0"), np.uint8)
     blocks[:, :_CONTENT_BYTES] = padded.reshape(count, _CONTENT_BYTES)
-    sums = (_checksum(each[:_CONTENT_BYTES].data, n, salt) for n, each in enumerate(blocks, first))
+    sums = (_checksum(row[:_CONTENT_BYTES].data, n, salt) for n, row in enumerate(blocks, first))
     blocks[:, _CONTENT_BYTES:] = np.frombuffer(b"".join(sums), np.uint8).reshape(count, -1)
     for n, block in enumerate(parity):
         np.bitwise_xor.reduce(blocks[n::_PARITY_BLOCKS], axis=0, out=block)
@@ -205,6 +205,6 @@ def _stripe(content: bytearray, first: int, salt: int) -> memoryview:
 
 
 def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
-    """Return the checksum of a block. It depends on the file and on the block's place there."""
+    """Return a block's checksum, seeded with the file's salt and the block's number."""
     seed = number + salt if number else 0
     return zlib.crc32(content, seed & 0xFFFF_FFFF).to_bytes(_CHECKSUM_BYTES, "little")

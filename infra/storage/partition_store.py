@@ -1,11 +1,11 @@
-"""One partition's past in one process: its newest snapshot, and files about everything before it.
+"""One process's store for one partition: the latest snapshot and the history before it.
 
-    <data>/history/0-writer/snapshot      the present state; names and salts of the files
-    <data>/history/0-writer/ids-17        ids of transfers (`infra.storage.ids`)
-    <data>/history/0-reader/segment-18    rows of events (`infra.storage.segments`)
+    <data>/history/0-writer/snapshot      current state, and a manifest of file names and salts
+    <data>/history/0-writer/ids-17        transfer ids (`infra.storage.sorted_runs`)
+    <data>/history/0-reader/segment-18    event rows (`infra.storage.segments`)
 
-A new snapshot replaces the old one at once. Files that it doesn't name are deleted after it. So the
-snapshot on the disk always matches its files, whenever the process dies.
+A new snapshot replaces the old one atomically, and files that it doesn't reference are deleted only
+afterwards. The snapshot on disk therefore matches its files whenever the process dies.
 """
 
 import struct
@@ -22,11 +22,11 @@ import msgspec
 
 from contracts.messages.batches import Numbers
 from contracts.partitions import partition_name
-from infra.storage import ids, segments
+from infra.storage import segments, sorted_runs
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
-from infra.storage.ids import Names, Records, Run
 from infra.storage.rows import RowGroup
 from infra.storage.segments import NO_KEYS, Segment
+from infra.storage.sorted_runs import FingerprintList, Records, Run
 
 _LENGTH: Final = struct.Struct("<Q")
 _SALTS: Final = msgspec.json.Decoder(dict[str, int])
@@ -34,13 +34,13 @@ _RUN: Final = "ids"
 _SEGMENT: Final = "segment"
 
 FILES_MAX: Final = 256
-"""Open files of a partition that has made ten billion transfers."""
+"""Open files needed by a partition that has executed ten billion transfers."""
 
 _F = TypeVar("_F", Run, Segment)
 
 
-class Interrupted(Exception):
-    """The work was ended before it was complete. The files are as they were."""
+class StoreInterruptedError(Exception):
+    """A flush or compaction was aborted. The files are unchanged."""
 
 
 class _Files(NamedTuple):
@@ -53,50 +53,50 @@ class _Files(NamedTuple):
 
     @property
     def salts(self) -> dict[str, int]:
-        """Name of each file → its salt."""
+        """File name → salt."""
         return {each.file.path.name: each.file.salt for each in self.all}
 
 
-def history_folder(data_dir: Path, partition: int, keeper: str) -> Path:
-    """Return the folder of a partition's history. `keeper` is the name of a writer, or "reader"."""
-    return data_dir / "history" / f"{partition_name(partition)}-{keeper}"
+def history_folder(data_dir: Path, partition: int, owner: str) -> Path:
+    """Return the folder of a partition's history. `owner` is a writer's name, or "reader"."""
+    return data_dir / "history" / f"{partition_name(partition)}-{owner}"
 
 
 class PartitionStore:
-    """The files of one partition.
+    """The snapshot, sorted runs and segments of one partition.
 
-    One thread may `store` while another one merges, and others look something up.
+    One thread may call `store` while another calls `merge` and others do lookups.
     """
 
     def __init__(self, folder: Path) -> None:
-        """Use a folder, which need not exist. Call `load` or `clear` first."""
+        """`folder` need not exist. Call `load` or `clear` before anything else."""
         self.folder = folder
         self._snapshot = folder / "snapshot"
         self._files: _Files | None = None
-        """None until they are known, and after one of them was found damaged."""
-        self._named: Collection[str] = ()
-        """Names of the files that belong to the snapshot on the disk."""
-        self._merged = ""
-        """Name of the file that is being merged."""
+        """None before `load` or `clear`, and after a file was found to be corrupt."""
+        self._referenced: Collection[str] = ()
+        """Names of the files that the snapshot on disk references."""
+        self._compaction_output = ""
+        """Name of the file that a compaction is writing."""
         self._numbers = count(1)
-        """Numbers for the names of new files. Several threads may use it."""
-        self._changing = Lock()
+        """Numbers for new file names. Safe to use from several threads."""
+        self._lock = Lock()
         self._is_interrupted = False
 
     @property
     def segments(self) -> Sequence[Segment]:
-        """The segments in the order of their events. Raise Damaged."""
-        return self._known().segments
+        """The segments in event order. Raise CorruptFileError."""
+        return self._usable_files().segments
 
     @property
     def memory_bytes(self) -> int:
-        """Size of what is kept in memory to find ids and rows."""
+        """Memory used by the filters and indexes of all files."""
         return sum(each.memory_bytes for each in (self._files or _Files()).all)
 
     def load(self) -> Iterator[bytes] | None:
-        """Open the files, and return the chunks of the snapshot, None if there is no snapshot.
+        """Open the files and return the snapshot's chunks, or None if there is no snapshot.
 
-        Raise Damaged, also while the chunks are read, or OSError.
+        Raise OSError or CorruptFileError; the latter also while iterating over the chunks.
         """
         if not self._snapshot.exists():
             return None
@@ -104,34 +104,34 @@ class PartitionStore:
         try:
             salts = _SALTS.decode(next(chunks))
         except (msgspec.DecodeError, StopIteration) as error:
-            raise CorruptFileError(f"{self._snapshot} names no files") from error
+            raise CorruptFileError(f"{self._snapshot} has no valid manifest") from error
         files = _Files(
             [Run(self.folder / name) for name in salts if name.startswith(_RUN)],
             [Segment(self.folder / name) for name in salts if name.startswith(_SEGMENT)],
         )
         if files.salts != salts:
             raise CorruptFileError(
-                f"{self._snapshot} belongs to other files. Was it copied while in use?"
+                f"{self._snapshot} does not match its files. Was it copied while in use?"
             )
-        self._begin(files)
+        self._adopt(files)
         return chunks
 
     def clear(self) -> None:
-        """Delete everything, because it can't be used. It can be made again from the journal."""
+        """Delete all files and start empty. Everything can be rebuilt from the journal."""
         self.folder.mkdir(parents=True, exist_ok=True)
         self.discard()
-        self._begin(_Files())
+        self._adopt(_Files())
 
     def discard(self) -> None:
-        """Stop using the files, and don't use them after a restart."""
+        """Stop using the files, and delete the snapshot so that a restart ignores them too."""
         self._files = None
-        with suppress(OSError):  # a failing disk can't be written; a restart finds the damage again
+        with suppress(OSError):  # if the disk is failing, a restart detects the damage again
             self._snapshot.unlink(missing_ok=True)
 
-    def find(self, names: Names) -> dict[bytes, bytes]:
-        """Return the records of those names that have one. Raise Damaged."""
+    def find(self, fingerprints: FingerprintList) -> dict[bytes, bytes]:
+        """Return fingerprint → record for the fingerprints in any run. Raise CorruptFileError."""
         with self._discarding_damage():
-            return ids.find(self._known().runs, names)
+            return sorted_runs.find(self._usable_files().runs, fingerprints)
 
     def store(
         self,
@@ -140,18 +140,19 @@ class PartitionStore:
         rows: Sequence[RowGroup] = (),
         index: Numbers = NO_KEYS,
     ) -> None:
-        """Store ids and rows that no file has yet, and the chunks of a snapshot after them.
+        """Flush new id records and rows, then write a snapshot from `chunks`, which are non-empty.
 
-        `index` holds keys, and the sequence of a row under each. No chunk is empty. Raise OSError,
-        Damaged or Interrupted. Nothing is lost then, and it can be tried again.
+        `index` has shape (2, n): keys, and the sequence of a row for each key. Raise OSError,
+        CorruptFileError or StoreInterruptedError, in which case nothing is lost and the call can be
+        retried.
         """
-        with self._changing:
-            runs, parts = self._known()
-            self._go_on()
+        with self._lock:
+            runs, parts = self._usable_files()
+            self._check_interrupt()
             self.folder.mkdir(parents=True, exist_ok=True)
             try:
                 if len(records):
-                    runs = [*runs, ids.write_run(self._next_path(_RUN), records)]
+                    runs = [*runs, sorted_runs.write_run(self._next_path(_RUN), records)]
                 if rows:
                     path = self._next_path(_SEGMENT)
                     parts = [*parts, segments.write_segment(path, rows, index)]
@@ -160,31 +161,33 @@ class PartitionStore:
                 self._delete_unused()
 
     def merge(self) -> None:
-        """Merge files if there are many of like size. Raise as `store`.
+        """Run all compactions that are due. Raise the same errors as `store`.
 
-        The old ones are deleted after the next snapshot.
+        The input files are deleted after the next snapshot.
         """
         with self._discarding_damage():
-            while runs := ids.due_for_compaction(self._known().runs):
+            while runs := sorted_runs.due_for_compaction(self._usable_files().runs):
                 _check_capacity(runs)
-                run = ids.merge(self._merged_path(_RUN), runs, self._go_on)
-                with self._changing:
-                    files = self._known()
+                run = sorted_runs.merge(self._compaction_path(_RUN), runs, self._check_interrupt)
+                with self._lock:
+                    files = self._usable_files()
                     self._files = files._replace(runs=_replaced(files.runs, runs, run))
-            while parts := segments.due_for_compaction(self._known().segments):
+            while parts := segments.due_for_compaction(self._usable_files().segments):
                 _check_capacity(parts)
-                segment = segments.merge(self._merged_path(_SEGMENT), parts, self._go_on)
-                with self._changing:
-                    files = self._known()
+                segment = segments.merge(
+                    self._compaction_path(_SEGMENT), parts, self._check_interrupt
+                )
+                with self._lock:
+                    files = self._usable_files()
                     merged = _replaced(files.segments, parts, segment)
                     self._files = files._replace(segments=merged)
 
     def interrupt(self) -> None:
-        """Let another thread's `store` or `merge` raise Interrupted soon."""
+        """Make a `store` or `merge` in another thread raise StoreInterruptedError soon."""
         self._is_interrupted = True
 
-    def _begin(self, files: _Files) -> None:
-        self._named = files.salts
+    def _adopt(self, files: _Files) -> None:
+        self._referenced = files.salts
         self._files = files
         numbers = [path.stem.rpartition("-")[2] for path in self.folder.glob("*")]
         self._numbers = count(
@@ -193,8 +196,8 @@ class PartitionStore:
         self._delete_unused()
         self._is_interrupted = False
 
-    def _known(self) -> _Files:
-        if self._files is None:  # never answer as if an id was free
+    def _usable_files(self) -> _Files:
+        if self._files is None:  # never report a used id as unused
             raise CorruptFileError(f"the files in {self.folder} can't be used")
         return self._files
 
@@ -203,59 +206,64 @@ class PartitionStore:
         try:
             yield
         except CorruptFileError:
-            if self._files is not None:  # otherwise the folder may have new files of a successor
+            if self._files is not None:  # otherwise a successor may already own the folder
                 self.discard()
             raise
 
-    def _go_on(self) -> None:
+    def _check_interrupt(self) -> None:
         if self._is_interrupted:
-            raise Interrupted
+            raise StoreInterruptedError
 
     def _next_path(self, kind: str) -> Path:
         return self.folder / f"{kind}-{next(self._numbers)}"
 
-    def _merged_path(self, kind: str) -> Path:
+    def _compaction_path(self, kind: str) -> Path:
         path = self._next_path(kind)
-        self._merged = path.name
+        self._compaction_output = path.name
         return path
 
     def _write_snapshot(self, files: _Files, chunks: Iterable[bytes]) -> None:
-        """Write a snapshot that names these files."""
+        """Write a snapshot whose manifest references `files`."""
         salts = files.salts
 
         def content() -> Iterator[bytes]:
             for chunk in chain([msgspec.json.encode(salts)], chunks):
-                self._go_on()
+                self._check_interrupt()
                 yield _LENGTH.pack(len(chunk)) + chunk
-            self._known()  # a snapshot must not name files that were found damaged meanwhile
+            self._usable_files()  # never reference files that were found corrupt in the meantime
             yield _LENGTH.pack(0)
 
         write_file(self._snapshot, content())
-        self._named, self._files = salts, files
+        self._referenced, self._files = salts, files
 
     def _delete_unused(self) -> None:
-        """Delete the files that neither this process nor the snapshot on the disk uses."""
-        paths = list(self.folder.glob("*"))  # first, because another thread may begin a merged file
-        used = {self._snapshot.name, self._merged, *self._named, *(self._files or _Files()).salts}
+        """Delete the files that neither this process nor the snapshot on disk references."""
+        paths = list(self.folder.glob("*"))  # list first: a compaction may be starting a new file
+        used = {
+            self._snapshot.name,
+            self._compaction_output,
+            *self._referenced,
+            *(self._files or _Files()).salts,
+        }
         for path in paths:
             if path.stem not in used:
-                with suppress(OSError):  # it only takes room
+                with suppress(OSError):  # a leftover file only wastes space
                     path.unlink()
 
 
 def _check_capacity(files: Sequence[Run | Segment]) -> None:
-    """Raise OSError if a merge of these files would nearly fill the disk.
+    """Raise OSError if compacting these files would nearly fill the disk.
 
-    NATS may keep its journals there, and stops when the disk is full. Unmerged files only take
-    longer to search.
+    NATS may keep its journals on the same disk, and stops when it is full. Skipping a compaction
+    only makes lookups slower.
     """
     folder = files[0].file.path.parent
     if disk_usage(folder).free < 2 * sum(each.file.size for each in files):
-        raise OSError(ENOSPC, "too little room to merge files", str(folder))
+        raise OSError(ENOSPC, "not enough free space to compact files", str(folder))
 
 
 def _replaced(files: Sequence[_F], old: Sequence[_F], new: _F) -> Sequence[_F]:
-    """Return the files with a merged one in the place of others."""
+    """Return `files` with `old` replaced by their compacted file `new`."""
     return [new if each is old[0] else each for each in files if each not in old[1:]]
 
 

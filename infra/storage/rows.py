@@ -1,7 +1,7 @@
-"""Rows as bytes, in small groups.
+"""Serialisation of rows in small groups.
 
-A group is MessagePack: a list of rows, or a table of consecutive rows with the same time. Tables
-are much quicker to write, because Python makes no objects for their rows.
+A group is MessagePack: either a list of rows, or a table of consecutive rows that share a
+timestamp. Tables are much faster to write, because no Python object is created per row.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,25 +16,25 @@ from numpy.typing import NDArray
 
 GROUP_ROWS: Final = 32
 _TABLE_ROWS: Final = 8 * GROUP_ROWS
-"""Reading so many rows takes as long as reading a list of GROUP_ROWS."""
+"""Rows per table group. Reading one takes as long as reading a list of GROUP_ROWS rows."""
 _LONG_BYTES: Final = 128
 """Most rows are shorter, because they have short ids and references."""
 
 
 class Row(Struct, frozen=True, array_like=True, gc=False):
-    """The first fields of all rows. Each kind is a subclass with a number as its tag."""
+    """The leading fields of every row. Each kind of row is a subclass with an integer tag."""
 
     sequence: int
     at_ms: int
-    """Unix ms. No row has an earlier time than the one before."""
+    """Unix ms. Never decreases from one row to the next."""
 
 
 StoredRow = tuple[Any, ...]
-"""A row as files return it: its tag, its sequence, its time, and its other fields."""
+"""A row as read from a file: (tag, sequence, at_ms, *other fields)."""
 
 
 class RowGroup(NamedTuple):
-    """Some rows as bytes of a file, with the sequences and the time by which they are found."""
+    """An encoded group of rows, with the sequences and the timestamp that index it."""
 
     first_sequence: int
     first_ms: int
@@ -43,13 +43,13 @@ class RowGroup(NamedTuple):
 
 
 class _Encoded(Struct, frozen=True):
-    """A part of a table."""
+    """The wire format of a slice of a table."""
 
     tag: int
     first_sequence: int
     at_ms: int
     types: str
-    """NumPy's names for the types of the other fields."""
+    """Comma-separated NumPy type strings of the remaining fields."""
     fields: bytes
 
 
@@ -65,10 +65,10 @@ def _types_of(fields: np.dtype[Any]) -> str:
 
 
 class Table(Sequence[StoredRow]):
-    """Rows of one kind whose sequences have no gap, and which have the same time."""
+    """Rows of one kind with consecutive sequences and the same timestamp."""
 
     def __init__(self, tag: int, first_sequence: int, at_ms: int, fields: NDArray[Any]) -> None:
-        """Take the fields after sequence and time. Texts are UTF-8."""
+        """`fields` is a structured array of the fields after `at_ms`. Strings are UTF-8."""
         self._tag = tag
         self._first_sequence = first_sequence
         self._at_ms = at_ms
@@ -78,8 +78,8 @@ class Table(Sequence[StoredRow]):
     def of(
         cls, tag: int, first_sequence: int, at_ms: int, columns: Sequence[NDArray[Any]]
     ) -> "Table":
-        """Return a table with these columns after sequence and time."""
-        columns = [*map(_short, columns)]
+        """Build a table from the columns after `at_ms`."""
+        columns = [*map(_narrowed, columns)]
         types = ",".join(column.dtype.str for column in columns)
         fields: NDArray[Any] = np.empty(len(columns[0]), _type(types))
         for name, column in zip(fields.dtype.names or (), columns, strict=True):
@@ -89,12 +89,12 @@ class Table(Sequence[StoredRow]):
     def __len__(self) -> int:
         return len(self._fields)
 
-    def __getitem__(self, place: int) -> StoredRow:  # type: ignore[override]  # there are no slices
-        fields = map(_plain, self._fields[place].item())
-        return self._tag, self._first_sequence + place, self._at_ms, *fields
+    def __getitem__(self, index: int) -> StoredRow:  # type: ignore[override]  # no slicing
+        fields = map(_decoded, self._fields[index].item())
+        return self._tag, self._first_sequence + index, self._at_ms, *fields
 
     def rows(self, kind: Callable[..., _R]) -> Iterator[_R]:
-        """Yield all rows as instances of their kind, five times as fast as one by one."""
+        """Yield all rows as instances of `kind`, five times as fast as indexing them one by one."""
         columns = (self._fields[name] for name in self._fields.dtype.names or ())
         fields = (
             map(bytes.decode, column.tolist()) if column.dtype.kind == "S" else column.tolist()
@@ -103,36 +103,40 @@ class Table(Sequence[StoredRow]):
         return map(kind, count(self._first_sequence), repeat(self._at_ms), *fields)
 
     def groups(self, start: int, end: int) -> Iterator[RowGroup]:
-        """Yield the rows from a place to before another one as groups."""
+        """Yield the rows with indexes in [start, end) as encoded groups."""
         for at in range(start, end, _TABLE_ROWS):
-            some, first = self._fields[at : min(at + _TABLE_ROWS, end)], self._first_sequence + at
-            if some.itemsize > _LONG_BYTES:  # one long text must not make all groups long
-                columns = [some[name] for name in some.dtype.names or ()]
-                some = Table.of(self._tag, first, self._at_ms, columns)._fields
-            encoded = _Encoded(self._tag, first, self._at_ms, _types_of(some.dtype), some.tobytes())
-            yield RowGroup(first, self._at_ms, first + len(some) - 1, _ENCODER.encode(encoded))
+            chunk, first = self._fields[at : min(at + _TABLE_ROWS, end)], self._first_sequence + at
+            if chunk.itemsize > _LONG_BYTES:  # one long string must not widen every group
+                columns = [chunk[name] for name in chunk.dtype.names or ()]
+                chunk = Table.of(self._tag, first, self._at_ms, columns)._fields
+            encoded = _Encoded(
+                self._tag, first, self._at_ms, _types_of(chunk.dtype), chunk.tobytes()
+            )
+            yield RowGroup(first, self._at_ms, first + len(chunk) - 1, _ENCODER.encode(encoded))
 
 
-def _short(column: NDArray[Any]) -> NDArray[Any]:
-    """Return a column with its values in as few bytes as the longest one needs."""
+def _narrowed(column: NDArray[Any]) -> NDArray[Any]:
+    """Convert a column to the narrowest type that fits all its values."""
     if column.dtype.kind == "i":
         return column.astype(np.min_scalar_type(min(column.min(), ~column.max())))
     return column.astype(f"S{np.strings.str_len(column).max(initial=1)}")
 
 
-def _plain(field: Any) -> Any:
+def _decoded(field: Any) -> Any:
     return field.decode() if isinstance(field, bytes) else field
 
 
 def in_groups(rows: Iterable[Row]) -> Iterator[RowGroup]:
-    """Yield rows as groups."""
+    """Encode rows in groups of up to GROUP_ROWS."""
     rest = iter(rows)
-    while some := list(islice(rest, GROUP_ROWS)):
-        yield RowGroup(some[0].sequence, some[0].at_ms, some[-1].sequence, _ENCODER.encode(some))
+    while chunk := list(islice(rest, GROUP_ROWS)):
+        yield RowGroup(
+            chunk[0].sequence, chunk[0].at_ms, chunk[-1].sequence, _ENCODER.encode(chunk)
+        )
 
 
 def rows_in(data: bytes) -> Sequence[StoredRow]:
-    """Return the rows of a group."""
+    """Decode the rows of a group."""
     found = _GROUP.decode(data)
     if isinstance(found, list):
         return found

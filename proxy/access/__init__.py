@@ -1,1 +1,1 @@
-"""Access control: the client behind a request, and its rights."""
+"""Access control: authentication, authorisation and per-caller quotas."""

@@ -1,8 +1,8 @@
-"""Find out which client sent a request, and whether the client may make the call.
+"""Authenticate requests, and check the scope that their endpoint requires.
 
-A client proves who it is with an API key or a token, in the header `Authorization` or in the cookie
-of the console. Valid ones are remembered, so later requests cost one look-up. The list of API keys
-is read again every two seconds, so that revoked keys no longer count.
+A client presents an API key or a token, in the `Authorization` header or the console's session
+cookie. Verified credentials are cached, so later requests cost one lookup. API keys are reloaded
+every two seconds, so that revocations take effect.
 """
 
 import asyncio
@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 from aiohttp import hdrs, web
 
 from infra.broker.port import Broker, BrokerError
-from proxy.access.hosts import is_own_page
-from proxy.access.identity import ANYBODY, Identity, Scope
+from proxy.access.hosts import is_same_origin
+from proxy.access.identity import UNRESTRICTED, Identity, Scope
 from proxy.access.keys import KEY_PREFIX, ApiKey, digest_of, read_keys
 from proxy.problems import (
     INSUFFICIENT_SCOPE,
@@ -31,34 +31,35 @@ if TYPE_CHECKING:
     from proxy.access.tokens import Tokens
 
 COOKIE: Final = "ewallet_session"
-"""Holds the key or token with which a browser has signed in."""
+"""Name of the session cookie, which holds the key or token that the browser signed in with."""
 
 REFRESH_S: Final = 2.0
-"""Interval at which the list of keys is read."""
+"""Interval between reloads of the API keys."""
 
-REMEMBERED_MAX: Final = 10_000
+CACHE_ENTRIES_MAX: Final = 10_000
 
 _CREDENTIAL: Final = re.compile(r"[A-Za-z0-9._~+/=-]+")
-"""The form of a credential (RFC 6750, section 2.1). A valid one is also copied into a cookie, so a
-line end in it would be dangerous."""
+"""Bearer token syntax (RFC 6750, section 2.1). A valid credential is also copied into a cookie,
+where a newline would allow header injection.
+"""
 
 
 class Authenticator:
-    """Authenticates clients. If it `is_off`, every client may make every call."""
+    """Authenticates clients. If `is_off`, every request is allowed."""
 
     def __init__(self, *, is_off: bool = False, tokens: "Tokens | None" = None) -> None:
         self.is_off = is_off
         self._tokens = tokens
         self._by_digest: dict[str, Identity] = {}
         self._key_ids: frozenset[str] = frozenset()
-        self._known: dict[str, Identity] = {}
+        self._cache: dict[str, Identity] = {}
         """Cache of verified credentials, oldest first: API keys, and digests of tokens."""
 
     async def authorize(self, request: web.BaseRequest, scope: Scope | None) -> Identity:
-        """Return the client. Raise Problem if it is unknown or may not make the call."""
+        """Return the client's identity. Raise Problem if it is unknown or lacks the scope."""
         if scope is None or self.is_off:
-            return ANYBODY
-        identity = await self.client_of(request)
+            return UNRESTRICTED
+        identity = await self.identity_of(request)
         if scope in identity.scopes:
             return identity
         raise Problem(
@@ -66,22 +67,22 @@ class Authenticator:
             f"Your API key or token does not have the scope `{scope}`. Use another one.",
         )
 
-    async def client_of(self, request: web.BaseRequest) -> Identity:
-        """Return the client behind a request. Raise Problem if it is unknown."""
-        return ANYBODY if self.is_off else await self.authenticate(_credential_of(request))
+    async def identity_of(self, request: web.BaseRequest) -> Identity:
+        """Return the identity behind a request. Raise Problem if it can't be authenticated."""
+        return UNRESTRICTED if self.is_off else await self.authenticate(_credential_of(request))
 
     async def authenticate(self, credential: str) -> Identity:
-        """Return the client that has a key or token. Raise Problem if it is not valid."""
+        """Return the identity for an API key or token. Raise Problem if it is invalid."""
         if self.is_off:
-            return ANYBODY
+            return UNRESTRICTED
         # Tokens can be 16 KB long, so a full cache of them would take 160 MB.
         entry = credential if credential.startswith(KEY_PREFIX) else digest_of(credential)
-        if entry not in self._known:
+        if entry not in self._cache:
             identity = await self._verify(credential)
-            if len(self._known) >= REMEMBERED_MAX:
-                del self._known[next(iter(self._known))]
-            self._known[entry] = identity
-        return self._known[entry]
+            if len(self._cache) >= CACHE_ENTRIES_MAX:
+                del self._cache[next(iter(self._cache))]
+            self._cache[entry] = identity
+        return self._cache[entry]
 
     async def _verify(self, credential: str) -> Identity:
         if _CREDENTIAL.fullmatch(credential) is None:
@@ -108,34 +109,36 @@ class Authenticator:
         return [token_keys_problem(tokens.load_error, has_keys=bool(tokens.keys))]
 
     def use_keys(self, keys: list[ApiKey]) -> None:
-        """Replace the list of keys."""
+        """Replace the accepted API keys."""
         self._by_digest = {key.digest: key.identity for key in keys}
         self._key_ids = frozenset(key.key_id for key in keys)
 
     async def run(self, broker: Broker, on_change: Callable[[], None]) -> None:
-        """Follow the lists of keys. Call `on_change` after clients may have lost their rights.
+        """Keep API keys and the JWKS current, calling `on_change` after possible revocations.
 
-        While the broker is away, the keys that are known stay valid.
+        While the broker is unreachable, known keys stay valid.
         """
-        async with asyncio.TaskGroup() as works:
+        async with asyncio.TaskGroup() as tasks:
             if self._tokens is not None:
-                works.create_task(self._tokens.run())
-            works.create_task(self._follow_keys(broker, on_change))
+                tasks.create_task(self._tokens.run())
+            tasks.create_task(self._reload_keys(broker, on_change))
 
-    async def _follow_keys(self, broker: Broker, on_change: Callable[[], None]) -> None:
+    async def _reload_keys(self, broker: Broker, on_change: Callable[[], None]) -> None:
         while True:
             await asyncio.sleep(REFRESH_S)
             with suppress(BrokerError, TimeoutError):
                 async with asyncio.timeout(REFRESH_S):
                     self.use_keys(await read_keys(broker))
-            known = self._known.items()
-            self._known = {text: each for text, each in known if self.is_current(each)}
+            known = self._cache.items()
+            self._cache = {
+                entry: identity for entry, identity in known if self.is_current(identity)
+            }
             on_change()
 
 
 _UNKNOWN_KEY: Final = (
-    "This API key does not exist, was revoked, or has expired. Check that you copied it whole, or"
-    " use another one: operators make them with `ewallet keys create`."
+    "This API key does not exist, was revoked, or has expired. Check that you copied all of it, or"
+    " use another key. Operators create keys with `ewallet keys create`."
 )
 
 
@@ -147,8 +150,8 @@ def _credential_of(request: web.BaseRequest) -> str:
     cookie = request.cookies.get(COOKIE)
     if scheme or cookie is None:
         raise Problem(UNAUTHENTICATED)
-    # A foreign page can let the browser send this cookie, but can't read answers.
+    # CSRF protection: a cross-origin page can send this cookie, but can't read the response.
     is_reading = request.method in (hdrs.METH_GET, hdrs.METH_HEAD)
-    if (not is_reading or hdrs.UPGRADE in request.headers) and not is_own_page(request):
+    if (not is_reading or hdrs.UPGRADE in request.headers) and not is_same_origin(request):
         raise Problem(ORIGIN_NOT_ALLOWED, "Only the wallet's own pages may use its cookie.")
     return cookie

@@ -1,14 +1,14 @@
-"""The callers of a proxy process with their quotas, and the connections that have no caller.
+"""The quotas of a proxy's callers, and the connections that have no caller yet.
 
-A connection belongs to the caller that sent the last valid request on it. When the server is full,
-it closes the oldest connection without a valid request to make room for a new one.
+A connection counts against the caller that sent its latest valid request. At its connection limit,
+the server evicts the oldest connection that has sent no valid request.
 """
 
 from weakref import WeakValueDictionary
 
 from aiohttp import web
 
-from infra.runtime.quotas import Rate
+from infra.runtime.quotas import RateLimiter
 from proxy.access.quota import Limits, Quota
 
 
@@ -17,11 +17,11 @@ class Callers:
 
     def __init__(self, limits: Limits = Limits()) -> None:  # noqa: B008  # it is frozen
         self._limits = limits
-        self._rate = Rate(limits.requests_per_s) if limits.requests_per_s else None
+        self._rate = RateLimiter(limits.requests_per_s) if limits.requests_per_s else None
         self.anonymous = Quota(None, limits, self._rate)
         self._quotas = WeakValueDictionary[str, Quota]()
         """A quota lives as long as a connection or a request uses it."""
-        self.newcomers: dict[web.RequestHandler, None] = {}
+        self.unidentified: dict[web.RequestHandler, None] = {}
         """Connections without a valid request, oldest first."""
 
     def quota_of(self, name: str | None) -> Quota:
@@ -33,12 +33,12 @@ class Callers:
             quota = self._quotas[name] = Quota(name, self._limits, self._rate)
         return quota
 
-    def make_room(self) -> bool:
-        """Close the newcomer that has waited longest. Return False if there is none."""
-        oldest = next(iter(self.newcomers), None)
+    def evict_oldest(self) -> bool:
+        """Close the oldest connection without a valid request. Return False if there is none."""
+        oldest = next(iter(self.unidentified), None)
         if oldest is None:
             return False
-        del self.newcomers[oldest]
+        del self.unidentified[oldest]
         if oldest.transport is not None:
             oldest.transport.abort()
         return True

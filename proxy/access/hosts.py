@@ -1,12 +1,11 @@
-"""The host names to which a proxy without authentication answers.
+"""Host and Origin checks. The Host allowlist protects against DNS rebinding.
 
-This protects against DNS rebinding. Every client that reaches such a proxy may do everything.
-Browsers keep foreign web pages away, because a page may freely use only the host from which it was
-loaded.
+A proxy without authentication trusts every client that can reach it, and relies on the browser's
+same-origin policy to keep other sites' pages out.
 
-An attacker can evade that. The name of the page's host first leads to the attacker's server, and a
-moment later to the proxy. Then only the header `Host` still shows the attacker's name. IP addresses
-and `localhost` can't be redirected in this way, so they are always allowed.
+DNS rebinding evades that policy: the page's host name resolves first to the attacker's server and
+then to the proxy, and only the `Host` header still reveals the attacker's name. IP addresses and
+`localhost` can't be rebound, so they are always allowed.
 """
 
 import re
@@ -19,17 +18,17 @@ from aiohttp import hdrs, web
 _HOST: Final = re.compile(r"(?:\[(?P<ipv6>[0-9a-f:.]+)\]|(?P<name>[a-z0-9._-]+))(?::[0-9]*)?")
 
 
-def is_own_page(request: web.BaseRequest) -> bool:
-    """Return whether a browser sent the request for a page of the host that it calls."""
+def is_same_origin(request: web.BaseRequest) -> bool:
+    """Return whether the request's Origin matches its Host."""
     host = request.headers.get(hdrs.HOST)
     own = (f"http://{host}", f"https://{host}")
     return bool(host) and request.headers.get(hdrs.ORIGIN) in own
 
 
 def is_allowed(host: str, names: Collection[str]) -> bool:
-    """Return whether a host is one of these names, `localhost` or an IP address, with any port.
+    """Return whether a Host value is in `names`, `localhost` or an IP address, on any port.
 
-    An empty one is allowed, because no browser sends it.
+    An empty value is allowed, because no browser sends one.
     """
     if not host:
         return True

@@ -1,4 +1,4 @@
-"""The client behind a request, and what it may do."""
+"""Client identities and their scopes."""
 
 from collections.abc import Collection
 from enum import StrEnum
@@ -11,7 +11,7 @@ from contracts.messages.commands import Caller
 
 
 class Scope(StrEnum):
-    """A right that a client can have."""
+    """A permission that an API key or token can grant."""
 
     READ = "read"
     """Read its own accounts, and watch them."""
@@ -26,23 +26,23 @@ class Scope(StrEnum):
     MONITOR = "monitor"
     """See the status of the wallet."""
     EVERY_ACCOUNT = "every-account"
-    """Use all other rights on the accounts of every owner."""
+    """Extend the other scopes to the accounts of every owner."""
 
 
 class Identity(Struct, frozen=True):
     """The client behind a request."""
 
     caller: Caller | None
-    """The client as commands name it; None without authentication."""
+    """The caller recorded in commands; None without authentication."""
     scopes: frozenset[Scope]
     key_id: str = ""
     """Id of its API key, or fingerprint of the key that signed its token."""
     expires_at: float = inf
-    """Unix seconds until which its key or token is valid."""
+    """Expiry of its key or token, in Unix seconds."""
 
     @property
     def name(self) -> str | None:
-        """Lasting name of the client; None without authentication."""
+        """The client's stable name; None without authentication."""
         return None if self.caller is None else self.caller.name
 
     @property
@@ -53,14 +53,14 @@ class Identity(Struct, frozen=True):
         return self.caller.name
 
 
-ANYBODY: Final = Identity(None, frozenset(Scope))
-"""Every client of a wallet without authentication."""
+UNRESTRICTED: Final = Identity(None, frozenset(Scope))
+"""The identity of every client when authentication is disabled. It has all scopes."""
 
 
 def identify(
     name: str, scopes: Collection[str], *, key_id: str = "", expires_at: float | None = None
 ) -> Identity:
-    """Return the client with this lasting name. Unknown names of scopes are ignored."""
+    """Return the identity with this stable name, ignoring unknown scopes."""
     known = frozenset(scope for scope in Scope if scope in scopes)
     caller = Caller(name, may_debit_any=Scope.EVERY_ACCOUNT in known)
     return Identity(caller, known, key_id, inf if expires_at is None else expires_at)

@@ -1,7 +1,7 @@
-"""API keys, and the list of them that every proxy knows.
+"""API keys and their storage.
 
-A key looks like `ewk_<key id>_<secret>`. The list is one value in the broker, which holds only
-hashes. A secret has 256 random bits, so it can't be guessed, and a fast hash is enough.
+A key has the form `ewk_<key id>_<secret>`. All keys are stored, as hashes only, in one value in the
+broker. A secret has 256 random bits and can't be brute-forced, so a fast hash is sufficient.
 """
 
 from collections.abc import Callable, Iterable
@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import UNREADABLE
+from contracts.messages.frames import DECODE_ERRORS
 from contracts.subjects import API_KEYS_SUBJECT
 from infra.broker.port import (
     AppendRejectedError,
@@ -23,33 +23,33 @@ from infra.broker.port import (
 from proxy.access.identity import Identity, Scope, identify
 
 KEY_PREFIX: Final = "ewk_"
-"""Distinguishes keys from tokens, and lets scanners find keys that were published by mistake."""
+"""Distinguishes keys from tokens, and lets secret scanners find leaked keys."""
 
 KEYS_MAX: Final = 1_000
-"""Every proxy reads the whole list every few seconds."""
+"""Limit on the number of keys, because every proxy reloads all of them every few seconds."""
 
-_TRIES: Final = 10
+_ATTEMPTS_MAX: Final = 10
 
 _UNCONFIRMED: Final = (
-    "The NATS servers did not confirm the change. Look at `ewallet keys list`, and try again."
+    "The NATS servers did not confirm the change. Check `ewallet keys list`, and try again."
 )
 
 
 class ApiKey(Struct, frozen=True):
-    """A key as it is stored. Times are Unix seconds."""
+    """The stored record of a key. Timestamps are Unix seconds."""
 
     key_id: str
     name: str
-    """Name of the caller. Several keys may have the same one, so that a key can be replaced."""
+    """The caller's name. Several keys may share it, which allows key rotation."""
     scopes: list[str]
-    """Names of scopes. A proxy ignores those that it does not know."""
+    """Scope names. A proxy ignores unknown ones."""
     digest: str
     created_at: int
     expires_at: int | None
 
     @property
     def identity(self) -> Identity:
-        """The client that has this key."""
+        """The identity that this key authenticates."""
         return identify(self.name, self.scopes, key_id=self.key_id, expires_at=self.expires_at)
 
 
@@ -57,7 +57,7 @@ _LIST: Final = msgspec.json.Decoder(list[ApiKey])
 
 
 def digest_of(key: str) -> str:
-    """Return the hash by which a key is found in the list."""
+    """Return the SHA-256 digest under which a key is stored."""
     return sha256(key.encode(errors="replace")).hexdigest()
 
 
@@ -70,34 +70,34 @@ def make_key(
     now_s: int,
     expires_at: int | None,
 ) -> tuple[str, ApiKey]:
-    """Return a new key, and the record of it that is stored."""
+    """Return a new key and the record to store for it."""
     key = f"{KEY_PREFIX}{key_id}_{secret}"
     names = [scope.value for scope in scopes]
     return key, ApiKey(key_id, name, names, digest_of(key), now_s, expires_at)
 
 
 async def read_keys(broker: Broker) -> list[ApiKey]:
-    """Return all keys that are not revoked. Raise FatalBrokerError if the list is damaged."""
+    """Return all unrevoked keys. Raise FatalBrokerError if the stored list is corrupt."""
     keys, _ = await _read(broker)
     return keys
 
 
 async def change_keys(broker: Broker, change: Callable[[list[ApiKey]], list[ApiKey]]) -> None:
-    """Replace the list by the changed one. No change of another operator is lost.
+    """Apply `change` to the key list with compare-and-swap, so no concurrent update is lost.
 
-    Raise BrokerError if that fails.
+    Raise BrokerError on failure.
     """
-    for _ in range(_TRIES):
+    for _ in range(_ATTEMPTS_MAX):
         keys, revision = await _read(broker)
         data = msgspec.json.encode(change(keys))
         try:
             await broker.put(API_KEYS_SUBJECT, data, expected_revision=revision)
         except AppendRejectedError:
-            continue  # another operator was faster
-        except NoResponseError as fault:
-            raise BrokerError(_UNCONFIRMED) from fault
+            continue  # lost the race against a concurrent update
+        except NoResponseError as error:
+            raise BrokerError(_UNCONFIRMED) from error
         return
-    raise BrokerError("Other operators change the API keys now. Nothing was changed. Try again.")
+    raise BrokerError("Concurrent updates to the API keys prevented this change. Try again.")
 
 
 async def _read(broker: Broker) -> tuple[list[ApiKey], int]:
@@ -107,7 +107,7 @@ async def _read(broker: Broker) -> tuple[list[ApiKey], int]:
         return [], 0
     try:
         return _LIST.decode(found.data), found.sequence
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise FatalBrokerError(
             f"The list of API keys (key `api-keys` of the bucket `WALLET`) is damaged: {error}."
         ) from error

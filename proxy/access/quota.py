@@ -1,8 +1,7 @@
-"""The quota of one caller in a proxy process, so that no caller can crowd out the others.
+"""Per-caller quotas within a proxy process, so that no caller can starve the others.
 
-A caller has one quota for all of its connections, HTTP and WebSocket alike. Clients of a wallet
-without authentication can't be told apart, so only the rate limit and the limits of the whole
-process apply to them.
+One quota covers all of a caller's connections, HTTP and WebSocket alike. Without authentication,
+clients can't be told apart, so only the rate limit and the process-wide limits apply.
 """
 
 import asyncio
@@ -14,14 +13,14 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.limits import HELD_REQUESTS_MAX
-from infra.runtime.quotas import BURST_S, Rate
+from infra.runtime.quotas import BURST_S, RateLimiter
 from proxy.problems import RETRY_AFTER_S, TOO_MANY_REQUESTS, Problem
 
-_TURNS_PER_PASS: Final = 8
+_YIELDS_PER_ITERATION: Final = 8
 
 
 class Limits(Struct, frozen=True, kw_only=True):
-    """What one caller may use of a proxy process: at most half of anything that is shared."""
+    """Per-caller limits in a proxy process: at most half of any shared resource."""
 
     requests_per_s: int = 0
     """The rate limit; 0 for none."""
@@ -34,11 +33,11 @@ class Limits(Struct, frozen=True, kw_only=True):
     watches: int = 50_000
     """Watched accounts. An account counts once for each connection that watches it."""
     subscriptions_per_s: int = 5_000
-    """Accounts that it may start to watch per second. Each is work for the proxy and a reader."""
+    """New account subscriptions per second. Each costs work in the proxy and in a reader."""
 
 
 class Share:
-    """A semaphore that never waits."""
+    """A non-blocking counting semaphore."""
 
     def __init__(self, limit: int) -> None:
         self.limit: Final = limit
@@ -57,9 +56,9 @@ class Share:
 
 
 class Quota:
-    """What a caller is using. `name` is None for clients that are not authenticated."""
+    """A caller's current usage. `name` is None for unauthenticated clients."""
 
-    def __init__(self, name: str | None, limits: Limits, rate: Rate | None) -> None:
+    def __init__(self, name: str | None, limits: Limits, rate: RateLimiter | None) -> None:
         def limit(count: int) -> int:
             return sys.maxsize if name is None else count
 
@@ -71,7 +70,7 @@ class Quota:
         self.arrow_batches: Final = Share(limit(limits.arrow_batches))
         self.watches: Final = Share(limit(limits.watches))
         self._subscribing = asyncio.Lock()
-        self._turns = asyncio.Semaphore(_TURNS_PER_PASS)
+        self._yield_slots = asyncio.Semaphore(_YIELDS_PER_ITERATION)
         self._rate = rate
 
     async def acquire_request(self) -> None:
@@ -97,12 +96,12 @@ class Quota:
         """Return the lock under which a new WebSocket paces its subscriptions."""
         return asyncio.Lock() if self.name is None else self._subscribing
 
-    async def wait_for_turn(self) -> None:
-        """Yield to the event loop, so that each pass handles only a little of a possible flood.
+    async def yield_to_others(self) -> None:
+        """Yield to the event loop, so that each iteration handles only a small part of a flood.
 
-        A transfer needs several passes, so no pass may take long.
+        A transfer takes several loop iterations, so each must stay short.
         """
-        async with self._turns:
+        async with self._yield_slots:
             await asyncio.sleep(0)
 
     def check_rate(self) -> None:
@@ -121,12 +120,12 @@ class Quota:
         self._rate.charge(self.name, now_s, 1)
 
     def charge(self, count: int) -> None:
-        """Count work that was already done against the rate limit. Later requests wait for it."""
+        """Charge completed work to the rate limit. Later requests wait until the debt is repaid."""
         if self._rate is not None and count > 0:
             self._rate.charge(self.name, time.monotonic(), count)
 
     def rate_headers(self) -> bytes:
-        """Return the header lines of draft-ietf-httpapi-ratelimit-headers; none without a limit."""
+        """Return the draft-ietf-httpapi-ratelimit-headers lines; empty without a rate limit."""
         if self._rate is None:
             return b""
         now_s = time.monotonic()

@@ -20,7 +20,7 @@ import jwt
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import UNREADABLE
+from contracts.messages.frames import DECODE_ERRORS
 from proxy.access.identity import Identity, identify
 from proxy.config import TokenSettings
 from proxy.problems import UNAUTHENTICATED, UNAVAILABLE, Problem
@@ -149,8 +149,8 @@ class Tokens:
             if isinstance(value, str):
                 granted += value.split(" ")
             elif isinstance(value, list) and configured:  # RFC 9068 allows only a string
-                granted += (each for each in value if isinstance(each, str))
-        return [each.removeprefix(prefix) for each in granted if each.startswith(prefix)]
+                granted += (item for item in value if isinstance(item, str))
+        return [item.removeprefix(prefix) for item in granted if item.startswith(prefix)]
 
     async def _refresh(self) -> None:
         """Reload the keys, at most once in PAUSE_S. If that fails, keep the known ones."""
@@ -176,19 +176,19 @@ def keys_in(document: bytes) -> dict[str, SigningKey]:
     """
     try:
         listed = _JWKS.decode(document).keys
-    except UNREADABLE as error:
+    except DECODE_ERRORS as error:
         raise JwksError(f"the document is not a JWKS: {error}") from error
-    if any("d" in each for each in listed):  # the private parameter of RSA, EC and OKP keys
+    if any("d" in item for item in listed):  # the private parameter of RSA, EC and OKP keys
         raise JwksError("the JWKS contains a private key, but must have only public ones")
     found = {}
-    for each in listed:
+    for item in listed:
         with suppress(jwt.PyJWTError, TypeError):  # a key type that PyJWT does not know
-            key = jwt.PyJWK(each)
+            key = jwt.PyJWK(item)
             if key.algorithm_name in ALGORITHMS and key.public_key_use in (None, "sig"):
                 # `alg` is optional. A curve implies it, but an RSA key fits several.
-                is_any_rsa = key.key_type == "RSA" and not each.get("alg")
+                is_any_rsa = key.key_type == "RSA" and not item.get("alg")
                 algorithms = _RSA if is_any_rsa else (key.algorithm_name,)
-                fingerprint = sha256(msgspec.json.encode(each, order="sorted")).hexdigest()
+                fingerprint = sha256(msgspec.json.encode(item, order="sorted")).hexdigest()
                 found[fingerprint] = SigningKey(key.key_id or "", algorithms, key.key)
     if not found:
         raise JwksError(f"the JWKS has no signing key for any of {', '.join(ALGORITHMS)}")

@@ -1,4 +1,4 @@
-// Shows the view that the address names, and keeps the connections that it needs.
+// The router: shows the view that the URL names, and maintains the connections that it needs.
 
 import { startSuggesting, isSuggested } from "./parts/suggestions.js";
 import { Session } from "./session.js";
@@ -12,10 +12,10 @@ import { ReceiptView } from "./views/receipt.js";
 import { SystemView } from "./views/system.js";
 import { TransfersView } from "./views/transfers.js";
 
-/** Views by the beginning of the address and the number of names after it. A view has a `title`, the
- * `area` of the navigation to which it belongs, and `template()`. It may have `follow()`, which is
- * called with each report of the wallet, `setVisible(isVisible)`, and `close()`. A list may have
- * `filter(text)` and `beginning`, the text in the search field. */
+/** Views by the first segment of the URL fragment and the number of segments after it. A view has a
+ * `title`, its navigation `area`, and `template()`. It may have `refresh()`, which is called with each
+ * status report, `setVisible(isVisible)`, and `close()`. A listing may have `filter(text)` and `prefix`,
+ * the text in the search field. */
 const VIEWS = {
   "/0": OverviewView,
   "accounts/0": AccountsView, "accounts/1": AccountView, "find/1": AccountsView,
@@ -25,7 +25,7 @@ const VIEWS = {
 };
 
 const WORDS = {
-  lost: "Connection lost; trying again",
+  lost: "Connection lost; reconnecting",
   connecting: "Connecting …",
   up: "Connected",
   resting: "Paused while this tab is hidden",
@@ -42,11 +42,10 @@ let view = null;
 let isDrawing = false;
 let drawnMs = 0; // when it was drawn last
 
-/** The functions that views may use. `update` draws the view again, and `tell` shows the state of a
- * connection. */
-const app = { session, update, tell, status: new Status(() => {
-  tell("reports", app.status.state);
-  view?.follow?.();
+/** The interface for views. `update` schedules a redraw, and `reportState` shows a connection's state. */
+const app = { session, update, reportState, status: new Status(() => {
+  reportState("reports", app.status.state);
+  view?.refresh?.();
   update();
 }) };
 
@@ -63,22 +62,21 @@ function draw() {
   document.title = `${view.title} · Wallet`;
 }
 
-/** Note the state of a connection, and show the worst state of all. null forgets a connection. */
-function tell(name, state) {
+/** Record the state of a connection, and show the worst state of all. null removes a connection. */
+function reportState(name, state) {
   if (state === null) delete states[name];
   else states[name] = state;
   const now = Object.keys(WORDS).find((each) => Object.values(states).includes(each)) ?? "up";
   if (connection.dataset.state === now) return;
   connection.dataset.state = now;
   connection.textContent = WORDS[now];
-  if (now === "lost") session.check(); // browsers don't tell why a connection ended
+  if (now === "lost") session.check(); // browsers don't report why a connection ended
 }
 
 const isVisible = () => document.visibilityState === "visible";
 
-/** A browser opens six connections to a host, for all its tabs together. So a hidden tab must not keep
- * any open. */
-function followVisibility() {
+/** A browser allows six connections per host across all tabs, so a hidden tab must not keep any open. */
+function applyVisibility() {
   app.status.want(isVisible() && session.may("monitor"));
   view?.setVisible?.(isVisible());
 }
@@ -102,13 +100,13 @@ function openView() {
   view?.close?.();
   render(html``, main);
   view = new View(app, ...names.map(decoded));
-  find.text.value = view.beginning ?? "";
+  find.text.value = view.prefix ?? "";
   for (const link of links) {
     if (link.hash === `#/${view.area}`) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
   view.setVisible?.(isVisible());
-  view.follow?.();
+  view.refresh?.();
   draw();
   if (isFirst) return undefined;
   scrollTo(0, 0);
@@ -136,6 +134,6 @@ await session.begin();
 startSuggesting();
 openView();
 addEventListener("hashchange", openView);
-document.addEventListener("visibilitychange", followVisibility);
-followVisibility();
-tell("page", null); // some people need no connection
+document.addEventListener("visibilitychange", applyVisibility);
+applyVisibility();
+reportState("page", null); // some users need no connection

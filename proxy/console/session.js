@@ -1,12 +1,12 @@
-// Signing in and out, for a wallet with authentication. The key goes into a cookie that no script can
-// read, so this page forgets it at once.
+// Sign-in and sign-out, for a wallet with authentication. The key goes into an HttpOnly cookie, and the
+// page does not keep it.
 
-import { ask, problemText, Unreachable, untilAnswered } from "./api.js";
+import { request, problemText, UnreachableError, retryUntilResponse } from "./api.js";
 
 export class Session {
   #dialog = document.getElementById("sign-in");
   #form = document.getElementById("sign-in-form");
-  #says = document.getElementById("sign-in-says");
+  #feedback = document.getElementById("sign-in-feedback");
   #button = document.getElementById("sign-out");
   #scopes = [];
 
@@ -17,24 +17,24 @@ export class Session {
       this.#signIn();
     });
     this.#button.addEventListener("click", async () => {
-      await untilAnswered(() => ask("DELETE", "/session"));
+      await retryUntilResponse(() => request("DELETE", "/session"));
       location.reload();
     });
   }
 
-  /** Return when the person has signed in, or if the wallet needs no authentication. */
+  /** Resolve once the user has signed in, or immediately if the wallet needs no authentication. */
   async begin() {
     for (;;) {
-      const answer = await untilAnswered(() => ask("GET", "/session"));
-      if (answer.ok) return this.#take(answer.body);
-      // It may be closed without a key: then the wallet is asked again, and the dialog opens again.
+      const response = await retryUntilResponse(() => request("GET", "/session"));
+      if (response.ok) return this.#apply(response.body);
+      // If the dialog is closed without a key, the next request fails and reopens it.
       await new Promise((done) => this.#dialog.addEventListener("close", done, { once: true }));
     }
   }
 
-  /** Ask for a key if the wallet no longer accepts the present one. */
+  /** Prompt for a key if the wallet no longer accepts the current one. */
   check() {
-    if (!this.#button.hidden) ask("GET", "/session").catch(() => {}); // the next loss asks again
+    if (!this.#button.hidden) request("GET", "/session").catch(() => {}); // rechecked on the next disconnect
   }
 
   may(scope) {
@@ -46,26 +46,25 @@ export class Session {
   }
 
   async #signIn() {
-    this.#says.textContent = "";
+    this.#feedback.textContent = "";
     try {
       const key = this.#form.key.value.trim();
-      const answer = await ask("POST", "/session", { body: { key } });
-      if (!answer.ok) {
-        this.#says.textContent = problemText(answer.body);
+      const response = await request("POST", "/session", { body: { key } });
+      if (!response.ok) {
+        this.#feedback.textContent = problemText(response.body);
         return;
       }
       this.#form.reset();
-      this.#take(answer.body);
+      this.#apply(response.body);
       this.#dialog.close();
-    } catch (fault) {
-      if (!(fault instanceof Unreachable)) throw fault;
-      this.#says.textContent = `${fault.message} Try again.`;
+    } catch (error) {
+      if (!(error instanceof UnreachableError)) throw error;
+      this.#feedback.textContent = `${error.message} Try again.`;
     }
   }
 
-  /** Take the name and the scopes, and show what they allow. A wallet without authentication knows no
-   * names. */
-  #take({ name, scopes }) {
+  /** Apply the caller's name and scopes to the page. Without authentication, the name is null. */
+  #apply({ name, scopes }) {
     this.#scopes = scopes;
     for (const link of document.querySelectorAll("[data-scope]")) {
       link.hidden = !this.may(link.dataset.scope);

@@ -1,10 +1,10 @@
-// The status of the whole wallet. A new report comes every second. The throughput and latency since this tab
-// was opened are kept, even when the page is loaded again.
+// The status of the whole wallet, polled every second. Throughput and latency samples since this tab was
+// opened survive a reload.
 
-import { ask } from "./api.js";
-import { noteFaults } from "./parts/health.js";
+import { request } from "./api.js";
+import { trackProblems } from "./parts/health.js";
 
-const KEPT = "paces";
+const KEPT = "samples";
 const KEPT_S = 3600;
 const GAP_S = 5; // a longer time without reports is shown as a gap
 const EVERY_MS = 1000;
@@ -13,18 +13,18 @@ const SILENCE_MS = 5000; // a browser may need minutes to notice a dead connecti
 export class Status {
   report = null; // the newest one
   state = "resting"; // of the connection
-  paces = restored(); // times, then completed, rejected, median and 99 % latency at each
-  faults = new Map(); // each present fault, and the time at which this tab first saw it
+  samples = restored(); // times, then completed, rejected, median and 99 % latency at each
+  problems = new Map(); // each current problem, and the time at which this tab first saw it
   #onChange;
   #end = null; // aborts the requests; null while no reports are wanted
 
   /** `onChange` is called with each report, and with each state of the connection. */
   constructor(onChange) {
     this.#onChange = onChange;
-    addEventListener("pagehide", () => sessionStorage.setItem(KEPT, JSON.stringify(this.paces)));
+    addEventListener("pagehide", () => sessionStorage.setItem(KEPT, JSON.stringify(this.samples)));
   }
 
-  /** Ask for a report every second, or stop that. */
+  /** Start or stop polling. */
   want(isWanted) {
     if (isWanted === (this.#end !== null)) return;
     this.#end?.abort();
@@ -34,12 +34,12 @@ export class Status {
     if (isWanted) this.#poll(this.#end.signal);
   }
 
-  /** Whether the newest report is still true. */
+  /** Whether the latest report is current. */
   get isLive() {
     return this.state === "up" && this.report !== null;
   }
 
-  /** A text that changes whenever an event is stored. */
+  /** A string that changes whenever an event is stored. */
   get tips() {
     return this.report?.partitions.map((each) => each.writer?.sequence).join() ?? "";
   }
@@ -47,9 +47,9 @@ export class Status {
   async #poll(signal) {
     while (!signal.aborted) {
       const next = new Promise((begin) => setTimeout(begin, EVERY_MS));
-      const report = await this.#ask(AbortSignal.any([signal, AbortSignal.timeout(SILENCE_MS)]));
+      const report = await this.#fetchReport(AbortSignal.any([signal, AbortSignal.timeout(SILENCE_MS)]));
       if (signal.aborted) return;
-      if (report) this.#take(report);
+      if (report) this.#apply(report);
       this.state = report ? "up" : "lost";
       this.#onChange();
       await next;
@@ -57,17 +57,17 @@ export class Status {
   }
 
   /** Return a report, or null if the wallet gives none. */
-  async #ask(signal) {
-    const answer = await ask("GET", "/wallet/status", { signal }).catch(() => null);
-    return answer?.ok ? answer.body : null;
+  async #fetchReport(signal) {
+    const response = await request("GET", "/wallet/status", { signal }).catch(() => null);
+    return response?.ok ? response.body : null;
   }
 
-  #take(report) {
-    this.faults = noteFaults(this.faults, report, this.report === null);
+  #apply(report) {
+    this.problems = trackProblems(this.problems, report, this.report === null);
     this.report = report;
     const { at, metrics } = report;
     if (metrics === null) return;
-    this.paces = withPoint(this.paces, [Date.parse(at) / 1000,
+    this.samples = withPoint(this.samples, [Date.parse(at) / 1000,
       metrics.completed_per_s, metrics.rejected_per_s, metrics.latency_p50_ms, metrics.latency_p99_ms]);
   }
 }

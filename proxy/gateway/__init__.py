@@ -1,1 +1,1 @@
-"""The gateway: it holds requests, sends their commands, and asks readers."""
+"""The gateway: holds requests, sends their commands to writers, and queries readers."""

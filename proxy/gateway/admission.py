@@ -1,6 +1,6 @@
-"""Commands that the writers can't take for now, by their own status.
+"""Admission control: reject commands that the writers report they cannot accept.
 
-The proxy rejects such a command before it is sent, so its transaction id stays free.
+Such a command is rejected before it is sent, so it does not consume its idempotency key.
 """
 
 from collections.abc import Sequence
@@ -11,35 +11,37 @@ from proxy.gateway.held import Route
 
 
 class Admission:
-    """The destinations that the writers rejected in a status."""
+    """The routes that are unavailable according to the writers' status reports."""
 
     def __init__(self, writers: Sequence[WriterStatus] = (), *, is_full: bool = False) -> None:
-        """`is_full` says that a writer or reader has hardly any memory left."""
+        """`is_full` means that a writer or reader is nearly out of memory."""
         self._is_full = is_full
-        able = {partition for writer in writers for partition in writer.standing_by}
-        able |= {led.partition for writer in writers for led in writer.partitions}
+        available = {partition for writer in writers for partition in writer.standing_by}
+        available |= {led.partition for writer in writers for led in writer.partitions}
         if any(writer.coordinators for writer in writers):
-            able.add(COORDINATOR)
-        self._rejected = {partition for writer in writers for partition in writer.rejected} - able
+            available.add(COORDINATOR)
+        self._quarantined = {
+            partition for writer in writers for partition in writer.quarantined
+        } - available
         self._full = {
-            (led.partition, *lane)
+            (led.partition, *route)
             for writer in writers
             for led in writer.partitions
-            for lane in led.full
+            for route in led.full
         }
 
     def __bool__(self) -> bool:
-        """Return whether any command is rejected."""
-        return bool(self._rejected or self._full or self._is_full)
+        """Return whether any command would be rejected."""
+        return bool(self._quarantined or self._full or self._is_full)
 
-    def reason(self, needed: Route, *, is_opening: bool = False) -> str | None:
-        """Return a sentence for the client if a command is rejected, else None.
+    def reason(self, route: Route, *, is_opening: bool = False) -> str | None:
+        """Return the error detail if a command on this route must be rejected, else None.
 
-        `is_opening` says that it opens an account.
+        `is_opening` means that the command opens an account.
         """
-        payer, payee, is_coordinated = needed
+        payer, payee, is_coordinated = route
         for partition in (payer, payee):
-            if partition in self._rejected:
+            if partition in self._quarantined:
                 return (
                     f"Partition {partition} is out of service until an operator has repaired it."
                     " Nothing was sent. Accounts in other partitions still work."
@@ -49,12 +51,12 @@ class Admission:
                 "The wallet has no memory for more accounts. Nothing was sent. An operator must"
                 " give its writers and readers more memory."
             )
-        if is_coordinated and COORDINATOR in self._rejected:
+        if is_coordinated and COORDINATOR in self._quarantined:
             return (
                 "The coordinator is out of service until an operator has repaired it. Nothing was"
                 " sent. Send the transfer with Wallet-Coordination: choreography."
             )
-        if needed in self._full:
+        if route in self._full:
             return (
                 f"Too many transfers from partition {payer} to partition {payee} are unfinished."
                 " Nothing was sent. Try again later."

@@ -1,6 +1,6 @@
-"""Cut bulk requests into lists and frames, and collect their outcomes. Pure.
+"""Split a batch into frames for the writers, and collect its outcomes. Pure.
 
-A list has its transfers as columns. All are within one partition and have one currency.
+A batch frame stores its transfers as columns. They share one partition and one currency.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,101 +25,101 @@ from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import PENDING, Codes, code_of
 
 Part = tuple[Numbers, TransferBatch | CommandFrame]
-"""Transfers as they are sent, with their places in the request."""
+"""The request indexes of some transfers, and the frame that carries them."""
 
-_BETWEEN: Final = -1
-"""Key of the transfers between partitions."""
+_CROSS_PARTITION: Final = -1
+"""Grouping key of cross-partition transfers."""
 
 BATCH_FRAME_TRANSFERS_MIN: Final = 32
-"""Fewer transfers cost less as single commands."""
+"""Smaller groups are cheaper to send as individual commands."""
 
 FRAME_TRANSFERS_MAX: Final = COMMAND_FRAME_COMMANDS_MAX // 4
-"""Single commands that are sent together."""
+"""Individual commands per frame."""
 
-_LIST_BYTES: Final = BATCH_FRAME_BYTES_MAX - 9
-"""A message begins with one more byte, and the first number takes up to 8 more once it is known."""
+_FRAME_BYTES_MAX: Final = BATCH_FRAME_BYTES_MAX - 9
+"""Leaves 1 byte for the message prefix, and up to 8 for the first request number."""
 _ENCODER: Final = Encoder()
 
 _CODES: Final = bytes((COMPLETED, *BY_REJECTION))
 
 
 def groups_of(transfers: Transfers, slots: SlotMap) -> Iterator[tuple[int, Numbers, bool]]:
-    """Yield groups of transfers: the payers' partition, their places, and whether to send a list.
+    """Group transfers, and yield (payer's partition, indexes, whether to use batch frames).
 
-    Transfers between partitions can't be in lists. Those that are too few for a list cost less as
-    single commands.
+    Cross-partition transfers cannot go in batch frames, and small groups are cheaper to send as
+    individual commands.
     """
     partitions = np.zeros(len(transfers.account_ids), np.int64)
     if slots.partition_count > 1:
         partitions[:] = [slots.partition_of(account_id) for account_id in transfers.account_ids]
     payers, payees = partitions[transfers.payers], partitions[transfers.payees]
     keys = payers * len(transfers.currency_codes) + transfers.currencies
-    keys[payers != payees] = _BETWEEN
-    order, singly = np.argsort(keys, kind="stable"), []
-    for places in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
-        if len(places) < BATCH_FRAME_TRANSFERS_MIN or keys[places[0]] == _BETWEEN:
-            singly.append(places)
+    keys[payers != payees] = _CROSS_PARTITION
+    order, individual = np.argsort(keys, kind="stable"), []
+    for indexes in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
+        if len(indexes) < BATCH_FRAME_TRANSFERS_MIN or keys[indexes[0]] == _CROSS_PARTITION:
+            individual.append(indexes)
         else:
-            yield int(payers[places[0]]), places, True
-    rest = np.sort(np.concatenate(singly)) if singly else order[:0]
+            yield int(payers[indexes[0]]), indexes, True
+    rest = np.sort(np.concatenate(individual)) if individual else order[:0]
     for partition in np.unique(payers[rest]).tolist():
         yield partition, rest[payers[rest] == partition], False
 
 
 def frames_of(
-    transfers: Transfers, places: Numbers, sender_id: str, is_open: Callable[[Transfer], bool]
+    transfers: Transfers, indexes: Numbers, sender_id: str, is_admitted: Callable[[Transfer], bool]
 ) -> Iterator[Part]:
-    """Yield transfers as frames of single commands. Leave out those that are not open."""
-    for start in range(0, len(places), FRAME_TRANSFERS_MAX):
-        some = places[start : start + FRAME_TRANSFERS_MAX].tolist()
-        commands = {place: transfers.command(place) for place in some}
-        commands = {place: each for place, each in commands.items() if is_open(each)}
+    """Yield frames of individual commands, skipping transfers that are not admitted."""
+    for start in range(0, len(indexes), FRAME_TRANSFERS_MAX):
+        chunk = indexes[start : start + FRAME_TRANSFERS_MAX].tolist()
+        commands = {index: transfers.command(index) for index in chunk}
+        commands = {index: command for index, command in commands.items() if is_admitted(command)}
         if commands:
             yield np.array([*commands]), CommandFrame(sender_id, 0, [*commands.values()])
 
 
 def encoded(frame: TransferBatch | CommandFrame) -> bytes:
-    """Return the message for the writer."""
+    """Encode a frame for the writer."""
     if isinstance(frame, TransferBatch):
         return TRANSFER_BATCH.encode(frame)
     return COMMAND_FRAME.encode(frame)
 
 
 def batch_frames_of(
-    transfers: Transfers, places: Numbers, sender_id: str
+    transfers: Transfers, indexes: Numbers, sender_id: str
 ) -> Iterator[tuple[Numbers, TransferBatch]]:
-    """Yield transfers as lists, each with their places.
+    """Yield batch frames, each with the indexes of its transfers.
 
-    There are as few lists as possible, of one length, because single requests wait for the longest.
-    After a list that would be too large, all have half as many.
+    Transfers are spread evenly over as few frames as possible, because single requests wait for the
+    longest one. If a frame exceeds the byte limit, the length is halved from then on.
     """
-    most = -(-len(places) // -(-len(places) // BATCH_FRAME_TRANSFERS_MAX))
-    while len(places):
-        asked = batch_frame_of(transfers, places[:most], sender_id)
-        if len(_ENCODER.encode(asked)) > _LIST_BYTES:
-            most = min(most, len(places)) // 2
+    length = -(-len(indexes) // -(-len(indexes) // BATCH_FRAME_TRANSFERS_MAX))
+    while len(indexes):
+        frame = batch_frame_of(transfers, indexes[:length], sender_id)
+        if len(_ENCODER.encode(frame)) > _FRAME_BYTES_MAX:
+            length = min(length, len(indexes)) // 2
             continue
-        yield places[:most], asked
-        places = places[most:]
+        yield indexes[:length], frame
+        indexes = indexes[length:]
 
 
-def batch_frame_of(transfers: Transfers, places: Numbers, sender_id: str) -> TransferBatch:
-    """Return some of the transfers as a list. It gets its first number when it is sent."""
-    legs = np.concatenate([transfers.payers[places], transfers.payees[places]])
-    takes_part = np.zeros(len(transfers.account_ids), np.bool_)
-    takes_part[legs] = True
-    legs = (np.cumsum(takes_part) - 1)[legs].astype("<u4")
-    ids = transfers.transaction_ids[places]
-    references = () if transfers.references is None else tuple(transfers.references[places])
+def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> TransferBatch:
+    """Build a batch frame of the given transfers. Its first number is assigned when sent."""
+    legs = np.concatenate([transfers.payers[indexes], transfers.payees[indexes]])
+    is_involved = np.zeros(len(transfers.account_ids), np.bool_)
+    is_involved[legs] = True
+    legs = (np.cumsum(is_involved) - 1)[legs].astype("<u4")
+    ids = transfers.transaction_ids[indexes]
+    references = () if transfers.references is None else tuple(transfers.references[indexes])
     return TransferBatch(
         sender_id=sender_id,
         first_number=0,
         caller=transfers.caller,
-        currency=transfers.currency_codes[transfers.currencies[places[0]]],
-        account_ids=" ".join(transfers.account_ids[takes_part].tolist()),
-        payers=legs[: len(places)].tobytes(),
-        payees=legs[len(places) :].tobytes(),
-        amounts_minor=transfers.amounts_minor[places].astype("<i8").tobytes(),
+        currency=transfers.currency_codes[transfers.currencies[indexes[0]]],
+        account_ids=" ".join(transfers.account_ids[is_involved].tolist()),
+        payers=legs[: len(indexes)].tobytes(),
+        payees=legs[len(indexes) :].tobytes(),
+        amounts_minor=transfers.amounts_minor[indexes].astype("<i8").tobytes(),
         transaction_ids=ids.tobytes().replace(b"\0", b"").decode(),
         id_ends=np.cumsum(np.strings.str_len(ids)).astype("<u4").tobytes(),
         references=references if any(references) else (),
@@ -127,43 +127,43 @@ def batch_frame_of(transfers: Transfers, places: Numbers, sender_id: str) -> Tra
 
 
 class BatchOutcomes:
-    """The outcomes of a bulk request, as far as they are known."""
+    """The outcomes of a batch that are known so far."""
 
     def __init__(self, count: int) -> None:
         self.codes: Codes = np.full(count, PENDING, np.uint8)
-        """REPEATED for a transfer whose first outcome must be asked for."""
+        """DUPLICATE marks a transfer whose original outcome must be fetched from a reader."""
         self.sequences: Numbers = np.zeros(count, np.int64)
-        """For each repeated transfer a sequence at which readers know its first outcome."""
+        """For each duplicate, a sequence at which readers know its original outcome."""
         self.replayed = np.zeros(count, np.bool_)
-        """Whether each transfer had been decided before."""
+        """Whether each transfer had already been decided."""
 
-    def are_known(self, places: Numbers) -> bool:
-        """Return whether all transfers at these places have an outcome."""
-        return not np.any(self.codes[places] == PENDING)
+    def are_known(self, indexes: Numbers) -> bool:
+        """Return whether all transfers at these indexes have an outcome."""
+        return not np.any(self.codes[indexes] == PENDING)
 
-    def forget_provisional(self, places: Numbers) -> None:
-        """Make transfers pending again if a newer copy of them may overturn their rejection."""
-        self.codes[places[np.isin(self.codes[places], [*PROVISIONAL])]] = PENDING
+    def forget_provisional(self, indexes: Numbers) -> None:
+        """Reset provisional rejections to pending, because a resend may overturn them."""
+        self.codes[indexes[np.isin(self.codes[indexes], [*PROVISIONAL])]] = PENDING
 
-    def note_batch(self, places: Numbers, result: BatchResult) -> None:
-        """Note the outcomes of the list with these transfers. Those that are known stay.
+    def record_batch(self, indexes: Numbers, result: BatchResult) -> None:
+        """Record the result of a batch frame, without overwriting known outcomes.
 
-        Ignore a result that another proxy has forged.
+        A malformed result, such as one forged by another proxy, is ignored.
         """
-        found = result.codes or bytes([COMPLETED]) * len(places)
-        if len(found) != len(places) or found.translate(None, _CODES):
+        found = result.codes or bytes([COMPLETED]) * len(indexes)
+        if len(found) != len(indexes) or found.translate(None, _CODES):
             return
-        if len(result.replayed) not in {0, len(places)}:
+        if len(result.replayed) not in {0, len(indexes)}:
             return
         codes = np.frombuffer(found, np.uint8)
-        is_new = self.codes[places] == PENDING
-        self.codes[places[is_new]] = codes[is_new]
+        is_new = self.codes[indexes] == PENDING
+        self.codes[indexes[is_new]] = codes[is_new]
         if result.replayed:
-            self.replayed[places[is_new]] = np.frombuffer(result.replayed, np.uint8)[is_new]
+            self.replayed[indexes[is_new]] = np.frombuffer(result.replayed, np.uint8)[is_new]
 
-    def note(self, place: int, result: Result | None) -> None:
-        """Note the outcome of one transfer, unless it is known already."""
-        if result is not None and self.codes[place] == PENDING:
-            self.codes[place] = DUPLICATE if result.duplicate else code_of(result)
-            self.sequences[place] = result.sequence
-            self.replayed[place] = result.duplicate
+    def record(self, index: int, result: Result | None) -> None:
+        """Record the outcome of one transfer, unless it is already known."""
+        if result is not None and self.codes[index] == PENDING:
+            self.codes[index] = DUPLICATE if result.duplicate else code_of(result)
+            self.sequences[index] = result.sequence
+            self.replayed[index] = result.duplicate

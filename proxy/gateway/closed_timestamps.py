@@ -1,7 +1,8 @@
-"""Make sure that the answer for a past moment never changes.
+"""Closed timestamps (as in CockroachDB): make point-in-time reads repeatable.
 
-A writer dates each event with its present time. So once a journal holds an event later than a
-moment, no event can be added at or before that moment. The command `CloseTimestamp` makes such an event.
+A writer stamps each event with its current time. Once a journal holds an event later than a
+timestamp, no event can be added at or before that timestamp. The `CloseTimestamp` command produces
+such an event.
 """
 
 import asyncio
@@ -13,40 +14,42 @@ from contracts.messages.results import Result
 from proxy.problems import UNAVAILABLE, Problem
 
 _AHEAD_MS_MAX: Final = 1_000
-"""If a moment is this little ahead of the writer's clock, the proxy waits. The client's clock may
-be a bit fast."""
+"""The proxy waits for a timestamp that is at most this far ahead of the writer's clock, to tolerate
+clock skew on the client.
+"""
 
 
 class ClosedTimestamps:
-    """Sends the commands that close the past: one at a time for each partition."""
+    """Sends `CloseTimestamp` commands, at most one at a time per partition."""
 
     def __init__(self, send: Callable[[CloseTimestamp], asyncio.Future[Result | None]]) -> None:
-        """`send` sends a command, and returns its future result; None if none comes in time."""
+        """`send` sends a command and returns a future of its result, which is None on timeout."""
         self._send = send
         self._sent: dict[int, asyncio.Future[Result | None]] = {}
-        """The future result of each partition's last command."""
+        """The future result of each partition's latest command."""
 
     async def close(self, partition: int, account_id: str, at_ms: int) -> int:
-        """Return the sequence of an event later than a moment, Unix ms. Raise Problem.
+        """Return the sequence of an event later than `at_ms` (Unix ms).
 
-        If the moment is far in the future, return the sequence of the newest event. Also return it
-        if the journal's time stands still, which happens after a clock was an hour ahead.
+        Return the sequence of the newest event instead if `at_ms` is far in the future, or if the
+        journal's time is not advancing, which happens after a clock was an hour ahead. Raise
+        Problem if the writer does not respond.
         """
-        closed = await self._ask(partition, account_id)
+        closed = await self._request_close(partition, account_id)
         if closed.at_ms > at_ms:
             return closed.sequence
-        # That command may have been sent before this query. The next one was not.
+        # That command may predate this query; the next one cannot.
         newest_ms = -1
         while True:
-            closed = await self._ask(partition, account_id)
+            closed = await self._request_close(partition, account_id)
             ahead_ms = at_ms - closed.at_ms
             if closed.at_ms == newest_ms or not 0 <= ahead_ms <= _AHEAD_MS_MAX:
                 return closed.sequence
             newest_ms = closed.at_ms
-            await asyncio.sleep((ahead_ms + 1) / 1_000)  # noqa: TID251  # the moment must pass
+            await asyncio.sleep((ahead_ms + 1) / 1_000)  # noqa: TID251  # until `at_ms` has passed
 
-    async def _ask(self, partition: int, account_id: str) -> Result:
-        """Return the result of the command that is under way, or of a new one."""
+    async def _request_close(self, partition: int, account_id: str) -> Result:
+        """Return the result of the command in flight, or of a new one."""
         sent = self._sent.get(partition)
         if sent is None or sent.done():
             sent = self._sent[partition] = self._send(CloseTimestamp(account_id))
@@ -54,7 +57,7 @@ class ClosedTimestamps:
         if result is None:
             raise Problem(
                 UNAVAILABLE,
-                "The writer of the account's partition does not answer, so the past may still"
-                " change. Retry in a few seconds.",
+                "The writer of the account's partition is not responding, so the state at this"
+                " time may still change. Retry in a few seconds.",
             )
         return result

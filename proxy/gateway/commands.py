@@ -1,4 +1,4 @@
-"""Hold requests, send their commands to writers, and answer them with the results."""
+"""Hold requests, send their commands to the writers, and resolve them with the results."""
 
 import asyncio
 import logging
@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
-from contracts.limits import ABSENCE_MS_MAX
+from contracts.limits import QUEUE_OUTAGE_MS_MAX
 from contracts.messages.commands import Command, OpenAccount
 from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, FrameDecodeError
 from contracts.messages.results import BatchResult, Result
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, result_subject
 from infra.broker.port import Broker, DisconnectedError, NoResponseError, NotAcceptedError
-from infra.runtime.waiting import let_more_arrive
+from infra.runtime.waits import yield_for_group_commit
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import Held, HeldRequests, route_of
 from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
@@ -23,18 +23,18 @@ from proxy.responses.timing import Timing
 _log = logging.getLogger(__name__)
 
 _FRAMES_IN_FLIGHT_MAX: Final = 4
-"""Frames of one partition that may be in flight. Meanwhile, new commands wait and share a frame."""
+"""Frames in flight per partition. At the limit, new commands wait and share the next frame."""
 _NOT_SENT: Final = "The queue is not available; nothing was sent. Retry in a few seconds."
 _STOPPING: Final = "This proxy is stopping; nothing was sent. Send the request again."
 _RETRY_S: Final = 0.1
-"""Pause before a command is offered again to a queue that did not take it."""
+"""Delay before a command is resent to a queue that did not accept it."""
 
 Waiter = asyncio.Future[Result | None]
-"""Gets the result of a command; None if none comes in time, or if it is inconclusive."""
+"""Resolves to a command's result, or to None on timeout or if the result is inconclusive."""
 
 
 class Commands:
-    """The commands of one proxy process."""
+    """Sends the commands of one proxy process: the I/O shell around `HeldRequests`."""
 
     def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap) -> None:
         self._broker = broker
@@ -44,12 +44,13 @@ class Commands:
         self._held: HeldRequests[Waiter] = HeldRequests(
             proxy_id, slots.partition_count, _FRAMES_IN_FLIGHT_MAX
         )
-        self.closed = Admission()
-        """The commands that the writers can't take, by their last status."""
+        self.admission = Admission()
+        """Admission control, based on the writers' latest status reports."""
         self.on_batch_results: Callable[[Iterable[Result | BatchResult]], None] | None = None
         """Called with the results that belong to no held request."""
         self._absent_since_ms: dict[int, int] = {}
-        """Partitions whose queue did not take the last command, with the time of the first one."""
+        """For each partition whose queue is not accepting commands, the time of the first failure.
+        """
         self._work = [asyncio.Event() for _ in range(slots.partition_count)]
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0
@@ -65,38 +66,38 @@ class Commands:
     def hold(self, command: Command, wait_ms: int, timing: Timing | None = None) -> Held[Waiter]:
         """Hold a request, and send its command in the next frame.
 
-        Raise Problem if there is no room, or if the writers can't take it.
+        Raise Problem if the proxy is stopping or at capacity, or if the command is not admitted.
         """
         if self._is_stopping:
             raise Problem(UNAVAILABLE, _STOPPING)
-        lane = route_of(command, self._slots)
-        if not self._held.has_capacity(lane):
+        route = route_of(command, self._slots)
+        if not self._held.has_capacity(route):
             raise Problem(OVERLOADED)
-        if self.closed:
-            reason = self.closed.reason(lane, is_opening=isinstance(command, OpenAccount))
+        if self.admission:
+            reason = self.admission.reason(route, is_opening=isinstance(command, OpenAccount))
             if reason is not None:
                 raise Problem(UNAVAILABLE, reason)
         waiter: Waiter = self._loop.create_future()
-        held = self._held.add(command, lane, waiter, now_ms=self._now_ms(), wait_ms=wait_ms)
+        held = self._held.add(command, route, waiter, now_ms=self._now_ms(), wait_ms=wait_ms)
         held.timing = timing
         self._wake_sender(held.partition)
-        self._keep_timer(held.deadline_ms)
+        self._schedule_timer(held.deadline_ms)
         return held
 
     def reserve_numbers(self, count: int) -> int:
-        """Reserve consecutive request numbers for a list, and return the first."""
+        """Reserve consecutive request numbers for part of a batch, and return the first."""
         return self._held.reserve_numbers(count)
 
     async def send_batch(self, partition: int, data: bytes, *, is_resend: bool) -> None:
-        """Send a list of transfers as soon as the partition's queue takes it."""
+        """Send an encoded part of a batch, waiting until the partition's queue accepts it."""
         while True:
             try:
                 return await self._deliver(partition, data, is_resend=is_resend)
-            except (DisconnectedError, NotAcceptedError) as fault:
-                await self._wait_for_queue(partition, fault)
+            except (DisconnectedError, NotAcceptedError) as error:
+                await self._wait_for_queue(partition, error)
 
     def stop_waiting(self) -> None:
-        """End all waits for results as if their time were up, and reject further commands."""
+        """Time out all held requests, and reject new commands."""
         self._is_stopping = True
         for held in self._held.give_up(sys.maxsize):
             self._give_up(held)
@@ -108,7 +109,7 @@ class Commands:
         work = self._work[partition]
         while True:
             await work.wait()
-            await let_more_arrive()
+            await yield_for_group_commit()
             work.clear()
             while (sent := self._held.next_frame(partition, self._now_ms())) is not None:
                 for held in sent.held:
@@ -117,41 +118,42 @@ class Commands:
                 try:
                     data = COMMAND_FRAME.encode(sent.frame)
                     await self._deliver(partition, data, is_resend=sent.is_resend)
-                except (DisconnectedError, NotAcceptedError) as fault:
+                except (DisconnectedError, NotAcceptedError) as error:
                     self._held.not_sent(sent)
-                    await self._wait_for_queue(partition, fault)
+                    await self._wait_for_queue(partition, error)
                 else:
-                    self._keep_timer(sent.acknowledged_at_ms)
+                    self._schedule_timer(sent.acknowledged_at_ms)
 
     async def _deliver(self, partition: int, data: bytes, *, is_resend: bool) -> None:
-        """Send a frame. Ask for an acknowledgement if it is a repeat, or if the last one failed.
+        """Send a frame, requesting an acknowledgement for a resend or after a failure.
 
-        Raise Disconnected or NotAcceptedError.
+        Raise DisconnectedError or NotAcceptedError.
         """
         subject = command_subject(partition)
         if not is_resend and partition not in self._absent_since_ms:
             await self._broker.publish(subject, data)
             return
-        with suppress(NoResponseError):  # the queue may have taken it, so it counts as sent
+        with suppress(NoResponseError):  # the queue may have accepted it, so it counts as sent
             await self._broker.offer(subject, data)
             self._absent_since_ms.pop(partition, None)
 
     async def _wait_for_queue(
-        self, partition: int, fault: DisconnectedError | NotAcceptedError
+        self, partition: int, error: DisconnectedError | NotAcceptedError
     ) -> None:
-        """Wait after a frame did not leave.
+        """Wait after a frame could not be sent.
 
-        If the queue is away longer than a failover, reject all commands that were never sent.
+        If the queue is unavailable for longer than a failover takes, reject the commands that were
+        never sent.
         """
-        if isinstance(fault, DisconnectedError):
-            _log.warning("Commands for partition %s wait for NATS: %s", partition, fault)
+        if isinstance(error, DisconnectedError):
+            _log.warning("Commands for partition %s wait for NATS: %s", partition, error)
             await self._broker.connected()
             return
         now_ms = self._now_ms()
-        if now_ms - self._absent_since_ms.setdefault(partition, now_ms) >= ABSENCE_MS_MAX:
+        if now_ms - self._absent_since_ms.setdefault(partition, now_ms) >= QUEUE_OUTAGE_MS_MAX:
             for held in self._held.reject_unsent(partition):
                 self._give_up(held)
-        await asyncio.sleep(_RETRY_S)  # noqa: TID251  # a new queue sends no message
+        await asyncio.sleep(_RETRY_S)  # noqa: TID251  # poll: a new queue is not announced
 
     # --- settling ---
 
@@ -164,13 +166,13 @@ class Commands:
         acknowledged = set[int]()
         others: list[Result | BatchResult] = [*frame.batches]
         for result in frame.results:
-            held = self._held.answered(result)
+            held = self._held.resolve(result)
             if held is None:
                 others.append(result)
                 continue
             acknowledged.add(held.partition)
             if held.timing is not None:
-                held.timing.answered(frame.journaled_at_us, frame.pushed_at_us)
+                held.timing.result_received(frame.journaled_at_us, frame.pushed_at_us)
             if not held.waiter.done():
                 held.waiter.set_result(result if held.is_conclusive(result) else None)
         if others and self.on_batch_results is not None:
@@ -178,25 +180,25 @@ class Commands:
         for partition in acknowledged:
             self._wake_sender(partition)
 
-    def _keep_timer(self, deadline_ms: int) -> None:
-        """Let the timer fire no later than a deadline."""
+    def _schedule_timer(self, deadline_ms: int) -> None:
+        """Schedule the timer to fire no later than `deadline_ms`."""
         if self._timer is None or deadline_ms < self._timer_at_ms:
             if self._timer is not None:
                 self._timer.cancel()
             self._timer_at_ms = deadline_ms
-            self._timer = self._loop.call_at(deadline_ms / 1_000, self._keep_time)
+            self._timer = self._loop.call_at(deadline_ms / 1_000, self._on_timer)
 
-    def _keep_time(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         now_ms = self._now_ms() + 1  # a timer may fire a fraction of a millisecond early
         for held in self._held.give_up(now_ms):
             self._give_up(held)
-        self._held.keep_time(now_ms)
+        self._held.tick(now_ms)
         for partition in range(self._slots.partition_count):
             self._wake_sender(partition)
         deadline_ms = self._held.next_deadline_ms()
         if deadline_ms is not None:
-            self._keep_timer(deadline_ms)
+            self._schedule_timer(deadline_ms)
 
     def _wake_sender(self, partition: int) -> None:
         if self._held.has_work(partition):

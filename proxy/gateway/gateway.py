@@ -1,4 +1,4 @@
-"""Send commands to writers, and ask readers and all other processes."""
+"""The proxy's facade over the broker: commands, queries and status requests."""
 
 import asyncio
 import logging
@@ -63,11 +63,11 @@ _T = TypeVar("_T")
 
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
-"""Pause between two status requests, which tell what the writers reject."""
+"""Interval between the status requests that feed admission control."""
 
 
 OneAccountQuery = AccountQuery | EntriesQuery | TransferQuery | CreditStepsQuery
-"""Queries about one account. The readers of its partition answer them."""
+"""Queries about one account, which the readers of its partition serve."""
 
 
 class Gateway:
@@ -76,41 +76,42 @@ class Gateway:
     def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap) -> None:
         self._broker = broker
         self.slots: Final = slots
-        """The partition of each account."""
+        """Maps each account to its partition."""
         self.metrics: Final = TransferMetrics()
-        """Counters of the transfers that this process has answered."""
+        """Counters of the transfers whose outcomes this process has returned."""
         self._loop = asyncio.get_running_loop()
         self._commands = Commands(broker, proxy_id, slots)
         self._readers = Readers(broker)
         self._batch_sender = BatchSender(self._commands, slots)
         self._commands.on_batch_results = self._batch_sender.receive
-        self._past = ClosedTimestamps(
+        self._closed_timestamps = ClosedTimestamps(
             lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
-        """The status request that is under way."""
+        """The status request in progress."""
 
     async def run(self) -> None:
         """Receive results and send commands until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._learn_what_is_closed())
+            tasks.create_task(self._refresh_admission())
             await self._commands.run()
 
     async def submit(
         self, command: Command, *, wait_ms: int, timing: Timing | None = None
     ) -> Result | None:
-        """Send a command and return its result, or None if it is not known within wait_ms.
+        """Send a command and return its result, or None if it is not known within `wait_ms`.
 
-        `timing` gets the moments of its stages. Raise Problem if nothing was sent.
+        A duplicate transfer returns its original outcome. `timing` records the timestamps of the
+        stages. Raise Problem if nothing was sent.
         """
-        began_s = perf_counter()
+        started_s = perf_counter()
         held = self._commands.hold(command, wait_ms, timing)
         result = await held.waiter
         if result is None or not isinstance(command, Transfer):
             return result
         if result.duplicate:
-            repeat = {(command.from_account_id, command.transaction_id): result.sequence}
-            found = await self._first_outcomes(repeat, held.deadline_ms / 1_000)
+            duplicates = {(command.from_account_id, command.transaction_id): result.sequence}
+            found = await self._original_outcomes(duplicates, held.deadline_ms / 1_000)
             if not found:
                 return None
             (first,) = found.values()
@@ -123,122 +124,126 @@ class Gateway:
                 coordination=first.coordination,
             )
         is_rejected = result.rejection is not None
-        self.metrics.note(perf_counter() - began_s, completed=not is_rejected, rejected=is_rejected)
+        self.metrics.record(
+            perf_counter() - started_s, completed=not is_rejected, rejected=is_rejected
+        )
         return result
 
     async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
-        """Send transfers in their order, and return their outcomes in the same order.
+        """Send a batch of transfers in order, and return their outcomes in the same order.
 
-        An outcome is PENDING if it is not known within wait_ms, or if nothing could be sent. Its
-        client then repeats it.
+        An outcome is PENDING if it is not known within `wait_ms`, or if the transfer could not be
+        sent. The client should retry it.
         """
-        began_s, until_s = perf_counter(), self._loop.time() + wait_ms / 1_000
+        started_s, until_s = perf_counter(), self._loop.time() + wait_ms / 1_000
         outcomes = await self._batch_sender.submit(transfers, wait_ms)
         codes, duplicate = outcomes.codes, np.flatnonzero(outcomes.codes == DUPLICATE)
         if len(duplicate):
             names = transfers.names(duplicate)
             sequences = outcomes.sequences[duplicate].tolist()
-            repeats = dict(zip(names, sequences, strict=True))
-            found = await self._first_outcomes(repeats, until_s)
+            duplicates = dict(zip(names, sequences, strict=True))
+            found = await self._original_outcomes(duplicates, until_s)
             codes[duplicate] = [
                 (found[name].rejection or COMPLETED) if name in found else PENDING for name in names
             ]
         completed = int(np.count_nonzero(codes == COMPLETED))
         rejected = len(codes) - completed - int(np.count_nonzero(codes == PENDING))
-        self.metrics.note(perf_counter() - began_s, completed=completed, rejected=rejected)
+        self.metrics.record(perf_counter() - started_s, completed=completed, rejected=rejected)
         return BatchResult(codes, outcomes.replayed & (codes != PENDING))
 
-    async def _first_outcomes(
-        self, repeats: Mapping[IdempotencyKey, int], until_s: float
+    async def _original_outcomes(
+        self, duplicates: Mapping[IdempotencyKey, int], until_s: float
     ) -> dict[IdempotencyKey, TransferResponse]:
-        """Return the first outcomes of repeated transfers, as far as readers find them in time.
+        """Return those original outcomes of duplicate transfers that readers find in time.
 
-        Each comes with a sequence at which readers know its first outcome. `until_s` is a time of
-        the event loop's clock.
+        `duplicates` maps each key to a sequence at which readers know its outcome. `until_s` is a
+        deadline on the event loop's clock.
         """
         by_partition: dict[int, list[IdempotencyKey]] = defaultdict(list)
-        for name in repeats:
+        for name in duplicates:
             by_partition[self.slots.partition_of(name[0])].append(name)
         found: dict[IdempotencyKey, TransferResponse] = {}
         with suppress(TimeoutError, Problem):
             async with asyncio.timeout_at(until_s):
                 for partition, names in by_partition.items():
                     for at in range(0, len(names), OUTCOMES_QUERY_KEYS_MAX):
-                        some = names[at : at + OUTCOMES_QUERY_KEYS_MAX]
-                        query = OutcomesQuery(some, max(repeats[name] for name in some))
-                        response = await self.ask_partition(partition, query)
-                        if isinstance(
-                            response, TransfersResponse
-                        ):  # it reached the sequence in time
-                            for each in response.transfers:
-                                found[each.from_account_id, each.transaction_id] = each
+                        chunk = names[at : at + OUTCOMES_QUERY_KEYS_MAX]
+                        query = OutcomesQuery(chunk, max(duplicates[name] for name in chunk))
+                        response = await self.query_partition(partition, query)
+                        # Otherwise the reader did not reach the sequence in time.
+                        if isinstance(response, TransfersResponse):
+                            for original in response.transfers:
+                                found[original.from_account_id, original.transaction_id] = original
         return found
 
     def stop_waiting(self) -> None:
-        """End all waits as if their time were up, and reject further commands."""
+        """Time out all commands and queries in progress, and reject new commands."""
         self._commands.stop_waiting()
         self._batch_sender.stop_waiting()
         self._readers.stop_waiting()
 
-    async def ask(self, query: OneAccountQuery) -> Response:
-        """Ask a reader of the account's partition. Raise Problem if none answers in time."""
+    async def query(self, query: OneAccountQuery) -> Response:
+        """Query a reader of the account's partition. Raise Problem if none responds in time.
+
+        For a point-in-time query, close the timestamp first if the reader has no later event.
+        """
         partition = self.slots.partition_of(query.account_id)
-        response = await self.ask_partition(partition, query)
+        response = await self.query_partition(partition, query)
         if isinstance(response, NotFound) and response.missing is Missing.LATER_EVENT:
             assert isinstance(query, AccountQuery | EntriesQuery | TransferQuery)
             assert query.at_ms is not None
-            sequence = await self._past.close(partition, query.account_id, query.at_ms)
+            sequence = await self._closed_timestamps.close(partition, query.account_id, query.at_ms)
             query = replace(query, min_sequence=max(sequence, query.min_sequence))
-            response = await self.ask_partition(partition, query)
+            response = await self.query_partition(partition, query)
         return response
 
     async def accounts(self, query: AccountsQuery) -> dict[str, AccountResponse]:
-        """Return accounts of all partitions by their ids, and in that order. Raise Problem.
+        """Return a page of accounts from all partitions, keyed and sorted by id.
 
-        The last page is shorter than the query's limit.
+        The last page is shorter than the query's limit. Raise Problem if a query fails.
         """
-        responses = await self.ask_everywhere(query, AccountsResponse)
+        responses = await self.query_all_partitions(query, AccountsResponse)
         found = [account for response in responses for account in response.accounts.items()]
         return dict(sorted(found, key=itemgetter(0))[: query.limit])
 
     async def transfers(self, query: TransfersQuery) -> list[TransferResponse]:
-        """Return transfers of all partitions, newest first. Raise Problem.
+        """Return a page of transfers from all partitions, newest first.
 
-        The next page begins before `rank` of the last one. The last page is shorter than the
-        query's limit.
+        The next page begins before the `rank` of the last transfer, and the last page is shorter
+        than the query's limit. Raise Problem if a query fails.
         """
-        responses = await self.ask_everywhere(query, TransfersResponse)
+        responses = await self.query_all_partitions(query, TransfersResponse)
         found = [transfer for response in responses for transfer in response.transfers]
         return sorted(found, key=attrgetter("rank"), reverse=True)[: query.limit]
 
-    async def ask_everywhere(self, query: Query, kind: type[_T]) -> list[_T]:
-        """Ask a reader of each partition, one after the other, or raise Problem.
+    async def query_all_partitions(self, query: Query, kind: type[_T]) -> list[_T]:
+        """Query a reader of every partition. Raise Problem if a query fails.
 
-        So a client that asks for many lists leaves room for the queries of others.
+        The queries are sequential, so a client that requests many listings does not starve others.
         """
         found: list[_T] = []
         for partition in range(self.slots.partition_count):
-            response = await self.ask_partition(partition, query)
+            response = await self.query_partition(partition, query)
             if isinstance(response, NotFound):
                 raise Problem(BY_MISSING[response.missing])
             assert isinstance(response, kind)
             found.append(response)
         return found
 
-    async def ask_partition(self, partition: int, query: Query) -> Response:
-        """Ask a reader of a partition, or raise Problem."""
-        return await self._readers.ask(partition, query)
+    async def query_partition(self, partition: int, query: Query) -> Response:
+        """Query a reader of a partition. Raise Problem on timeout or overload."""
+        return await self._readers.query(partition, query)
 
     async def status(self) -> GatewayStatus:
-        """Ask every process for its status, which takes about 300 ms.
+        """Collect the status of every process, which takes about 300 ms.
 
-        Simultaneous callers share one request.
+        Concurrent callers share one request (request coalescing).
         """
         if self._status_request is None or self._status_request.done():
-            self._status_request = asyncio.create_task(self._ask_status())
+            self._status_request = asyncio.create_task(self._collect_status())
         return await asyncio.shield(self._status_request)
 
-    async def _ask_status(self) -> GatewayStatus:
+    async def _collect_status(self) -> GatewayStatus:
         responses = await asyncio.gather(
             *(
                 self._broker.request_all(status_subject(role), b"", timeout_s=_STATUS_WAIT_S)
@@ -247,7 +252,7 @@ class Gateway:
             return_exceptions=True,
         )
         found = [
-            status for role in responses if isinstance(role, list) for status in _readable(role)
+            status for role in responses if isinstance(role, list) for status in _decodable(role)
         ]
         status = GatewayStatus(
             writers=[status for status in found if isinstance(status, WriterStatus)],
@@ -255,17 +260,17 @@ class Gateway:
             is_connected=self._broker.is_connected,
             proxies=[status for status in found if isinstance(status, ProxyStatus)],
         )
-        self._commands.closed = Admission(status.writers, is_full=status.is_full)
+        self._commands.admission = Admission(status.writers, is_full=status.is_full)
         return status
 
-    async def _learn_what_is_closed(self) -> None:
+    async def _refresh_admission(self) -> None:
         while True:
             await self.status()
-            await asyncio.sleep(_STATUS_EVERY_S)  # noqa: TID251  # a fault sends no message
+            await asyncio.sleep(_STATUS_EVERY_S)  # noqa: TID251  # poll: outages are not announced
 
 
-def _readable(reports: Iterable[bytes]) -> Iterator[ServiceStatus]:
-    """Yield the reports that this version can read."""
+def _decodable(reports: Iterable[bytes]) -> Iterator[ServiceStatus]:
+    """Yield the reports that this version can decode."""
     for report in reports:
         try:
             yield decode_status(report)

@@ -1,25 +1,25 @@
-"""The table of held requests: what to send, what to send again, and when to give up.
+"""The table of held requests: what to send, what to resend, and when to time out.
 
-It owns request numbers, frames in flight, retries and deadlines. It knows no HTTP, NATS or clock.
-Time goes in as `now_ms` of any monotonic clock, and the next deadline comes out.
+It owns request numbers, frames in flight, resends and deadlines, and is independent of HTTP, NATS
+and the clock. Time goes in as `now_ms` of any monotonic clock, and the next deadline comes out.
 
-    waiting ─▶ sent ─▶ answered       its result arrived
-       ▲        │ └──▶ given up       its deadline passed
-       └────────┘                     no answer within RESEND_AFTER_MS, or no connection
+    waiting ─▶ sent ─▶ resolved       its result arrived
+       ▲        │ └──▶ timed out      its deadline passed
+       └────────┘                     no result within RESEND_AFTER_MS, or no connection
 
-Each request has one command. Commands are idempotent, so those without an answer can be sent again.
-The first result settles a request, unless it is a provisional rejection: a newer copy may still
+Each request has one command. Commands are idempotent, so those without a result can be resent. The
+first result settles a request, unless it is a provisional rejection: a newer copy may still
 succeed, so only the rejection of the newest copy counts.
 
-Commands are grouped without a timer. While `frames_in_flight_max` frames of a partition are in
-flight, new commands wait, and leave together in the next frame.
+Commands are grouped without a timer, as in Nagle's algorithm: while `frames_in_flight_max` frames
+of a partition are in flight, new commands wait and then share the next frame.
 
-A frame has landed with its first answer, because then the writer has read all of it. It also counts
-as landed after ACKNOWLEDGED_AFTER_MS. It may hold only transfers that wait for other partitions, and
-these must not delay the rest.
+A frame's first result acknowledges it, because the writer has then read all of it. A frame also
+counts as acknowledged after ACKNOWLEDGED_AFTER_MS, since it may contain only transfers that wait
+for other partitions, and these must not cause head-of-line blocking.
 
-Requests to a partition without a leader are held until their deadline. They take at most as much
-room as they leave to the others.
+Requests for a partition without a leader are held until their deadline. As a bulkhead, one route
+may use at most as much capacity as it leaves free for the others.
 """
 
 from collections import Counter, defaultdict, deque
@@ -44,7 +44,7 @@ Route = tuple[int, int, bool]
 
 
 def route_of(command: Command, slots: SlotMap) -> Route:
-    """Return the partitions that a command needs."""
+    """Return the partitions that a command involves."""
     payer = slots.partition_of(command.routing_account_id)
     if not isinstance(command, Transfer):
         return payer, payer, False
@@ -53,36 +53,36 @@ def route_of(command: Command, slots: SlotMap) -> Route:
 
 
 ACKNOWLEDGED_AFTER_MS: Final = 50
-"""Longer than a partition needs for a frame at full load, and hardly noticed by a client."""
+"""Longer than a partition takes for a frame at full load, yet barely noticeable to a client."""
 
 
 class Held(Struct, Generic[W], eq=False):
-    """A request without an answer. `waiter` belongs to the caller."""
+    """A request that awaits its result. `waiter` is opaque to the table."""
 
     command: Command
-    lane: Route
+    route: Route
     waiter: W
     wait_ms: int
     deadline_ms: int
     is_settled: bool = False
-    """Whether it was answered or given up. Later results are ignored."""
+    """Whether it was resolved or timed out. Later results are ignored."""
     numbers: list[int] = []
-    """Its number in each frame that it was sent in."""
+    """Its request number in each frame that carried it."""
     rejected: tuple[int, ...] = ()
     """The numbers of the copies that were rejected provisionally."""
     timing: Timing | None = None
-    """The moments of its stages, if the client wants to know them."""
+    """The timestamps of its stages, if the client requested them."""
 
     @property
     def partition(self) -> int:
-        """The partition that gets the command."""
-        return self.lane[0]
+        """The partition that receives the command."""
+        return self.route[0]
 
     def is_conclusive(self, result: Result) -> bool:
-        """Return whether the result that settled this request is true of all of its copies.
+        """Return whether the result that settled this request holds for all of its copies.
 
         An earlier copy of an account change may have succeeded although its result was lost. The
-        writer recognises a duplicate of a transfer or an opening, but not always of a change.
+        writer deduplicates transfers and openings, but not always changes.
         """
         if isinstance(self.command, ChangeAccount) and result.rejection in PROVISIONAL:
             return set(self.rejected) >= set(self.numbers)
@@ -90,45 +90,45 @@ class Held(Struct, Generic[W], eq=False):
 
 
 class SentFrame(Struct, Generic[W], eq=False):
-    """A frame that was sent."""
+    """A sent frame and the requests that it carries."""
 
     frame: CommandFrame
     partition: int
     held: list[Held[W]]
     acknowledged_at_ms: int
-    """Time at which it counts as landed. `keep_time` is due then."""
+    """When it counts as acknowledged even without a result. `tick` is due then."""
     late_at_ms: int
     is_in_flight: bool = True
-    """Whether it has not landed yet."""
+    """Whether it is still unacknowledged."""
 
     @property
     def is_resend(self) -> bool:
-        """Whether its first command was sent before. Commands to repeat come before new ones."""
+        """Whether its first command was sent before. Resent commands precede new ones."""
         return len(self.held[0].numbers) > 1
 
     @property
     def is_done(self) -> bool:
-        """Whether all of its requests were answered or given up."""
+        """Whether all of its requests are settled."""
         return all(held.is_settled for held in self.held)
 
 
 class HeldRequests(Generic[W]):
-    """The table of one proxy process."""
+    """The held requests of one proxy process."""
 
     def __init__(self, proxy_id: str, partition_count: int, frames_in_flight_max: int) -> None:
         self._proxy_id = proxy_id
         self._frames_in_flight_max = frames_in_flight_max
         self._next_number = 1
         self._count = 0
-        self._by_lane: Counter[Route] = Counter()
+        self._by_route: Counter[Route] = Counter()
         self._waiting: list[deque[Held[W]]] = [deque() for _ in range(partition_count)]
         self._in_flight = [0] * partition_count
         self._sent: dict[int, tuple[Held[W], SentFrame[W]]] = {}
-        """Request and frame of each command that was sent, by its number."""
+        """The request and frame of each sent command, by request number."""
         self._frames: deque[SentFrame[W]] = deque()
-        """Frames that are not late yet, the oldest first. Done ones are dropped later."""
+        """Frames not yet due for a resend, oldest first. Finished ones are dropped lazily."""
         self._by_wait_ms: defaultdict[int, dict[Held[W], None]] = defaultdict(dict)
-        """Requests by their wait, in the order of deadlines."""
+        """Requests grouped by timeout, so that each group is in deadline order."""
 
     def __len__(self) -> int:
         return self._count
@@ -139,24 +139,24 @@ class HeldRequests(Generic[W]):
         self._next_number += count
         return first
 
-    def has_capacity(self, lane: Route) -> bool:
-        """Return whether one more request may be held."""
+    def has_capacity(self, route: Route) -> bool:
+        """Return whether another request on this route may be held."""
         has_others = len(self._waiting) > 1
-        return len(self) + has_others * self._by_lane[lane] < HELD_REQUESTS_MAX
+        return len(self) + has_others * self._by_route[route] < HELD_REQUESTS_MAX
 
     def add(
-        self, command: Command, lane: Route, waiter: W, *, now_ms: int, wait_ms: int
+        self, command: Command, route: Route, waiter: W, *, now_ms: int, wait_ms: int
     ) -> Held[W]:
-        """Hold a request for wait_ms."""
-        held = Held(command, lane, waiter, wait_ms, now_ms + wait_ms)
+        """Hold a request for up to `wait_ms`."""
+        held = Held(command, route, waiter, wait_ms, now_ms + wait_ms)
         self._waiting[held.partition].append(held)
-        self._by_lane[lane] += 1
+        self._by_route[route] += 1
         self._by_wait_ms[wait_ms][held] = None
         self._count += 1
         return held
 
     def has_work(self, partition: int) -> bool:
-        """Return whether commands wait and may be sent."""
+        """Return whether commands are waiting and may be sent now."""
         is_free = self._in_flight[partition] < self._frames_in_flight_max
         return is_free and bool(self._waiting[partition])
 
@@ -184,23 +184,23 @@ class HeldRequests(Generic[W]):
         return sent
 
     def not_sent(self, sent: SentFrame[W]) -> None:
-        """Let the requests of a frame that never left wait again, as if it had not been sent.
+        """Requeue the requests of a frame that could not be sent, and mark them as unsent.
 
-        If the frame is already late, its requests wait anyway, and count as sent.
+        If the frame is already overdue, its requests have been requeued, and still count as sent.
         """
         if sent in self._frames:
             self._frames.remove(sent)
             for request in sent.held:
                 self._sent.pop(request.numbers.pop(), None)
-            self._wait_again(sent)
+            self._requeue(sent)
 
     def reject_unsent(self, partition: int) -> list[Held[W]]:
-        """Settle and return the requests that wait and were never sent."""
+        """Settle and return the waiting requests that were never sent."""
         rejected = [held for held in self._waiting[partition] if not held.numbers]
         return self._settle_all(rejected)
 
-    def answered(self, result: Result) -> Held[W] | None:
-        """Settle and return the request of a result; None if the result settles none."""
+    def resolve(self, result: Result) -> Held[W] | None:
+        """Settle and return the request that a result belongs to; None if it settles none."""
         found = self._sent.get(result.request_number)
         if found is None:
             return None
@@ -220,19 +220,19 @@ class HeldRequests(Generic[W]):
             given_up += takewhile(lambda held: held.deadline_ms <= now_ms, same_wait)
         return self._settle_all(given_up)
 
-    def keep_time(self, now_ms: int) -> None:
-        """Land frames whose time has come, and let the requests of late frames wait again.
+    def tick(self, now_ms: int) -> None:
+        """Acknowledge the frames that are due, and requeue the requests of overdue frames.
 
-        If a result of a late frame still arrives, it counts.
+        A late result of an overdue frame is still accepted.
         """
         self._drop_done()
         for sent in takewhile(lambda sent: sent.acknowledged_at_ms <= now_ms, self._frames):
             self._acknowledge(sent)
         while self._frames and self._frames[0].late_at_ms <= now_ms:
-            self._wait_again(self._frames.popleft())
+            self._requeue(self._frames.popleft())
 
     def next_deadline_ms(self) -> int | None:
-        """Return when `give_up` or `keep_time` is due next; None if nothing is held."""
+        """Return when `give_up` or `tick` is next due; None if nothing is held."""
         waits = self._by_wait_ms.values()
         deadlines = [next(iter(same_wait)).deadline_ms for same_wait in waits if same_wait]
         deadlines += [sent.acknowledged_at_ms for sent in self._frames if sent.is_in_flight][:1]
@@ -243,7 +243,7 @@ class HeldRequests(Generic[W]):
         while self._frames and self._frames[0].is_done:
             self._acknowledge(self._frames.popleft())
 
-    def _wait_again(self, sent: SentFrame[W]) -> None:
+    def _requeue(self, sent: SentFrame[W]) -> None:
         self._acknowledge(sent)
         unsettled = [held for held in sent.held if not held.is_settled]
         self._waiting[sent.partition].extendleft(reversed(unsettled))
@@ -258,13 +258,13 @@ class HeldRequests(Generic[W]):
             self._settle(held)
         for partition in {held.partition for held in ended}:
             waiting = self._waiting[partition]
-            self._waiting[partition] = deque(each for each in waiting if not each.is_settled)
+            self._waiting[partition] = deque(held for held in waiting if not held.is_settled)
         return ended
 
     def _settle(self, held: Held[W]) -> None:
         held.is_settled = True
         del self._by_wait_ms[held.wait_ms][held]
         self._count -= 1
-        self._by_lane[held.lane] -= 1
+        self._by_route[held.route] -= 1
         for number in held.numbers:
             del self._sent[number]

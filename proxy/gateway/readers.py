@@ -1,7 +1,7 @@
-"""Ask the readers of a partition, again and again until one of them answers.
+"""Query the readers of a partition, with hedged requests (Dean and Barroso, The Tail at Scale).
 
-First one reader is asked. A query to a reader that dies is lost without a notice, so after 0.6 s
-all readers are asked. The first answer counts, because the query says how old it may be.
+A query first goes to one reader. If that reader dies, the query is lost silently, so after 0.6 s it
+is sent to all readers. The first response wins, because the query itself limits staleness.
 """
 
 import asyncio
@@ -17,32 +17,33 @@ from infra.broker.port import Broker, NoResponseError
 from proxy.problems import QUERY_TIMEOUT, Problem
 
 _RETRY_S: Final = 0.6
-"""Pause before the first retry. Nearly all answers come within milliseconds. Each later pause is
-twice as long, up to _PAUSE_S_MAX."""
+"""Delay before the first resend; nearly all responses arrive within milliseconds. Later delays back
+off exponentially, up to _PAUSE_S_MAX.
+"""
 _PAUSE_S_MAX: Final = 2.0
 _TIMEOUT_S: Final = SEQUENCE_WAIT_MS / 1_000 + 1
-"""A reader may first have to start, or to reach the sequence that the query demands."""
+"""Allows for a reader that is still starting, or catching up to the query's minimum sequence."""
 
 QUERIES_MAX: Final = 4_096
-"""Queries that one proxy process has open. Further ones are rejected at once."""
+"""Queries in flight per proxy process. Beyond that, load is shed: queries fail immediately."""
 
-_CALM_MAX: Final = 256
-"""With more open queries the readers may be overloaded. Then a retry goes to one of them."""
+_HEDGING_QUERIES_MAX: Final = 256
+"""With more queries in flight the readers may be overloaded, so resends go to only one of them."""
 
 
 class Readers:
-    """The readers as one proxy process sees them."""
+    """One proxy process's client for the readers."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._open: set[asyncio.Future[Response]] = set()
-        """The future answers of open queries. They are cancelled when the proxy stops."""
+        """Future responses of the queries in flight. They are cancelled when the proxy stops."""
         self._timeout_s = _TIMEOUT_S
 
-    async def ask(self, partition: int, query: Query) -> Response:
-        """Return the first answer from a reader of a partition.
+    async def query(self, partition: int, query: Query) -> Response:
+        """Return the first response from a reader of a partition.
 
-        Raise Problem if none comes, and at once if the reader or this proxy has too much to do.
+        Raise Problem on timeout, or immediately if the reader or this proxy is overloaded.
         """
         if len(self._open) >= QUERIES_MAX:
             raise Problem(
@@ -58,7 +59,7 @@ class Readers:
         return response
 
     def stop_waiting(self) -> None:
-        """End all queries without an answer, and further ones, as if their time were up."""
+        """Time out all queries in flight, and all later ones."""
         self._timeout_s = 0
         for response in self._open:
             response.cancel()
@@ -77,25 +78,24 @@ class Readers:
                         )
                         await asyncio.wait([response], timeout=pause_s)
                         pause_s = min(2 * pause_s, _PAUSE_S_MAX)
-                        is_calm = len(self._open) <= _CALM_MAX
-                        subject = (query_all_subject if is_calm else query_subject)(partition)
+                        may_hedge = len(self._open) <= _HEDGING_QUERIES_MAX
+                        subject = (query_all_subject if may_hedge else query_subject)(partition)
         finally:
             self._open.remove(response)
-            for each in requests:
-                each.cancel()
+            for request in requests:
+                request.cancel()
         if response.done() and not response.cancelled():
             return response.result()
         raise Problem(
             QUERY_TIMEOUT,
-            f"No reader of partition {partition} answered in time. Retry in a few seconds.",
+            f"No reader of partition {partition} responded in time. Retry in a few seconds.",
         )
 
     async def _request(
         self, subject: str, query: bytes, response: asyncio.Future[Response]
     ) -> None:
-        with suppress(
-            NoResponseError, msgspec.DecodeError
-        ):  # no reader, or one that can't answer now
+        # There may be no reader, or only one that cannot respond yet.
+        with suppress(NoResponseError, msgspec.DecodeError):
             found = decode_response(
                 await self._broker.request(subject, query, timeout_s=_TIMEOUT_S)
             )

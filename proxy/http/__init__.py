@@ -1,1 +1,1 @@
-"""The HTTP edge: connections, routes, handlers, and the API's documents."""
+"""The HTTP layer: connections, routing, endpoints and the API documentation."""

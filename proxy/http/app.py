@@ -1,4 +1,4 @@
-"""One proxy process as its calls see it, and requests as they get them."""
+"""The application state and the request object that handlers receive."""
 
 import asyncio
 from collections.abc import Callable, Collection
@@ -22,40 +22,40 @@ from proxy.responses.metrics import MetricsSampler
 
 
 class App(Struct, eq=False):
-    """The parts and settings of one proxy process, which all calls share."""
+    """The components and settings of a proxy process, shared by all handlers."""
 
     gateway: Gateway
     watches: Watches
     coordination: Coordination
-    """The way of transfers between partitions if the client does not choose one of `choices`."""
+    """Default commit protocol for cross-partition transfers. Clients may pick from `choices`."""
     choices: Collection[Coordination] = CHOICES_DEFAULT
     hosts: Collection[str] = ()
-    """Host names of the wallet."""
+    """Allowed values of the Host header, besides localhost and IP addresses."""
     authenticator: Authenticator = field(default_factory=partial(Authenticator, is_off=True))
     callers: Callers = field(default_factory=Callers)
     connections_max: int = 12_000
     idle_timeout_s: float = 75.0
-    """Longest time from connecting, or from the last answer, to the end of the next head."""
+    """Time limit from connecting, or from the last response, to the end of the next headers."""
     body_timeout_s: float = 10.0
-    """Longest time from the head to the end of the body."""
+    """Time limit from the end of the headers to the end of the body."""
     now_ms: Callable[[], int] = unix_ms
-    """The clock, Unix ms."""
+    """Returns the current time in Unix milliseconds."""
     meter: MetricsSampler = field(default_factory=MetricsSampler)
     json_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 16))
-    """Lists of transfers that are read and carried out. Each takes up to 20 MB of memory."""
+    """Limits concurrent JSON batches, each of which uses up to 20 MB of memory."""
     arrow_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
-    """The same for Arrow streams, which take up to 80 MB."""
-    watching: set[WebSocketListener] = field(default_factory=set)
-    """Clients that watch accounts."""
-    is_ending: bool = False
-    """Whether the process is stopping. Each connection then closes after its next answer."""
+    """Limits concurrent Arrow batches, each of which uses up to 80 MB."""
+    websockets: set[WebSocketListener] = field(default_factory=set)
+    """Connected WebSocket clients."""
+    is_shutting_down: bool = False
+    """Whether the process is shutting down. Each connection then closes after its next response."""
 
 
 class Request(Struct, frozen=True):
-    """A request whose client may make the call."""
+    """An authorised request."""
 
     http: web.BaseRequest
     values: Values
-    """Valid parameters of the path and the query."""
+    """Validated path and query parameters."""
     identity: Identity
     quota: Quota

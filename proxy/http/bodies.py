@@ -1,4 +1,4 @@
-"""Read the body of a request, of limited size and in limited time."""
+"""Read request bodies, enforcing size and time limits."""
 
 import asyncio
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from aiohttp import HttpVersion11, hdrs, web
 
 from contracts.limits import BODY_BYTES_MAX
-from proxy.http.responses import JSON
+from proxy.http.whole_response import JSON
 from proxy.problems import (
     BODY_TIMEOUT,
     BODY_TOO_LARGE,
@@ -26,13 +26,13 @@ async def read_body(
     bytes_max: int = BODY_BYTES_MAX,
     content_type: str = JSON,
 ) -> bytes:
-    """Return the body. Raise Problem for its type, encoding, size, speed or framing."""
+    """Return the body. Raise Problem for a bad type, encoding, size or framing, or on timeout."""
     if not is_declared(request, content_type):
         raise Problem(UNSUPPORTED_MEDIA_TYPE)
     if hdrs.CONTENT_ENCODING in request.headers:
         raise Problem(UNSUPPORTED_CONTENT_ENCODING)
     try:
-        # Nearly every body arrives together with its head and needs no timer.
+        # Nearly every body arrives together with its headers and needs no timer.
         if request.content.is_eof():
             body = request.content.read_nowait()
         else:
@@ -41,7 +41,7 @@ async def read_body(
     except TimeoutError:
         raise Problem(BODY_TIMEOUT) from None
     except web.RequestPayloadError:
-        why = "The body does not end as its headers say. Send it again."
+        why = "The body's framing does not match its headers. Retry the request."
         raise Problem(MALFORMED_HTTP, why) from None
     if len(body) > bytes_max:
         raise Problem(BODY_TOO_LARGE)
@@ -49,10 +49,10 @@ async def read_body(
 
 
 async def _rest_of_body(request: web.BaseRequest, bytes_max: int) -> bytes:
-    """Return the whole body, or the beginning of one that is too large."""
+    """Return the whole body, or a prefix longer than `bytes_max` if it is too large."""
     if (request.content_length or 0) > bytes_max:
         raise Problem(BODY_TOO_LARGE)
-    await _invite_body(request)
+    await _send_continue(request)
     content = request.content
     body = bytearray()
     while not content.at_eof() and len(body) <= bytes_max:
@@ -60,16 +60,16 @@ async def _rest_of_body(request: web.BaseRequest, bytes_max: int) -> bytes:
     return bytes(body)
 
 
-async def _invite_body(request: web.BaseRequest) -> None:
-    """Ask for the body if the client waits for that (`Expect: 100-continue`)."""
+async def _send_continue(request: web.BaseRequest) -> None:
+    """Send `100 Continue` if the client expects it."""
     expectation = request.headers.get(hdrs.EXPECT, "")
     if request.version == HttpVersion11 and expectation.lower() == "100-continue":
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        request.writer.output_size = 0  # otherwise aiohttp would think that the answer has begun
+        request.writer.output_size = 0  # or aiohttp would think that the response has started
 
 
 def is_declared(request: web.BaseRequest, content_type: str) -> bool:
-    """Return whether the client says that the body has this type, in UTF-8."""
+    """Return whether Content-Type is `content_type`, with no parameter but a UTF-8 charset."""
     declared = request.headers.get(hdrs.CONTENT_TYPE, "")
     if declared == content_type:
         return True

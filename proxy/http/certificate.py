@@ -1,4 +1,4 @@
-"""The certificate of the HTTPS port. Its files may be replaced while the proxy runs."""
+"""The TLS certificate, which is reloaded when its files change."""
 
 import logging
 import ssl
@@ -11,58 +11,60 @@ _log = logging.getLogger(__name__)
 
 
 class Certificate:
-    """A certificate chain and its key, from PEM files. Raise Unfit if they can't be used."""
+    """A certificate chain and private key from PEM files. Raises FatalError if unusable."""
 
     def __init__(self, certificate: str, key: str) -> None:
         self._paths: Final = certificate, key
         self._state = self._files_state()
         try:
             self._context = self._load()
-        except OSError as fault:
-            raise FatalError(self._sentence(fault)) from fault
+        except OSError as error:
+            raise FatalError(self._error_message(error)) from error
 
     def context(self) -> ssl.SSLContext:
-        """Return the context for the next connection, with the newest valid pair.
+        """Return the TLS context for a new connection, using the latest valid certificate and key.
 
-        Looking at the files takes microseconds.
+        Checking the files for changes takes microseconds.
         """
         state = self._files_state()
         if state != self._state:
             self._state = state
             try:
                 self._context = self._load()
-            except OSError as fault:
-                _log.error("%s Until then the old certificate stays.", self._sentence(fault))
+            except OSError as error:
+                _log.error(
+                    "%s The previous certificate remains in use.", self._error_message(error)
+                )
             else:
-                _log.info("The certificate in %s is used from now on.", self._paths[0])
+                _log.info("Reloaded the TLS certificate from %s.", self._paths[0])
         return self._context
 
     def _load(self) -> ssl.SSLContext:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        # Without a password, OpenSSL would ask for one on the terminal.
+        # Without a password, OpenSSL would prompt for one on the terminal.
         context.load_cert_chain(*self._paths, password="")
         return context
 
     def _files_state(self) -> object:
-        """Return what changes when a file is replaced. None: a file is missing."""
+        """Return a value that changes when either file is replaced, or None if one is missing."""
         try:
             found = [Path(path).stat() for path in self._paths]
         except OSError:
             return None
-        return [(each.st_ino, each.st_mtime_ns, each.st_size) for each in found]
+        return [(stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in found]
 
-    def _sentence(self, fault: OSError) -> str:
+    def _error_message(self, error: OSError) -> str:
         certificate, key = self._paths
         return (
-            f"The certificate in {certificate} with the key in {key} can't be used: {fault}. Let "
-            "EWALLET_TLS_CERT name a PEM file with the certificate and its chain, and "
-            "EWALLET_TLS_KEY one with its key, which has no password."
+            f"The certificate in {certificate} with the key in {key} can't be used: {error}. Set "
+            "EWALLET_TLS_CERT to a PEM file with the certificate and its chain, and "
+            "EWALLET_TLS_KEY to a PEM file with its unencrypted private key."
         )
 
 
 def read_certificate(certificate: str | None, key: str | None) -> Certificate | None:
-    """Return the certificate that settings name, or None for plain HTTP. Raise Unfit."""
+    """Return the configured certificate, or None for plain HTTP. Raise FatalError if invalid."""
     if certificate and key:
         return Certificate(certificate, key)
     if certificate or key:

@@ -12,7 +12,7 @@ from aiohttp.http_exceptions import LineTooLong
 
 from proxy.access.quota import Quota
 from proxy.http.app import App
-from proxy.http.responses import WholeResponse, problem_response
+from proxy.http.whole_response import WholeResponse, problem_response
 from proxy.live.websocket import WebSocketListener
 from proxy.problems import (
     HEADERS_TOO_LARGE,
@@ -22,12 +22,12 @@ from proxy.problems import (
     Problem,
 )
 
-_LAST: Final = {MALFORMED_HTTP, HEADERS_TOO_LARGE, INTERNAL_ERROR}
-"""After these problems the connection closes, because the next request can't be found."""
+_CLOSES_CONNECTION: Final = {MALFORMED_HTTP, HEADERS_TOO_LARGE, INTERNAL_ERROR}
+"""Errors that close the connection, because the start of the next request is unknown."""
 
 
 class Connection(web.RequestHandler):
-    """A connection. It belongs to the caller that sent the last valid request on it."""
+    """A client connection. It counts against the caller that sent its latest valid request."""
 
     __slots__ = (
         "_is_half_closed",
@@ -44,25 +44,25 @@ class Connection(web.RequestHandler):
         super().__init__(server, **options)
         self.app = app
         self.listener: WebSocketListener | None = None
-        """The client that watches accounts over this connection."""
+        """The WebSocket client, once the connection has been upgraded."""
         self._quota: Quota | None = None
         """The quota that this connection counts against; None before the first valid request."""
         self._metered: Quota | None = None
         """The quota whose rate limit the next response reports."""
         self._request: web.BaseRequest | None = None
-        """The request that is being handled."""
+        """The request in progress."""
         self._task: asyncio.Task[None] | None = None
         self._responses = 0
         self._is_half_closed = False
 
     def begin(self, request: web.BaseRequest) -> None:
-        """Note the request that is handled next."""
+        """Record the request that is about to be handled."""
         self._request, self._task = request, request.task
         if self._is_half_closed and self._awaits_body():
             self.force_close()
 
     def admit(self, caller: str | None) -> Quota:
-        """Count a request of a caller, and return its quota. Raise Problem if it is used up."""
+        """Charge a request to a caller and return its quota. Raise Problem if it is exceeded."""
         quota = self._quota
         if quota is None or quota.name != caller:
             quota = self.app.callers.quota_of(caller)
@@ -82,7 +82,7 @@ class Connection(web.RequestHandler):
             )
         self._release_quota()
         self._quota = quota
-        self.app.callers.newcomers.pop(self, None)
+        self.app.callers.unidentified.pop(self, None)
 
     def _release_quota(self) -> None:
         if self._quota is not None:
@@ -95,11 +95,13 @@ class Connection(web.RequestHandler):
         The event loop's TLS transport doesn't support half-close, and closes in any case.
         """
         is_plain_http = self.listener is None and self.ssl_context is None
-        self._is_half_closed = is_plain_http and self._unanswered() > 0 and not self._awaits_body()
+        self._is_half_closed = (
+            is_plain_http and self._pending_requests() > 0 and not self._awaits_body()
+        )
         return self._is_half_closed
 
-    def _unanswered(self) -> int:
-        """Return how many requests have arrived and have no response yet, pipelined ones too."""
+    def _pending_requests(self) -> int:
+        """Return the number of requests that await a response, including pipelined ones."""
         return self._request_count - self._responses
 
     def _awaits_body(self) -> bool:
@@ -108,37 +110,37 @@ class Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Send an answer. If the server is stopping, it is the last one of its connection."""
-        if self.app.is_ending:
+        """Send a response. During shutdown, close the connection afterwards."""
+        if self.app.is_shutting_down:
             resp.force_close()
         if self._metered is not None and isinstance(resp, WholeResponse):
             resp.add_lines(self._metered.rate_headers())
         self._request = self._task = self._metered = None
         finished = await super().finish_response(request, resp, start_time)
         self._responses += 1
-        if self._is_half_closed and not self._unanswered():
+        if self._is_half_closed and not self._pending_requests():
             self.close()
         return finished
 
     def pause_writing(self) -> None:
-        """Pause the listener, because the client does not read fast enough."""
+        """Apply backpressure to the WebSocket outbox, because the client reads too slowly."""
         super().pause_writing()
         if self.listener is not None:
             self.listener.outbox.pause()
 
     def resume_writing(self) -> None:
-        """Resume the listener, because the client has read what was written."""
+        """Resume the WebSocket outbox, because the write buffer has drained."""
         super().resume_writing()
         if self.listener is not None:
             self.listener.outbox.resume()
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Cancel a read whose client has left. Requests that change the wallet are completed."""
+        """Cancel a read whose client has disconnected. Writes run to completion."""
         super().connection_lost(exc)
         request, task = self._request, self._task
         if task is not None and self.listener is not None:
             self.listener.close()
-            # Transfers that have already arrived are still made, and may have to wait for that.
+            # Transfers already received still run, so keep the quota until they finish.
             task.add_done_callback(lambda _: self._release_quota())
             return
         self._release_quota()
@@ -152,17 +154,17 @@ class Connection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,  # noqa: ARG002 # aiohttp's text for its own page
     ) -> web.StreamResponse:
-        """Return the answer to an unreadable request (status 400) or to a handler's exception."""
+        """Return the response to a malformed request (status 400) or a handler's exception."""
         if isinstance(exc, ConnectionError) or request.writer.output_size > 0:
-            raise ConnectionError("the client can't get an answer any longer") from exc
+            raise ConnectionError("a response can no longer be sent to the client") from exc
         if isinstance(exc, Problem):
             problem = exc
-        elif status == HTTPStatus.BAD_REQUEST:  # clients can't fill the log with these
+        elif status == HTTPStatus.BAD_REQUEST:  # not logged, so clients can't flood the log
             problem = Problem(HEADERS_TOO_LARGE if isinstance(exc, LineTooLong) else MALFORMED_HTTP)
         else:
             self.log_exception("A request got 500 because of a bug. Report it.", exc_info=exc)
             problem = Problem(INTERNAL_ERROR)
         response = problem_response(problem)
-        if problem.kind in _LAST:
+        if problem.kind in _CLOSES_CONNECTION:
             response.force_close()
         return response

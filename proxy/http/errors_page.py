@@ -1,6 +1,6 @@
-"""The page `/docs/errors`, which explains all error codes.
+"""The `/docs/errors` page, which documents every error code.
 
-The `type` of a problem document leads to the line of its code.
+The `type` of a problem document links to the entry for its code.
 """
 
 from collections.abc import Iterable
@@ -8,9 +8,9 @@ from html import escape
 from typing import Final
 
 from proxy.problems import ALL_KINDS
-from proxy.requests.fields import FIELD_FAULTS
+from proxy.requests.fields import FIELD_ERRORS
 
-_BEGINNING: Final = """\
+_HEADER: Final = """\
 <!doctype html>
 <html lang="en">
 <head>
@@ -24,26 +24,26 @@ _BEGINNING: Final = """\
 <body class="page">
 <p><a href="/docs">Wallet API</a></p>
 <h1>Error codes</h1>
-<p>A request that does not succeed gets a problem document (RFC 9457) with one of these codes.</p>
+<p>A failed request returns a problem document (RFC 9457) with one of these codes.</p>
 """
 
 
 def errors_page() -> bytes:
-    """Return the page in UTF-8."""
+    """Return the page as UTF-8 HTML."""
     kinds = sorted(ALL_KINDS, key=lambda kind: kind.status)
     parts = [
-        _BEGINNING,
+        _HEADER,
         _definitions((kind.code, f"{kind.status}. {kind.detail}") for kind in kinds),
-        "<h2>Codes of fields</h2>\n",
-        "<p>With <code>invalid_request</code>, <code>errors</code> names each wrong field.</p>\n",
-        _definitions(FIELD_FAULTS.items()),
+        "<h2>Field error codes</h2>\n",
+        "<p>With <code>invalid_request</code>, <code>errors</code> lists each invalid field.</p>\n",
+        _definitions(FIELD_ERRORS.items()),
         "</body>\n</html>\n",
     ]
     return "".join(parts).encode("utf-8")
 
 
 def _definitions(pairs: Iterable[tuple[str, str]]) -> str:
-    """Return a list of codes and their meanings. Each code is an anchor."""
+    """Return a definition list of codes and their meanings, with an anchor for each code."""
     lines = [
         f'<dt id="{code}"><code>{code}</code></dt><dd>{_prose(meaning)}</dd>\n'
         for code, meaning in pairs
@@ -52,6 +52,6 @@ def _definitions(pairs: Iterable[tuple[str, str]]) -> str:
 
 
 def _prose(text: str) -> str:
-    """Return escaped text in which `backquotes` mark code."""
+    """Escape text as HTML, rendering `backticks` as code."""
     parts = escape(text).split("`")
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))

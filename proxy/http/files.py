@@ -1,6 +1,6 @@
-"""Files that are served as they are: the console, and the descriptions of the API.
+"""Static files: the console and the API documentation.
 
-They are read or made once, when the process starts.
+They are loaded or generated once, at startup.
 """
 
 import gzip
@@ -18,7 +18,7 @@ from proxy.http.app import App, Request
 from proxy.http.endpoints.table import GROUPS
 from proxy.http.errors_page import errors_page
 from proxy.http.openapi import describe
-from proxy.http.responses import JSON, WholeResponse
+from proxy.http.whole_response import JSON, WholeResponse
 
 CONSOLE: Final = Path(__file__).parent.parent / "console"
 
@@ -30,35 +30,35 @@ _CONTENT_TYPES: Final = {
     ".svg": "image/svg+xml",
     "": "text/plain; charset=utf-8",
 }
-_PACKED: Final = ".gz"
+_GZIP_SUFFIX: Final = ".gz"
 
 PAGE_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self';"
     " base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
-"""Pages may load files of this host only, and run no inline code."""
+"""Content Security Policy: same-origin resources only, and no inline code."""
 
 _STYLED_PAGE_POLICY: Final = PAGE_POLICY.replace("style-src", "style-src 'unsafe-inline'")
-"""The same for a page whose scripts also write styles."""
+"""The same policy, but allowing inline styles."""
 
-_FOR_EVER: Final = "public, max-age=31536000, immutable"
-"""`Cache-Control` of files whose address changes with their content."""
+_IMMUTABLE: Final = "public, max-age=31536000, immutable"
+"""`Cache-Control` for files whose URL contains a content hash."""
 
 
 class File(Struct, frozen=True):
-    """A file's content, and its type."""
+    """A static file and its response headers."""
 
     content_type: str
     body: bytes
-    packed: bytes
-    """The content as gzip. It saves three quarters of the time on a slow line."""
+    gzipped: bytes
+    """The gzipped content, which cuts load time by three quarters on a slow connection."""
     cache_control: str = "no-store"
     policy: str = PAGE_POLICY
 
 
 @cache
 def read_files() -> dict[str, File]:
-    """Return every file by its address."""
+    """Return all static files by URL path."""
     contents = {
         path.relative_to(CONSOLE).as_posix(): path.read_bytes()
         for path in sorted(CONSOLE.rglob("*"))
@@ -66,11 +66,14 @@ def read_files() -> dict[str, File]:
     }
     folder = f"/console/{_version(contents)}/"
     console, reference = contents.pop("index.html"), contents.pop("docs/index.html")
-    # Otherwise a slow line would cost a round trip for each module that names the next.
+    # Preload the modules, or each level of imports would cost another round trip.
     modules = [name for name in contents if name.endswith(".js") and not name.startswith("docs/")]
     links = "".join(f'<link rel="modulepreload" href="/console/{name}">\n' for name in modules)
     return {
-        **{folder + name.removesuffix(_PACKED): _kept(name, contents[name]) for name in contents},
+        **{
+            folder + name.removesuffix(_GZIP_SUFFIX): _cacheable(name, contents[name])
+            for name in contents
+        },
         "/console": _page(console.replace(b"<!-- modules -->\n", links.encode()), folder),
         "/docs": _page(reference, folder, _STYLED_PAGE_POLICY),
         "/docs/errors": _page(errors_page(), folder),
@@ -79,20 +82,20 @@ def read_files() -> dict[str, File]:
 
 
 def _version(contents: Mapping[str, bytes]) -> str:
-    """Return a text that changes with any of these files, so browsers can keep them for ever."""
+    """Return a hash of the files for cache busting, so browsers can cache them permanently."""
     return sha256(b"".join(contents.values())).hexdigest()[:12]
 
 
-def _kept(name: str, content: bytes) -> File:
-    """Return a file that browsers keep. Large ones are stored as gzip, which saves time here."""
-    content_type = _CONTENT_TYPES[Path(name.removesuffix(_PACKED)).suffix]
-    if name.endswith(_PACKED):
-        return File(content_type, gzip.decompress(content), content, _FOR_EVER)
-    return _file(content_type, content, cache_control=_FOR_EVER)
+def _cacheable(name: str, content: bytes) -> File:
+    """Return a cacheable file. Large ones are stored gzipped, which shortens startup."""
+    content_type = _CONTENT_TYPES[Path(name.removesuffix(_GZIP_SUFFIX)).suffix]
+    if name.endswith(_GZIP_SUFFIX):
+        return File(content_type, gzip.decompress(content), content, _IMMUTABLE)
+    return _file(content_type, content, cache_control=_IMMUTABLE)
 
 
 def _page(html: bytes, folder: str, policy: str = PAGE_POLICY) -> File:
-    """Return a page that takes its scripts and styles from this folder."""
+    """Return a page that loads its scripts and styles from the versioned `folder`."""
     return _file(_HTML, html.replace(b'"/console/', f'"{folder}'.encode()), policy=policy)
 
 
@@ -101,7 +104,7 @@ def _file(content_type: str, body: bytes, **options: str) -> File:
 
 
 async def serve_file(file: File, _: App, request: Request) -> WholeResponse:
-    """Answer with a file, packed if the client can unpack it."""
+    """Serve a file, gzipped if the client accepts that."""
     headers = [
         ("Content-Security-Policy", file.policy),
         ("Referrer-Policy", "no-referrer"),
@@ -110,12 +113,12 @@ async def serve_file(file: File, _: App, request: Request) -> WholeResponse:
     body = file.body
     if "gzip" in request.http.headers.get(hdrs.ACCEPT_ENCODING, ""):
         headers.append(("Content-Encoding", "gzip"))
-        body = file.packed
+        body = file.gzipped
     return WholeResponse(200, file.content_type, body, headers, file.cache_control)
 
 
 async def serve_root(_: App, request: Request) -> WholeResponse:
-    """Lead a browser to the console, and any other program to the documentation."""
+    """Redirect browsers to the console, and other clients to the documentation."""
     is_browser = "text/html" in request.http.headers.get(hdrs.ACCEPT, "")
     path = "/console" if is_browser else "/docs"
     headers = [("Location", path), ("Vary", "Accept")]

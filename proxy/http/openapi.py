@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, made from the table of calls and the types of requests and answers."""
+"""The OpenAPI 3.1 document, generated from the endpoint table and the schema types."""
 
 from collections.abc import Iterable, Sequence
 from importlib.metadata import version
@@ -13,31 +13,31 @@ from msgspec.structs import fields
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from proxy.access.authentication import COOKIE
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
-from proxy.http.responses import ARROW, JSON, JSON_LINES, PROBLEM_JSON
+from proxy.http.whole_response import ARROW, JSON, JSON_LINES, PROBLEM_JSON
 from proxy.problems import ProblemDocument, ProblemKind
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS
 
 _REF: Final = "#/components/schemas/{name}"
 
 _ABOUT: Final = (
-    "Moves money between accounts. Amounts are decimal strings. Times are in UTC, as in RFC 3339."
+    "Moves money between accounts. Amounts are decimal strings. Timestamps are RFC 3339, in UTC."
     " Errors are problem documents (RFC 9457) with a stable [code](/docs/errors). The wallet's"
-    " [console](/console) shows accounts and transfers to people."
+    " [console](/console) shows accounts and transfers in a browser."
 )
 
 _HEADERS: Final = {
-    "Location": "The address at which to ask for the outcome.",
-    "Idempotent-Replayed": "`true` if the request is a repeat, which gets the first answer again.",
+    "Location": "The URL at which the outcome can be retrieved.",
+    "Idempotent-Replayed": "`true` if this is a replay of the response to an earlier request.",
     "Server-Timing": (
-        "Milliseconds of each stage, if `Prefer` asked for them: `batch` until the command left,"
-        " `wallet` until its result came, `answer` until this was written, and `total`. `wallet`"
-        " consists of `journal` (until the broker stored the event), `project` (until a reader had"
-        " applied it) and `push` (until the proxy had the result). These three are left out if the"
-        " clocks of the machines disagree."
+        "Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the"
+        " command was sent, `wallet` until its result arrived, `respond` until the response was"
+        " written, and `total`. `wallet` consists of `journal` (until the broker stored the event),"
+        " `project` (until a reader applied it) and `push` (until the proxy received the result)."
+        " These three are omitted if the machines' clocks disagree."
     ),
-    "Set-Cookie": "The cookie `ewallet_session`.",
+    "Set-Cookie": "The `ewallet_session` cookie.",
     COORDINATION_HEADER: (
-        "The way in which the partitions were coordinated; `none` if one partition was enough."
+        "The commit protocol that was used; `none` if only one partition was involved."
     ),
 }
 
@@ -48,33 +48,32 @@ _SECURITY_SCHEMES: Final = {
         "type": "http",
         "scheme": "bearer",
         "description": (
-            "An API key (`ewallet keys create`), or a token (JWT) of the issuer that the wallet"
-            " trusts. A token's claim `scope` has its scopes, separated by spaces. A wallet without"
-            " authentication needs neither."
+            "An API key (`ewallet keys create`), or a token (JWT) from the configured issuer."
+            " A token's `scope` claim lists its scopes, separated by spaces. Neither is required"
+            " if authentication is disabled."
         ),
     },
     "session-cookie": {
         "type": "apiKey",
         "in": "cookie",
         "name": COOKIE,
-        "description": "The cookie of a browser that has signed in by `POST /session`.",
+        "description": "The session cookie that `POST /session` sets.",
     },
 }
 
 _REQUEST_HEADERS: Final = {
     "Prefer": {
         "description": (
-            "`wait=n` waits up to n seconds (at most 60) for the outcome. `server-timing` asks"
-            " for the header of that name. Anything else is ignored"
-            " (RFC 7240)."
+            "`wait=n` waits up to n seconds (at most 60) for the outcome. `server-timing`"
+            " requests the `Server-Timing` header. Other preferences are ignored (RFC 7240)."
         ),
         "schema": {"type": "string"},
     },
     COORDINATION_HEADER: {
         "description": (
-            "The way to coordinate partitions, if the accounts live in different ones. The setting"
-            " `EWALLET_COORDINATION_CHOICES` names those that clients may choose. By default these"
-            " are all except `2pc`."
+            "The commit protocol to use if the accounts are in different partitions. The"
+            " `EWALLET_COORDINATION_CHOICES` setting lists the allowed values: by default, all"
+            " except `2pc`."
         ),
         "schema": {"type": "string", "enum": list(COORDINATIONS)},
     },
@@ -82,95 +81,95 @@ _REQUEST_HEADERS: Final = {
 
 
 def describe(groups: Sequence[EndpointGroup]) -> dict[str, Any]:
-    """Return the whole document."""
-    calls = [call for group in groups for call in group.calls]
+    """Return the OpenAPI document for the given endpoints."""
+    endpoints = [endpoint for group in groups for endpoint in group.endpoints]
     kinds: list[type] = [ProblemDocument]
-    for call in calls:
-        kinds += [kind for reply in call.replies for kind in reply.kinds]
-        kinds += [call.body] if call.body else []
+    for endpoint in endpoints:
+        kinds += [kind for reply in endpoint.replies for kind in reply.kinds]
+        kinds += [endpoint.body] if endpoint.body else []
     _, components = msgspec.json.schema_components(dict.fromkeys(kinds), ref_template=_REF)
     paths: dict[str, dict[str, Any]] = {}
     for group in groups:
-        for call in group.calls:
-            operation = {"tags": [group.name]} | _operation(call)
-            paths.setdefault(call.path, {})[call.method.lower()] = operation
+        for endpoint in group.endpoints:
+            operation = {"tags": [group.name]} | _operation(endpoint)
+            paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = operation
     return {
         "openapi": "3.1.0",
         "info": {"title": "E-wallet", "version": version("ewallet"), "description": _ABOUT},
-        "tags": [{"name": each.name, "description": each.introduction} for each in groups],
+        "tags": [{"name": item.name, "description": item.introduction} for item in groups],
         "paths": paths,
         "components": {"schemas": components, "securitySchemes": _SECURITY_SCHEMES},
     }
 
 
-def _operation(call: Endpoint) -> dict[str, Any]:
-    summary, _, description = (getdoc(call.handler) or "").partition("\n\n")
-    described: dict[str, Any] = {"operationId": call.name, "summary": summary.removesuffix(".")}
+def _operation(endpoint: Endpoint) -> dict[str, Any]:
+    summary, _, description = (getdoc(endpoint.handler) or "").partition("\n\n")
+    described: dict[str, Any] = {"operationId": endpoint.name, "summary": summary.removesuffix(".")}
     if description:
         described["description"] = description
     headers = [
         {"name": name, "in": "header", "required": False} | _REQUEST_HEADERS[name]
-        for name in call.headers
+        for name in endpoint.headers
     ]
-    if parameters := _parameters(call) + headers:
+    if parameters := _parameters(endpoint) + headers:
         described["parameters"] = parameters
-    if call.body:
-        described["requestBody"] = {"required": True, "content": _request_content(call)}
-    replies = {str(reply.status): _reply(reply) for reply in call.replies}
-    if call.is_batch:
-        replies["200"]["content"] = _batches_of(*call.replies[0].kinds)
-    if call.scope is not None:
-        # A wallet without authentication needs neither.
-        described["security"] = [{}, *({name: [call.scope]} for name in _SECURITY_SCHEMES)]
-    described["responses"] = replies | _problems(call.problems) | {"default": _ANY_PROBLEM}
+    if endpoint.body:
+        described["requestBody"] = {"required": True, "content": _request_content(endpoint)}
+    replies = {str(reply.status): _reply(reply) for reply in endpoint.replies}
+    if endpoint.is_batch:
+        replies["200"]["content"] = _batches_of(*endpoint.replies[0].kinds)
+    if endpoint.scope is not None:
+        # The empty requirement covers wallets that run without authentication.
+        described["security"] = [{}, *({name: [endpoint.scope]} for name in _SECURITY_SCHEMES)]
+    described["responses"] = replies | _problems(endpoint.problems) | {"default": _ANY_PROBLEM}
     return described
 
 
-def _request_content(call: Endpoint) -> dict[str, Any]:
-    """Describe the body of a request. The example of a list has all single examples in it."""
-    assert call.body is not None
-    examples: dict[str, Any] = {name: {"value": body} for name, body in call.examples.items()}
-    content = {JSON: {"schema": _reference(call.body)}}
-    if call.is_batch:
-        examples = {"list": {"value": list(call.examples.values())}}
-        content = _batches_of(call.body)
+def _request_content(endpoint: Endpoint) -> dict[str, Any]:
+    """Describe a request body. For a batch, the examples are combined into one array."""
+    assert endpoint.body is not None
+    examples: dict[str, Any] = {name: {"value": body} for name, body in endpoint.examples.items()}
+    content = {JSON: {"schema": _reference(endpoint.body)}}
+    if endpoint.is_batch:
+        examples = {"batch": {"value": list(endpoint.examples.values())}}
+        content = _batches_of(endpoint.body)
     if examples:
         content[JSON]["examples"] = examples
     return content
 
 
 def _batches_of(kind: type) -> dict[str, Any]:
-    """Describe the forms of a list: a JSON array, a line for each item, and an Arrow stream."""
+    """Describe the batch formats: a JSON array, newline-delimited JSON, and an Arrow stream."""
     items = _reference(kind)
     array = {"type": "array", "items": items, "maxItems": JSON_BATCH_TRANSFERS_MAX}
     return {JSON: {"schema": array}, JSON_LINES: {"schema": items}, ARROW: {}}
 
 
-def _parameters(call: Endpoint) -> list[dict[str, Any]]:
-    schemas = _properties(call.parameters)
+def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
+    schemas = _properties(endpoint.parameters)
     described = []
-    for field in fields(call.parameters):
+    for field in fields(endpoint.parameters):
         name = field.encode_name
         schema = schemas[name]
-        is_in_path = f"{{{name}}}" in call.path
+        is_in_path = f"{{{name}}}" in endpoint.path
         parameter: dict[str, Any] = {
             "name": name,
             "in": "path" if is_in_path else "query",
             "required": field.required,
         }
         if not schema.get("default"):
-            schema.pop("default", None)  # it says nothing, and pages that try calls would send it
+            schema.pop("default", None)  # uninformative, and API explorers would send it
         if "description" in schema:
             parameter["description"] = schema.pop("description")
-        if is_in_path and call.examples:
-            parameter["examples"] = {each: {"value": each} for each in call.examples}
+        if is_in_path and endpoint.examples:
+            parameter["examples"] = {item: {"value": item} for item in endpoint.examples}
         described.append(parameter | {"schema": schema})
     return described
 
 
-def _properties(form: type[Struct]) -> dict[str, Any]:
-    _, components = msgspec.json.schema_components([form], ref_template=_REF)
-    properties: dict[str, Any] = components[form.__name__]["properties"]
+def _properties(schema: type[Struct]) -> dict[str, Any]:
+    _, components = msgspec.json.schema_components([schema], ref_template=_REF)
+    properties: dict[str, Any] = components[schema.__name__]["properties"]
     return properties
 
 
@@ -186,9 +185,9 @@ def _reply(reply: Reply) -> dict[str, Any]:
 
 
 def _problems(kinds: Iterable[ProblemKind]) -> dict[str, Any]:
-    """Return a response for each status.
+    """Return one response per error status.
 
-    The error codes are examples, because general errors may have the same status.
+    The codes are listed as examples, not as an enum, because generic errors may share the status.
     """
     ordered = sorted(kinds, key=lambda kind: kind.status)
     return {
@@ -222,7 +221,7 @@ def _reference(kind: type) -> dict[str, Any]:
 
 _ANY_PROBLEM: Final = {
     "description": (
-        "Any other [error](/docs/errors). With `429` or `503`, the header `Retry-After` has the"
+        "Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the"
         " seconds to wait."
     ),
     "content": {PROBLEM_JSON: {"schema": _reference(ProblemDocument)}},

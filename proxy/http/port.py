@@ -1,8 +1,8 @@
-"""The port on which a proxy listens, with or without TLS.
+"""The proxy's listening port, with or without TLS.
 
-It closes only after every accepted transfer was answered. A client that stalls in a TLS handshake
-holds nothing of the HTTP server. Its socket is closed after some seconds, or sooner if many others
-come.
+It closes only after every accepted transfer has received a response. A client that stalls in the
+TLS handshake holds no resources of the HTTP server: its socket is closed after a timeout, or sooner
+if too many handshakes are pending.
 """
 
 import asyncio
@@ -18,28 +18,28 @@ from proxy.http.server import HttpServer
 _BACKLOG: Final = 1_024
 
 HANDSHAKES_MAX: Final = 1_000
-"""One more ends the handshake that has taken longest."""
+"""Limit on concurrent TLS handshakes. Beyond it, the oldest one is aborted."""
 
 HANDSHAKE_S: Final = 10.0
 
-_CLOSING_S: Final = 10.0
-"""How long a closing connection may take to send the rest and to confirm the end."""
+_TLS_SHUTDOWN_TIMEOUT_S: Final = 10.0
+"""Time limit for a closing connection to flush its data and complete the TLS shutdown."""
 
-_LAST_HANDSHAKES_S: Final = 0.2
-"""How long a stopping server waits for handshakes."""
+_DRAIN_HANDSHAKES_S: Final = 0.2
+"""How long shutdown waits for pending handshakes."""
 
 
 class Handshakes:
-    """Makes TLS connections of accepted ones, and gives them to `serve`."""
+    """Performs the TLS handshake on accepted connections, then hands them to `serve`."""
 
     def __init__(self, serve: Callable[[], asyncio.BaseProtocol], certificate: Certificate) -> None:
         self._serve = serve
         self._certificate = certificate
         self._tasks: dict[asyncio.Task[None], None] = {}
-        """In the order in which they began."""
+        """Pending handshakes, oldest first."""
 
     def __call__(self) -> asyncio.Protocol:
-        """Return the protocol of a connection that was just accepted."""
+        """Return the asyncio protocol for a newly accepted connection."""
         return _Accepted(self.begin)
 
     def begin(self, client: socket.socket) -> None:
@@ -48,46 +48,46 @@ class Handshakes:
             longest = next(iter(self._tasks))
             longest.cancel()
             del self._tasks[longest]
-        task = asyncio.create_task(self._shake_hands(client))
+        task = asyncio.create_task(self._handshake(client))
         self._tasks[task] = None
         task.add_done_callback(lambda ended: self._tasks.pop(ended, None))
 
     async def end(self) -> None:
-        """Wait a moment for the handshakes under way, and drop the others."""
+        """Wait briefly for pending handshakes, then abort the rest."""
         if self._tasks:
-            await asyncio.wait(self._tasks, timeout=_LAST_HANDSHAKES_S)
+            await asyncio.wait(self._tasks, timeout=_DRAIN_HANDSHAKES_S)
         for task in self._tasks:
             task.cancel()
 
-    async def _shake_hands(self, client: socket.socket) -> None:
+    async def _handshake(self, client: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        with suppress(OSError):  # the client speaks no TLS, rejects the certificate, or has gone
+        with suppress(OSError):  # not a TLS client, certificate rejected, or disconnected
             await loop.connect_accepted_socket(
                 self._serve,
                 client,
                 ssl=self._certificate.context(),
                 ssl_handshake_timeout=HANDSHAKE_S,
-                ssl_shutdown_timeout=_CLOSING_S,
+                ssl_shutdown_timeout=_TLS_SHUTDOWN_TIMEOUT_S,
             )
 
 
 class _Accepted(asyncio.Protocol):
-    """Takes the socket from the event loop before it reads from it.
+    """Takes over the socket before the event loop reads from it.
 
-    The loop itself could do the handshake, but would not tell which client stalls.
+    The loop could perform the handshake itself, but would not reveal which clients are stalled.
     """
 
     def __init__(self, begin: Callable[[socket.socket], None]) -> None:
         self._begin = begin
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        with suppress(OSError):  # the process may open no further file
+        with suppress(OSError):  # out of file descriptors
             self._begin(transport.get_extra_info("socket").dup())
         cast(asyncio.Transport, transport).abort()  # closes only its own copy of the socket
 
 
 class OpenPort:
-    """An HTTP server that listens on a port. Call `close` at the end."""
+    """A listening HTTP server. Call `close` to shut it down."""
 
     def __init__(
         self, server: HttpServer, listening: asyncio.Server, handshakes: Handshakes | None
@@ -102,10 +102,10 @@ class OpenPort:
         return self._listening.sockets
 
     async def close(self) -> None:
-        """Stop accepting connections, answer every transfer, and close all connections.
+        """Stop accepting connections, respond to every transfer, and close all connections.
 
-        This takes half a second, even if requests still wait for results. Thousands of last answers
-        and unfinished bodies may take two seconds more.
+        This takes half a second, even if requests are still waiting for results. Thousands of final
+        responses, or incomplete bodies, may add two seconds.
         """
         loop = asyncio.get_running_loop()
         for client in self._close_listening():
@@ -120,16 +120,17 @@ class OpenPort:
     def _close_listening(self) -> list[socket.socket]:
         """Stop listening, and return the connections that the kernel has already accepted.
 
-        Closing the socket alone would reset them, so a copy keeps it open until they are taken out.
+        Closing the socket would reset them, so a duplicate keeps it open until the backlog is
+        drained.
         """
-        copies = [socket.socket(fileno=os.dup(each.fileno())) for each in self.sockets]
+        copies = [socket.socket(fileno=os.dup(sock.fileno())) for sock in self.sockets]
         self._listening.close()
         clients = []
         for copy in copies:
             with copy, suppress(BlockingIOError):
                 while True:
                     client, _ = copy.accept()
-                    client.setblocking(False)  # noqa: FBT003  # the only way to say it
+                    client.setblocking(False)  # noqa: FBT003  # positional-only
                     clients.append(client)
         return clients
 
@@ -141,9 +142,9 @@ async def listen(
     port: int,
     certificate: Certificate | None = None,
 ) -> OpenPort:
-    """Listen on a port, which several processes can share; 0 chooses a free one.
+    """Listen on a port that several processes can share (SO_REUSEPORT); 0 picks a free one.
 
-    With a certificate the port speaks HTTPS.
+    Serve HTTPS if a certificate is given.
     """
     loop = asyncio.get_running_loop()
     handshakes = None if certificate is None else Handshakes(server, certificate)

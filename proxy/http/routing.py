@@ -1,4 +1,4 @@
-"""Find the call of a request by host, method and address, its client, and its parameters."""
+"""Routing: match a request to an endpoint, authorise it, and validate its parameters."""
 
 from collections import defaultdict
 from functools import cache, lru_cache, partial
@@ -26,90 +26,93 @@ from proxy.problems import (
 from proxy.requests.parameters import Pairs, split_query
 from proxy.requests.validation import Values, validate
 
-_HOSTS_REMEMBERED: Final = 64
+_HOST_CACHE_SIZE: Final = 64
 
 _FOR_ANY_HOST: Final = frozenset({"/healthz", "/readyz"})
-"""Health checks may use any host name, because the answers reveal nothing."""
+"""Health checks may use any host name, because their responses reveal nothing sensitive."""
 
 
 class Routes:
-    """All addresses of the server."""
+    """The server's routing table."""
 
     def __init__(self, app: App) -> None:
         self._app = app
-        self._is_allowed = lru_cache(_HOSTS_REMEMBERED)(partial(is_allowed, names=app.hosts))
-        self._addresses: defaultdict[str, dict[str, Endpoint]] = defaultdict(dict)
-        """The calls of each address by method. Some addresses have parameters in them."""
+        self._is_allowed = lru_cache(_HOST_CACHE_SIZE)(partial(is_allowed, names=app.hosts))
+        self._routes: defaultdict[str, dict[str, Endpoint]] = defaultdict(dict)
+        """Endpoints by path template and method."""
         files = read_files().items()
         pages = [Endpoint("GET", path, partial(serve_file, file)) for path, file in files]
-        for call in (*ENDPOINTS, Endpoint("GET", "/", serve_root), *pages):
-            for method in ("GET", "HEAD") if call.method == "GET" else (call.method,):
-                self._addresses[call.path][method] = call
+        for endpoint in (*ENDPOINTS, Endpoint("GET", "/", serve_root), *pages):
+            for method in ("GET", "HEAD") if endpoint.method == "GET" else (endpoint.method,):
+                self._routes[endpoint.path][method] = endpoint
 
     async def dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer a request. Raise Problem if it is rejected.
+        """Handle a request. Raise Problem if it is rejected.
 
-        Requests without a known client, and rejected ones, let others go first.
+        Unauthenticated and rejected requests yield to others first, so a flood can't starve them.
         """
         connection, anonymous = request.protocol, self._app.callers.anonymous
         assert isinstance(connection, Connection)
         connection.begin(request)
         try:
-            call, checked = await self._check(request, connection)
+            endpoint, checked = await self._check(request, connection)
         except Problem:
-            await anonymous.wait_for_turn()
+            await anonymous.yield_to_others()
             raise
-        if call.scope is None:
-            await anonymous.wait_for_turn()
-        if call.is_websocket:
-            return await call.handler(self._app, checked)
+        if endpoint.scope is None:
+            await anonymous.yield_to_others()
+        if endpoint.is_websocket:
+            return await endpoint.handler(self._app, checked)
         await checked.quota.acquire_request()
         try:
-            return await call.handler(self._app, checked)
+            return await endpoint.handler(self._app, checked)
         finally:
             checked.quota.requests.release()
 
     async def _check(
         self, request: web.BaseRequest, connection: Connection
     ) -> tuple[Endpoint, Request]:
-        """Return the call of a request, and the request with its client and parameters.
+        """Return the matching endpoint, and the request with its identity and parameters.
 
-        Raise Problem if it has no call, or if its client may not make it.
+        Raise Problem if no endpoint matches, or if the request is unauthorised or invalid.
         """
         app = self._app
-        _check_form(request)
+        _check_framing(request)
         needs_host = app.authenticator.is_off and request.raw_path not in _FOR_ANY_HOST
         if needs_host and not self._is_allowed(request.headers.get(hdrs.HOST, "")):
             raise Problem(HOST_NOT_ALLOWED)
-        methods, given = self._find(request)
+        methods, pairs = self._find(request)
         if request.method not in methods:
             raise Problem(METHOD_NOT_ALLOWED, headers=[("Allow", ", ".join(sorted(methods)))])
-        call = methods[request.method]
-        identity = await app.authenticator.authorize(request, call.scope)
-        quota = app.callers.anonymous if call.scope is None else connection.admit(identity.name)
-        values, errors = validate(call.parameters, given) if given else _defaults(call.parameters)
+        endpoint = methods[request.method]
+        identity = await app.authenticator.authorize(request, endpoint.scope)
+        quota = app.callers.anonymous if endpoint.scope is None else connection.admit(identity.name)
+        values, errors = (
+            validate(endpoint.parameters, pairs) if pairs else _defaults(endpoint.parameters)
+        )
         if errors:
             raise Problem(INVALID_REQUEST, errors=errors)
-        return call, Request(request, values, identity, quota)
+        return endpoint, Request(request, values, identity, quota)
 
     def _find(self, request: web.BaseRequest) -> tuple[dict[str, Endpoint], Pairs]:
-        """Return the methods of an address, and all parameters in it. Raise Problem."""
-        if request.raw_path in self._addresses:  # as in nearly every request
-            return self._addresses[request.raw_path], []
+        """Return a path's endpoints by method, and the URL's parameters. Raise Problem if none."""
+        if request.raw_path in self._routes:  # fast path: no parameters
+            return self._routes[request.raw_path], []
         path, query = request.rel_url.raw_path, split_query(request.rel_url.raw_query_string)
-        for template, methods in self._addresses.items():
-            given = _match(template, path)
-            if given is not None:
-                return methods, given + query
+        for template, methods in self._routes.items():
+            pairs = _match(template, path)
+            if pairs is not None:
+                return methods, pairs + query
         raise Problem(NOT_FOUND)
 
 
-def _check_form(request: web.BaseRequest) -> None:
-    """Raise Problem unless all servers on the way agree on the host, the path and the end.
+def _check_framing(request: web.BaseRequest) -> None:
+    """Raise Problem if an intermediary could disagree about the host, path or body length.
 
-    aiohttp rejects most doubtful requests. But it accepts `Transfer-Encoding: gzip, chunked`, an
-    empty coding and, against RFC 9112 section 6.1, HTTP/1.0. A load balancer may find another end
-    there. Then one of the two takes a part of the body for a request.
+    This prevents request smuggling. aiohttp rejects most ambiguous requests, but accepts
+    `Transfer-Encoding: gzip, chunked`, an empty coding and, contrary to RFC 9112 section 6.1, a
+    coding in HTTP/1.0. A load balancer may frame those differently, so that one of the two treats
+    part of the body as another request.
     """
     if not request.raw_path.startswith("/"):
         raise Problem(MALFORMED_HTTP, "The request line must have a path, such as /docs.")
@@ -119,13 +122,13 @@ def _check_form(request: web.BaseRequest) -> None:
 
 
 @cache
-def _defaults(form: type[Struct]) -> tuple[Values, list[FieldProblem]]:
-    """Return the values and errors of a request without parameters, as most are."""
-    return validate(form, [])
+def _defaults(schema: type[Struct]) -> tuple[Values, list[FieldProblem]]:
+    """Return the validation result for a request without parameters, the common case."""
+    return validate(schema, [])
 
 
 def _match(template: str, path: str) -> Pairs | None:
-    """Return the parameters in an address, or None if it does not fit the template."""
+    """Return the path parameters, or None if the path does not match the template."""
     expected, segments = template.split("/"), path.split("/")
     if len(expected) != len(segments):
         return None

@@ -1,6 +1,6 @@
-"""The HTTP server: it limits connections and heads, and answers every transfer before it stops.
+"""The HTTP server: connection and header limits, and graceful shutdown.
 
-It uses aiohttp's protocol without its Application, which would make transfers slower.
+It uses aiohttp's low-level server, because Application would slow transfers down.
 """
 
 import asyncio
@@ -12,8 +12,8 @@ from aiohttp import web
 from contracts.limits import HEADER_BYTES_MAX
 from proxy.http.app import App
 from proxy.http.connection import Connection
-from proxy.http.responses import problem_response
 from proxy.http.routing import Routes
+from proxy.http.whole_response import problem_response
 from proxy.problems import TOO_MANY_CONNECTIONS, Problem
 
 REQUEST_LINE_BYTES_MAX: Final = 4_096
@@ -25,16 +25,19 @@ READ_BUFFER_BYTES: Final = 16 * 1_024
 """aiohttp stops reading from a client at twice this size."""
 
 LINGER_S: Final = 2.0
-"""How long the server reads and drops the rest of a request that it has answered. Closing earlier
-could keep the client from reading the answer."""
+"""Lingering close: how long the server discards the rest of a request after responding to it.
+Closing earlier could keep the client from reading the response.
+"""
 
-_LAST_REQUESTS_S: Final = 0.5
-"""How long a stopping server waits for results, and for the next request on each open connection.
-The answer to that request tells the client that the connection closes."""
+_DRAIN_REQUESTS_S: Final = 0.5
+"""How long shutdown waits for results, and for one more request on each open connection. The
+response to that request carries `Connection: close`.
+"""
 
-_LAST_RESPONSES_S: Final = 1.0
-"""How long the last answers may take after that. Thousands of them need less. After twice this
-time, requests whose bodies still arrive are cut off."""
+_DRAIN_RESPONSES_S: Final = 1.0
+"""Time allowed after that for the final responses, enough for thousands. Requests whose bodies are
+still arriving are aborted after twice this time.
+"""
 
 
 class HttpServer(web.Server):
@@ -47,12 +50,12 @@ class HttpServer(web.Server):
         self._all_closed = asyncio.Event()
 
     def __call__(self) -> web.RequestHandler:
-        """Return the protocol of a new connection."""
+        """Return the asyncio protocol for a new connection."""
         return Connection(
             self,
             self._app,
             loop=asyncio.get_running_loop(),
-            # It also counts from the start of the connection, so it bounds the first head too.
+            # This timer also starts on connect, so it limits the first request's headers too.
             keepalive_timeout=self._app.idle_timeout_s,
             access_log=None,
             max_line_size=REQUEST_LINE_BYTES_MAX,
@@ -65,43 +68,43 @@ class HttpServer(web.Server):
 
     def disconnect_unauthorized(self) -> None:
         """Close the open connections of clients whose key or token is no longer valid."""
-        for client in list(self._app.watching):
+        for client in list(self._app.websockets):
             if not self._app.authenticator.is_current(client.identity):
                 client.go_away()
 
     async def end(self) -> None:
-        """Answer every transfer, then close all connections."""
-        self._app.is_ending = True
-        for client in list(self._app.watching):
+        """Shut down gracefully: respond to every transfer, then close all connections."""
+        self._app.is_shutting_down = True
+        for client in list(self._app.websockets):
             client.go_away()
         if self._open_connections:
             self._all_closed.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(_LAST_REQUESTS_S):
+                async with asyncio.timeout(_DRAIN_REQUESTS_S):
                     await self._all_closed.wait()
         self._app.gateway.stop_waiting()
         self.pre_shutdown()  # closes idle connections
-        await self.shutdown(_LAST_RESPONSES_S)
+        await self.shutdown(_DRAIN_RESPONSES_S)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
-        """Count a connection.
+        """Register a connection.
 
-        One too many takes the place of one without a valid request, or gets a 503 and is closed.
+        At the limit, it evicts a connection that has sent no valid request, or else gets a 503.
         """
         super().connection_made(handler, transport)
         self._open_connections += 1
         is_full = self._open_connections > self._app.connections_max
-        if is_full and not self._app.callers.make_room():
-            transport.write(problem_response(Problem(TOO_MANY_CONNECTIONS)).parting_bytes())
+        if is_full and not self._app.callers.evict_oldest():
+            transport.write(problem_response(Problem(TOO_MANY_CONNECTIONS)).serialize_with_close())
             transport.close()
-        self._app.callers.newcomers[handler] = None
+        self._app.callers.unidentified[handler] = None
 
     def connection_lost(
         self, handler: web.RequestHandler, exc: BaseException | None = None
     ) -> None:
-        """Forget a closed connection."""
+        """Unregister a closed connection."""
         super().connection_lost(handler, exc)
-        self._app.callers.newcomers.pop(handler, None)
+        self._app.callers.unidentified.pop(handler, None)
         self._open_connections -= 1
         if not self._open_connections:
             self._all_closed.set()

@@ -1,4 +1,4 @@
-"""Submit the commands of clients, and answer with their outcomes."""
+"""Submit client commands, and turn their outcomes into responses."""
 
 from collections.abc import Sequence
 from typing import Final, TypeVar
@@ -22,11 +22,11 @@ from contracts.messages.results import Result
 from infra.runtime.wall_clock import unix_us
 from proxy.gateway.gateway import OneAccountQuery
 from proxy.http.app import App, Request
-from proxy.http.responses import WholeResponse, json_response, problem_response
+from proxy.http.whole_response import WholeResponse, json_response, problem_response
 from proxy.problems import BY_MISSING, BY_REJECTION, Problem
 from proxy.requests.fields import COORDINATION_HEADER
-from proxy.requests.instants import format_instant
 from proxy.requests.preferences import Preferences, parse_preferences
+from proxy.requests.timestamps import format_timestamp
 from proxy.responses.recorded import credited_at
 from proxy.responses.representations import (
     AccountOpened,
@@ -41,21 +41,21 @@ from proxy.responses.representations import (
 from proxy.responses.timing import Timing
 
 _FINAL_AFTER_MS: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
-"""Time after a 202 in which the command may still be carried out.
+"""How long after a 202 the command may still execute.
 
-The proxy sends it again for WAIT_MS_DEFAULT, the queue keeps it for COMMAND_AGE_MS_MAX, and then it
-may wait for a locked account for WAIT_MS_DEFAULT. The rest allows for clocks that differ.
+The proxy resends it for WAIT_MS_DEFAULT, the queue retains it for COMMAND_AGE_MS_MAX, and it may
+then wait WAIT_MS_DEFAULT for a locked account. The remainder allows for clock skew.
 """
 
 _WAIT_MS_MIN: Final = 100
-"""Time in which a command certainly leaves, unless the broker is away."""
+"""Long enough for a command to be sent, unless the broker is unreachable."""
 
 _Response = TypeVar("_Response", AccountResponse, EntriesResponse, TransferResponse)
 
 
-async def ask(app: App, query: OneAccountQuery, kind: type[_Response]) -> _Response:
-    """Ask a reader about an account. Raise Problem if it does not find what the query names."""
-    response = await app.gateway.ask(query)
+async def query_reader(app: App, query: OneAccountQuery, kind: type[_Response]) -> _Response:
+    """Query a reader about an account. Raise Problem if the result is NotFound."""
+    response = await app.gateway.query(query)
     if isinstance(response, NotFound):
         missing = BY_MISSING[response.missing]
         where = f"Partition {response.partition} is at sequence {response.sequence}."
@@ -65,7 +65,7 @@ async def ask(app: App, query: OneAccountQuery, kind: type[_Response]) -> _Respo
 
 
 async def submit(app: App, request: Request, command: ClientCommand) -> WholeResponse:
-    """Submit a command, and answer with its outcome, or with 202 if it is not known in time."""
+    """Submit a command, and respond with its outcome, or with 202 if the wait times out."""
     preferences = preferences_of(request.http)
     wait_ms = WAIT_MS_DEFAULT
     if preferences.wait_ms is not None:
@@ -76,8 +76,8 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
         return _pending(app, command)
     headers = []
     try:
-        body = None if result.rejection is not None else await _done(app, command, result)
-    except Problem:  # the change was made, so a 503 would be wrong
+        body = None if result.rejection is not None else await _success_body(app, command, result)
+    except Problem:  # the command succeeded, so a 503 would be wrong
         return _pending(app, command)
     if timing is not None:
         headers.append(("Server-Timing", timing.header()))
@@ -93,12 +93,12 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
 
 async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord]:
     """Return the steps that the payee's partition took for a transfer."""
-    found = await app.gateway.ask(query)
+    found = await app.gateway.query(query)
     return found.steps if isinstance(found, CreditStepsResponse) else ()
 
 
 def _pending(app: App, command: ClientCommand) -> WholeResponse:
-    final_at = format_instant(app.now_ms() + _FINAL_AFTER_MS)
+    final_at = format_timestamp(app.now_ms() + _FINAL_AFTER_MS)
     location = _location(command)
     if isinstance(command, Transfer):
         headers = [("Location", f"{location}?final_at={final_at}")]
@@ -106,10 +106,10 @@ def _pending(app: App, command: ClientCommand) -> WholeResponse:
     return json_response(202, account_pending(command, final_at), [("Location", location)])
 
 
-async def _done(
+async def _success_body(
     app: App, command: ClientCommand, result: Result
 ) -> TransferCompleted | AccountOpened | AccountState:
-    """Return the document that describes the effect of a command."""
+    """Return the response body for a successful command."""
     partition = app.gateway.slots.partition_of(command.routing_account_id)
     match command:
         case Transfer():
@@ -118,7 +118,7 @@ async def _done(
             if result.coordination is not Coordination.NONE:
                 to_partition = app.gateway.slots.partition_of(command.to_account_id)
                 to_sequence = result.to_sequence
-            if not to_sequence:  # a repeat, or a reader that has just started
+            if not to_sequence:  # a duplicate, or a reader that has just started
                 names = (command.to_account_id, command.from_account_id, command.transaction_id)
                 steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
                 to_sequence = credited_at(steps)
@@ -127,16 +127,18 @@ async def _done(
             return account_opened(command, result, partition)
         case ChangeAccount():
             query = AccountQuery(command.account_id, min_sequence=result.sequence)
-            return account_state(command.account_id, await ask(app, query, AccountResponse))
+            return account_state(
+                command.account_id, await query_reader(app, query, AccountResponse)
+            )
 
 
 def _location(command: ClientCommand) -> str:
-    """Return the address that shows the outcome of a command."""
+    """Return the URL path at which a command's outcome can be retrieved."""
     if isinstance(command, Transfer):
         return f"/wallet/accounts/{command.from_account_id}/transfers/{command.transaction_id}"
     return f"/wallet/accounts/{command.account_id}"
 
 
 def preferences_of(request: web.BaseRequest) -> Preferences:
-    """Return the preferences of a request."""
+    """Parse the request's `Prefer` headers."""
     return parse_preferences(", ".join(request.headers.getall("Prefer", ())))

@@ -1,1 +1,1 @@
-"""Live balances: changes of accounts, from the readers to the clients that watch them."""
+"""Live balances: streams account changes from the readers to subscribed clients."""

@@ -1,18 +1,19 @@
-"""The watched accounts of one partition: each listener gets every change, once and in order.
+"""The change feed of one partition: each listener gets every change exactly once, in order.
 
-    waiting ─▶ asked ─▶ live
-       ▲         │        │
-       └─────────┴────────┘ it may miss a change
+    waiting ─▶ queried ─▶ live
+       ▲          │         │
+       └──────────┴─────────┘ it may have missed a change
 
-A new listener waits until a reader is asked for the changes that it has missed. It gets them, and
-the account's state after them. If the account has changed again meanwhile, a reader is asked for
-the rest. Otherwise the listener is live: frames bring it every change, until one is missing.
+A new listener waits for a backfill: a reader is queried for the changes that it has missed, and it
+receives them followed by the account's state. If the account changed again meanwhile, the rest is
+queried too. Otherwise the listener is live, and pushed frames bring it every change until a frame
+is lost.
 
-If an account gets new terms, all its listeners wait again. The reader then rejects clients that no
-longer own the account.
+When an account's settings change, all its listeners wait again, so that the reader can reject
+clients that no longer own the account.
 
-Several readers push the same changes, so a frame only counts from the last known sequence on. This
-module knows no broker, no connection and no clock.
+Several readers push the same changes, so frames are deduplicated by sequence. This module is
+independent of the broker, connections and the clock.
 """
 
 from collections import defaultdict
@@ -33,20 +34,20 @@ Delivery = tuple[list[L], AccountMessage]
 
 
 class Watch(Struct, Generic[L], eq=False):
-    """A listener that watches an account."""
+    """One listener's subscription to an account."""
 
     listener: L
     account_id: str
     after: int | None
-    """The listener has all changes up to this sequence; None if it wants no past."""
+    """The listener has all changes up to this sequence; None if it wants no replay."""
     after_ms: int | None = None
-    """The time that the listener claims for that event, until a reader has verified it."""
+    """That event's timestamp according to the cursor, until a reader has verified it."""
     settings: AccountChanges | None = None
-    """The answer that made it live, without changes; None while it is not live."""
+    """The response that made it live, without its changes; None while it is not live."""
 
 
 OpenGap = tuple[Gap, list[Watch[L]]]
-"""A gap in the changes that listeners got. A reader is asked to fill it for all of them."""
+"""A gap in the changes, and the subscriptions that share it. One query backfills all of them."""
 
 
 class Feed(Generic[L]):
@@ -58,13 +59,14 @@ class Feed(Generic[L]):
         self._owner_of = owner_of
         self.seen: int | None = None
         """Sequence up to which frames have arrived; None before the first one."""
-        self._answered = 0
-        """The newest sequence of an answer. It may be ahead of the frames, and of other readers."""
+        self._responded_sequence = 0
+        """The highest sequence in any response. It may be ahead of the frames and other readers."""
         self._accounts: dict[str, dict[L, Watch[L]]] = {}
         self._changed: dict[str, int] = {}
-        """Sequence of the newest change that frames brought, or may have missed, by account."""
+        """By account, the sequence of the newest change that frames delivered or may have missed.
+        """
         self._waiting: dict[Watch[L], None] = {}
-        """Listeners for which a reader must be asked."""
+        """Subscriptions that need a backfill."""
 
     @property
     def is_idle(self) -> bool:
@@ -79,14 +81,14 @@ class Feed(Generic[L]):
     def subscribe(
         self, listener: L, account_id: str, after: int | None, after_ms: int | None = None
     ) -> None:
-        """Let a listener watch an account, after a sequence or from its present state on."""
+        """Subscribe a listener to an account, after a sequence or from its current state."""
         self.unsubscribe(listener, account_id)
         watch = Watch(listener, account_id, after, after_ms)
         self._accounts.setdefault(account_id, {})[listener] = watch
         self._waiting[watch] = None
 
     def unsubscribe(self, listener: L, account_id: str) -> None:
-        """Let a listener no longer watch an account."""
+        """End a listener's subscription to an account, if it has one."""
         watches = self._accounts.get(account_id, {})
         if listener in watches:
             self._waiting.pop(watches.pop(listener), None)
@@ -95,7 +97,7 @@ class Feed(Generic[L]):
                 self._changed.pop(account_id, None)
 
     def apply(self, frame: ChangeFrame) -> list[Delivery[L]]:
-        """Apply a frame, which may come late, twice, or after others were lost."""
+        """Apply a frame, which may arrive late, twice, or after others were lost."""
         seen = self.seen
         if seen is not None and frame.tip_sequence <= seen:
             return []
@@ -111,11 +113,11 @@ class Feed(Generic[L]):
                 deliveries += self._deliver(change)
         return deliveries
 
-    def next_gaps(self, most: int) -> list[list[OpenGap[L]]]:
-        """Return the new gaps in groups of at most `most`. `answered` must follow for each.
+    def next_gaps(self, limit: int) -> list[list[OpenGap[L]]]:
+        """Return the new gaps in groups of at most `limit`. Call `resolve` for each group.
 
-        A reader waits for a sequence that it has not reached. So listeners that are ahead of the
-        frames are in groups of their own.
+        A reader blocks on a sequence that it has not reached, so listeners that are ahead of the
+        frames are grouped separately.
         """
         if self.seen is None:
             return []
@@ -127,23 +129,25 @@ class Feed(Generic[L]):
         known, ahead = list[OpenGap[L]](), list[OpenGap[L]]()
         for gap, watches in found.items():
             (ahead if (gap.after_sequence or 0) > self.seen else known).append((gap, watches))
-        return [some[at : at + most] for some in (known, ahead) for at in range(0, len(some), most)]
+        return [
+            some[at : at + limit] for some in (known, ahead) for at in range(0, len(some), limit)
+        ]
 
-    def answered(
+    def resolve(
         self, gaps: Sequence[OpenGap[L]], response: ChangesResponse | NotFound | None
     ) -> list[Delivery[L]]:
-        """Handle the answer about a group of gaps; None if no reader answered."""
-        # The answer does not concern listeners that have left since, even if they came back.
+        """Handle the response for a group of gaps, which is None if no reader responded."""
+        # Skip listeners that have unsubscribed since, even if they subscribed again.
         present = [
             (gap, [each for each in watches if self._is_present(each)]) for gap, watches in gaps
         ]
         self._waiting |= {each: None for _, watches in present for each in watches}
         deliveries: list[Delivery[L]] = []
         if isinstance(response, ChangesResponse):
-            self._answered = max(self._answered, response.sequence)
+            self._responded_sequence = max(self._responded_sequence, response.sequence)
             for (gap, watches), found in zip(present, response.accounts, strict=False):
                 messages = self._fill(gap, watches, found, response) if watches else []
-                deliveries += [([each.listener for each in watches], news) for news in messages]
+                deliveries += [([each.listener for each in watches], update) for update in messages]
         return deliveries
 
     def _fill(
@@ -153,12 +157,12 @@ class Feed(Generic[L]):
         found: AccountChanges | None,
         response: ChangesResponse,
     ) -> list[AccountMessage]:
-        """Return what the waiting listeners of a gap get. Those that miss nothing more are live."""
+        """Return the messages that backfill a gap. Listeners that have caught up become live."""
         after, changed = gap.after_sequence or 0, self._changed.get(gap.account_id, 0)
         if found is not None and found.is_replaced:
             return self._reject(watches, Missing.HISTORY)
         if after > response.sequence:
-            is_unknown = after > max(self.seen or 0, self._answered)
+            is_unknown = after > max(self.seen or 0, self._responded_sequence)
             return self._reject(watches, Missing.SEQUENCE) if is_unknown else []
         if found is None:
             is_certain = response.is_up_to_date and changed <= response.sequence
@@ -190,13 +194,13 @@ class Feed(Generic[L]):
         if change.direction is Direction.SETTINGS:
             self._wait_again(live, change.sequence)
         settings = live[0].settings if live else None
-        if settings is None:  # no listener is live, or all wait for new terms
+        if settings is None:  # no listener is live, or all wait for new settings
             return []
         message = change_message(self.partition, settings, change)
         return [([each.listener for each in live], message)]
 
     def _wait_again(self, watches: Iterable[Watch[L]], seen: int) -> None:
-        """Let the live ones of some listeners wait. They have all changes up to a sequence."""
+        """Move live subscriptions back to waiting. They have all changes up to `seen`."""
         for watch in watches:
             if watch.settings is not None:
                 watch.after, watch.settings = max(watch.after or 0, seen), None

@@ -1,6 +1,6 @@
-"""The messages to clients that watch accounts: their types, and functions that fill them.
+"""Server-to-client WebSocket messages: their types, and the functions that build them.
 
-The OpenAPI document takes its schemas from these types.
+The OpenAPI schemas are generated from these types.
 """
 
 from typing import Annotated, Final, Literal, NotRequired, TypedDict
@@ -13,7 +13,7 @@ from contracts.messages.queries import AccountChanges, ChangesResponse
 from contracts.money import format_amount
 from proxy.problems import FieldProblem, Problem
 from proxy.requests.fields import Owner, Reference, Status
-from proxy.requests.instants import format_instant
+from proxy.requests.timestamps import format_timestamp
 from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.representations import PartitionNumber, Text, Timestamp
 
@@ -23,7 +23,7 @@ _NAMES: Final = {
     Direction.HOLD: "hold",
     Direction.RELEASE: "release",
 }
-"""Names of the directions. After a change of terms clients get a state instead."""
+"""Names of the directions. A settings change is sent as a state message instead."""
 
 DirectionName = Annotated[
     str,
@@ -36,8 +36,8 @@ DirectionName = Annotated[
 ]
 
 
-class _AccountNews(TypedDict):
-    """The fields of both messages about an account."""
+class _AccountUpdate(TypedDict):
+    """The fields common to state and change messages."""
 
     account_id: str
     currency: str
@@ -51,12 +51,12 @@ class _AccountNews(TypedDict):
     ]
     at: Timestamp
     conflated: Annotated[
-        bool, Meta(description="Whether changes before this message were left out.")
+        bool, Meta(description="Whether changes before this message were skipped.")
     ]
 
 
-class StateMessage(_AccountNews):
-    """The present state of an account: at first, after a replay, and when its terms changed."""
+class StateMessage(_AccountUpdate):
+    """An account's current state, sent on subscribing, after a replay and on a settings change."""
 
     type: Literal["state"]
     overdraft_limit: Text
@@ -64,8 +64,8 @@ class StateMessage(_AccountNews):
     status: Status
 
 
-class ChangeMessage(_AccountNews):
-    """One change of an account, and its balances just after."""
+class ChangeMessage(_AccountUpdate):
+    """One change to an account, with the resulting balances."""
 
     type: Literal["change"]
     transaction_id: str
@@ -88,7 +88,7 @@ class Transferred(TransferOutcome):
 
 
 class Pong(TypedDict):
-    """The answer to a `ping`."""
+    """The response to a `ping`."""
 
     type: Literal["pong"]
 
@@ -97,11 +97,11 @@ class LiveError(TypedDict):
     """An error. The connection stays open."""
 
     type: Literal["error"]
-    code: Annotated[str, Meta(description="Stable name of the error.")]
+    code: Annotated[str, Meta(description="Stable error code.")]
     title: str
     detail: str
     account_id: NotRequired[
-        Annotated[str, Meta(description="The account that is therefore not watched.")]
+        Annotated[str, Meta(description="The account whose subscription failed or ended.")]
     ]
     errors: NotRequired[list[FieldProblem]]
 
@@ -113,28 +113,28 @@ LiveMessage = AccountMessage | Transferred | Unsubscribed | Pong
 def live_error(problem: Problem, account_id: str | None = None) -> LiveError:
     """Describe an error."""
     kind = problem.kind
-    made: LiveError = {
+    message: LiveError = {
         "type": "error",
         "code": kind.code,
         "title": kind.title,
         "detail": problem.detail,
     }
     if account_id is not None:
-        made["account_id"] = account_id
+        message["account_id"] = account_id
     if problem.errors:
-        made["errors"] = problem.errors
-    return made
+        message["errors"] = problem.errors
+    return message
 
 
 def state_message(
     account_id: str, found: AccountChanges, response: ChangesResponse, *, is_conflated: bool
 ) -> StateMessage:
-    """Describe the state of an account that a reader has found."""
+    """Describe the state of an account from a reader's response."""
     at, balances = (response.sequence, response.at_ms), (found.posted_minor, found.held_minor)
     newest = Change(account_id, *at, *balances, "", 0, Direction.SETTINGS)
     return {
         "type": "state",
-        **_account_news(response.partition, found, newest, is_conflated=is_conflated),
+        **_account_update(response.partition, found, newest, is_conflated=is_conflated),
         "overdraft_limit": format_amount(found.overdraft_limit_minor, found.currency),
         "owner": found.owner,
         "status": found.status.name.lower(),
@@ -145,7 +145,7 @@ def change_message(partition: int, settings: AccountChanges, change: Change) -> 
     """Describe a change of an account."""
     return {
         "type": "change",
-        **_account_news(partition, settings, change, is_conflated=False),
+        **_account_update(partition, settings, change, is_conflated=False),
         "transaction_id": change.transaction_id,
         "direction": _NAMES[change.direction],
         "amount": format_amount(change.amount_minor, settings.currency),
@@ -153,9 +153,9 @@ def change_message(partition: int, settings: AccountChanges, change: Change) -> 
     }
 
 
-def _account_news(
+def _account_update(
     partition: int, settings: AccountChanges, change: Change, *, is_conflated: bool
-) -> _AccountNews:
+) -> _AccountUpdate:
     available_minor = change.posted_minor - change.held_minor + settings.overdraft_limit_minor
     return {
         "account_id": change.account_id,
@@ -166,6 +166,6 @@ def _account_news(
         "partition": partition,
         "sequence": change.sequence,
         "cursor": str(EventCursor(change.sequence, change.at_ms)),
-        "at": format_instant(change.at_ms),
+        "at": format_timestamp(change.at_ms),
         "conflated": is_conflated,
     }

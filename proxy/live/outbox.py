@@ -1,9 +1,9 @@
-"""Send news to one client over its WebSocket, even if it reads slowly.
+"""The outgoing queue of one WebSocket client, with conflation for slow consumers.
 
-News is encoded once for all clients that watch an account. That is possible because servers don't
-mask their frames (RFC 6455, section 5.2). While the transport's buffer is full, news waits. If too
-much waits, only the newest message of each account is kept, and marked as conflated. A client that
-reads nothing for long is cut off.
+An update is encoded once for all clients that watch an account, which is possible because servers
+don't mask their frames (RFC 6455, section 5.2). While the transport's buffer is full, updates are
+queued. If the queue overflows, only the newest update of each account is kept, marked as conflated.
+A client that stops reading is disconnected.
 """
 
 import asyncio
@@ -19,19 +19,20 @@ from contracts.limits import REPLAY_CHANGES_MAX
 from proxy.live.messages import AccountMessage
 
 OUTBOX_BYTES_MAX: Final = 64 * 1_024
-"""Size of the transport's buffer at which nothing more is written."""
+"""High-water mark of the transport's buffer, at which writing pauses."""
 
 UNSENT_BYTES_MAX: Final = 16 * 1_024
-"""Bytes that the kernel buffers for a connection. By default it buffers megabytes. Then a slow
-client would look stuck, and its pings would wait behind them."""
+"""Unsent bytes that the kernel buffers per connection. With the default of megabytes, a slow client
+would look stuck, and its pings would queue behind that data.
+"""
 
-OUTBOX_NEWS_MAX: Final = REPLAY_CHANGES_MAX + 24
-"""News that may wait: the longest replay of an account, and some more."""
+OUTBOX_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + 24
+"""Updates that may be queued: the longest replay of an account, plus headroom."""
 
 STUCK_S: Final = 10.0
-"""A client that reads nothing for this long, while something waits, is cut off."""
+"""A client that reads nothing for this long while data is waiting is disconnected."""
 
-FAREWELL_S: Final = 5.0
+LINGER_S: Final = 5.0
 """How long a client may take to read the last message before its connection is reset."""
 
 
@@ -50,8 +51,8 @@ def websocket_frame(payload: bytes, head: int = _TEXT) -> bytes:
     return struct.pack("!BBQ", head, 127, size) + payload
 
 
-class News:
-    """A message for any number of listeners."""
+class Update:
+    """An update for any number of listeners, which caches its encoded frames."""
 
     __slots__ = ("_frames", "account_id", "message")
 
@@ -61,7 +62,7 @@ class News:
         self._frames: dict[bool, bytes] = {}
 
     def frame(self, *, is_conflated: bool) -> bytes:
-        """Return the message as a frame, for a listener that missed changes before it or not."""
+        """Return the encoded frame; `is_conflated` means the listener missed earlier changes."""
         if is_conflated not in self._frames:
             message = dict(self.message)
             if is_conflated and "conflated" in message:
@@ -80,8 +81,8 @@ class ClientOutbox:
         self.is_closed = False
         self._has_capacity = asyncio.Event()
         self._has_capacity.set()
-        self._waiting: deque[tuple[News, bool]] = deque()
-        """Each with whether older news of its account was left out."""
+        self._waiting: deque[tuple[Update, bool]] = deque()
+        """Queued updates, each with whether older updates of its account were dropped."""
         self._timer: asyncio.TimerHandle | None = None
         self._left = 0
         """Bytes in the buffer at the last check."""
@@ -89,65 +90,65 @@ class ClientOutbox:
         if (sock := transport.get_extra_info("socket")) is not None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
 
-    def tell(self, news: News) -> None:
-        """Send news, or keep it while the client is paused."""
+    def deliver(self, update: Update) -> None:
+        """Send an update, or queue it while writing is paused."""
         if self._has_capacity.is_set():
-            self.send(news.frame(is_conflated=False))
+            self.send(update.frame(is_conflated=False))
             return
-        self._waiting.append((news, False))
-        if len(self._waiting) > OUTBOX_NEWS_MAX:
+        self._waiting.append((update, False))
+        if len(self._waiting) > OUTBOX_UPDATES_MAX:
             self._conflate()
 
     def forget(self, account_id: str) -> None:
-        """Drop the waiting news of an account."""
+        """Drop the queued updates of an account."""
         if self._waiting:
             self._waiting = deque(
                 each for each in self._waiting if each[0].account_id != account_id
             )
 
     def send(self, data: bytes) -> None:
-        """Send bytes at once, ahead of waiting news."""
+        """Send bytes immediately, ahead of queued updates."""
         if not self.is_closed:
             self._transport.write(data)
 
     async def wait_for_capacity(self) -> None:
-        """Wait until the client has read enough to get more."""
+        """Wait until the transport's buffer has drained enough to accept more."""
         while not self._has_capacity.is_set():
             await self._has_capacity.wait()
 
     def hang_up(self, last: bytes = b"") -> None:
-        """Send last bytes, and close the connection when the client has read them."""
+        """Send the final bytes, and close the connection once the client has read them."""
         self.send(last)
         self.close()
         self._transport.close()
-        self._loop.call_later(FAREWELL_S, self._transport.abort)
+        self._loop.call_later(LINGER_S, self._transport.abort)
 
     def pause(self) -> None:
-        """Stop writing news, because the buffer is full."""
+        """Stop writing updates, because the buffer is full."""
         if not self.is_closed:
             self._has_capacity.clear()
             self._check_later()
 
     def resume(self) -> None:
-        """Write the waiting news, because the buffer has room again."""
+        """Write the queued updates, because the buffer has drained."""
         self._stop_checking()
         self._has_capacity.set()
         while self._waiting and self._has_capacity.is_set():
-            news, is_conflated = self._waiting.popleft()
-            self._transport.write(news.frame(is_conflated=is_conflated))
+            update, is_conflated = self._waiting.popleft()
+            self._transport.write(update.frame(is_conflated=is_conflated))
 
     def close(self) -> None:
-        """Send nothing more."""
+        """Stop sending, and drop the queued updates."""
         self.is_closed = True
         self._waiting.clear()
         self._stop_checking()
         self._has_capacity.set()
 
     def _conflate(self) -> None:
-        """Keep only the newest news of each account."""
-        newest: dict[str, tuple[News, bool]] = {}
-        for news, is_conflated in self._waiting:
-            newest[news.account_id] = news, is_conflated or news.account_id in newest
+        """Keep only the newest update of each account."""
+        newest: dict[str, tuple[Update, bool]] = {}
+        for update, is_conflated in self._waiting:
+            newest[update.account_id] = update, is_conflated or update.account_id in newest
         self._waiting = deque(newest.values())
 
     def _check_later(self) -> None:

@@ -1,4 +1,4 @@
-"""The messages that clients may send over WebSocket."""
+"""Client-to-server WebSocket messages."""
 
 from typing import Annotated, Final
 
@@ -22,7 +22,7 @@ AccountIds = Annotated[list[Identifier], Meta(min_length=1, max_length=MESSAGE_A
 
 
 class Subscribe(Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="subscribe"):
-    """Watch accounts. An account that is already watched begins again."""
+    """Watch accounts. Subscribing to an account again restarts its subscription."""
 
     accounts: AccountIds
     from_cursor: Annotated[
@@ -31,7 +31,7 @@ class Subscribe(Struct, frozen=True, forbid_unknown_fields=True, tag_field="op",
             description=(
                 "The `cursor` of the last message that the client saw about each account. It first"
                 " gets all changes since, or the error `history_replaced` if a restore has undone"
-                " that message. Without a cursor, an account begins with its present state."
+                " that message. Without a cursor, the first message is the current state."
             )
         ),
     ] = {}
@@ -46,13 +46,13 @@ class Unsubscribe(
 
 
 class Ping(Struct, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="ping"):
-    """Ask for a `pong`, because pages in a browser can't see WebSocket's own pings."""
+    """Request a `pong`. Scripts in a browser cannot see WebSocket's own pings."""
 
 
 class SendTransfer(
     TransferRequest, frozen=True, forbid_unknown_fields=True, tag_field="op", tag="transfer"
 ):
-    """Make a transfer. The `outcome` with its transaction id is the answer."""
+    """Make a transfer. The response is the `outcome` message with the same transaction id."""
 
 
 class _Operation(Struct):
@@ -63,7 +63,7 @@ _OPERATION_NAMES: Final = msgspec.json.Decoder(_Operation)
 
 
 def has_transfer(text: str) -> bool:
-    """Return whether a message asks for a transfer, valid or not."""
+    """Return whether a message is a transfer request, valid or not."""
     try:
         return _OPERATION_NAMES.decode(text).op == SendTransfer.__struct_config__.tag
     except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -78,7 +78,7 @@ assert MESSAGE_ACCOUNTS_MAX * (2 * (64 + 4) + CURSOR_LENGTH_MAX + 2) + 128 <= ME
 
 
 def parse_operation(text: str) -> Operation:
-    """Return the operation that a message without a transfer asks for. Raise Problem."""
+    """Parse a non-transfer message. Raise Problem if it is invalid."""
     try:
         operation = _OPERATIONS.decode(text)
     except msgspec.ValidationError as error:
@@ -95,9 +95,9 @@ def parse_operation(text: str) -> Operation:
         if not is_identifier(account_id)
     ][:1]
     if isinstance(operation, Subscribe):
-        strange = operation.from_cursor.keys() - set(operation.accounts)
+        unknown = operation.from_cursor.keys() - set(operation.accounts)
         errors += [
-            invalid("unknown_field").of(f"from_cursor.{printable(each)}") for each in strange
+            invalid("unknown_field").of(f"from_cursor.{printable(each)}") for each in unknown
         ]
         errors += [
             invalid("invalid_cursor").of(f"from_cursor.{printable(each)}")

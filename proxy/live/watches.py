@@ -1,7 +1,7 @@
-"""Tell listeners every change of the accounts that they watch.
+"""Subscriptions: deliver every change of a watched account to its listeners.
 
-For each partition with a watched account, this proxy subscribes to the changes that readers push.
-Every 2 s it tells the readers that it still listens. It asks a reader for changes that got lost.
+For each partition with a watched account, this proxy subscribes to the changes that readers push,
+and sends the readers a heartbeat every 2 s. Lost changes are backfilled with a query.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Final, Protocol
 
 from contracts.cursors import EventCursor
-from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_EVERY_MS, REPLAY_CHANGES_MAX
+from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_INTERVAL_MS, REPLAY_CHANGES_MAX
 from contracts.messages.frames import CHANGE_FRAME, FrameDecodeError
 from contracts.messages.queries import ChangesQuery, ChangesResponse, NotFound, Query, Response
 from contracts.slot_map import SlotMap
@@ -21,19 +21,19 @@ from infra.broker.port import Broker, DisconnectedError
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.live.feed import Delivery, Feed, OpenGap
-from proxy.live.outbox import News
+from proxy.live.outbox import Update
 from proxy.problems import TOO_MANY_SUBSCRIPTIONS, Problem
 
 _log = logging.getLogger(__name__)
 
 WATCHES_MAX: Final = 100_000
-"""Watched accounts of one process, where an account counts once for each of its listeners."""
+"""Subscriptions per process, counting each pair of account and listener."""
 
-_COLLECTED_S: Final = 0.02
-"""Gaps are collected for this long, because thousands of clients may connect at once."""
+_COALESCE_S: Final = 0.02
+"""Gaps are coalesced for this long, because thousands of clients may connect at once."""
 
 _RETRY_S: Final = 1.0
-"""Pause before a query without an answer is sent again. A busy reader rejects at once."""
+"""Delay before a failed query is resent, because an overloaded reader fails it immediately."""
 
 
 class Listener(Hashable, Protocol):
@@ -42,8 +42,8 @@ class Listener(Hashable, Protocol):
     identity: Identity
     quota: Quota
 
-    def tell(self, news: News) -> None:
-        """Send news without waiting. After an error the account is no longer watched."""
+    def deliver(self, update: Update) -> None:
+        """Send an update without blocking. An error message ends the account's subscription."""
         ...
 
 
@@ -51,12 +51,15 @@ class Watches:
     """The watched accounts of one proxy process."""
 
     def __init__(
-        self, broker: Broker, slots: SlotMap, ask: Callable[[int, Query], Awaitable[Response]]
+        self,
+        broker: Broker,
+        slots: SlotMap,
+        query_partition: Callable[[int, Query], Awaitable[Response]],
     ) -> None:
-        """`ask` asks a reader of a partition, or raises Problem."""
+        """`query_partition` queries a reader of a partition, or raises Problem."""
         self._broker = broker
         self._slots = slots
-        self._ask_reader = ask
+        self._query_partition = query_partition
         self._count = 0
         self._feeds: dict[int, Feed[Listener]] = {}
         """The feeds of partitions with watched accounts, by partition."""
@@ -64,9 +67,10 @@ class Watches:
         self._has_gaps = asyncio.Event()
 
     def watch(self, listener: Listener, account_id: str, cursor: EventCursor | None) -> None:
-        """Tell a listener the state of an account, then every change. Raise Problem.
+        """Send a listener the state of an account, then every change.
 
-        With a cursor, the listener first gets all changes after it.
+        With a cursor, the listener first receives all changes after it. Raise Problem if the
+        process or the caller has too many subscriptions.
         """
         if self._count >= WATCHES_MAX or not listener.quota.watches.try_acquire():
             raise Problem(TOO_MANY_SUBSCRIPTIONS)
@@ -80,16 +84,16 @@ class Watches:
         self._has_gaps.set()
 
     def unwatch(self, listener: Listener, account_id: str) -> None:
-        """End the watching of an account."""
+        """End a listener's subscription to an account."""
         self._forget(listener)
         feed = self._feeds.get(self._slots.partition_of(account_id))
         if feed is not None:
             feed.unsubscribe(listener, account_id)
 
     async def run(self) -> None:
-        """Receive changes, and ask for lost ones, until cancelled."""
+        """Receive changes and backfill gaps until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._ask_for_gaps(tasks))
+            tasks.create_task(self._backfill_gaps(tasks))
             while True:
                 tasks.create_task(self._listen(await self._new_feeds.get()))
 
@@ -103,8 +107,8 @@ class Watches:
             try:
                 await self._broker.publish(listen_subject(partition), b"")
             except DisconnectedError:
-                _log.debug("Readers will hear later that partition %s is watched.", partition)
-            await asyncio.sleep(LISTEN_EVERY_MS / 1_000)  # a heartbeat
+                _log.debug("Skipped the subscription heartbeat for partition %s.", partition)
+            await asyncio.sleep(LISTEN_INTERVAL_MS / 1_000)  # a heartbeat
         del self._feeds[partition]
         await subscription.end()
 
@@ -120,17 +124,17 @@ class Watches:
             return
         self._deliver(feed, feed.apply(frame))
 
-    async def _ask_for_gaps(self, tasks: asyncio.TaskGroup) -> None:
+    async def _backfill_gaps(self, tasks: asyncio.TaskGroup) -> None:
         while True:
             await self._has_gaps.wait()
             self._has_gaps.clear()
             for feed in self._feeds.values():
                 for gaps in feed.next_gaps(CHANGES_QUERY_ACCOUNTS_MAX):
-                    tasks.create_task(self._ask(feed, gaps))
-            await asyncio.sleep(_COLLECTED_S)
+                    tasks.create_task(self._backfill(feed, gaps))
+            await asyncio.sleep(_COALESCE_S)
 
-    async def _ask(self, feed: Feed[Listener], gaps: list[OpenGap[Listener]]) -> None:
-        """Ask a reader for the changes that listeners have missed, and deliver them."""
+    async def _backfill(self, feed: Feed[Listener], gaps: list[OpenGap[Listener]]) -> None:
+        """Query a reader for the changes that listeners have missed, and deliver them."""
         query = ChangesQuery(
             gaps=[gap for gap, _ in gaps],
             limit=REPLAY_CHANGES_MAX,
@@ -138,21 +142,21 @@ class Watches:
         )
         response = None
         try:
-            found = await self._ask_reader(feed.partition, query)
+            found = await self._query_partition(feed.partition, query)
             assert isinstance(found, ChangesResponse | NotFound)
             response = found
-        except Problem as fault:
-            _log.warning("Live changes are late, and are asked for again: %s", fault)
-            await asyncio.sleep(_RETRY_S)  # a reader that has time again sends no message
-        self._deliver(feed, feed.answered(gaps, response))
+        except Problem as error:
+            _log.warning("Backfill of live changes failed, and will be retried: %s", error)
+            await asyncio.sleep(_RETRY_S)  # poll: a reader does not announce its recovery
+        self._deliver(feed, feed.resolve(gaps, response))
 
     def _deliver(self, feed: Feed[Listener], deliveries: Iterable[Delivery[Listener]]) -> None:
         for listeners, message in deliveries:
-            news = News(message)
+            update = Update(message)
             for listener in listeners:
                 if message["type"] == "error":
                     self._forget(listener)
-                listener.tell(news)
+                listener.deliver(update)
         if feed.has_gaps:
             self._has_gaps.set()
 

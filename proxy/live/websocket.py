@@ -1,7 +1,7 @@
-"""Watch accounts over WebSocket.
+"""Watch accounts and make transfers over WebSocket.
 
-aiohttp does the handshake, reads messages, and handles pings and closing. The messages to the
-client are written without it, because all clients that watch an account get the same bytes.
+aiohttp handles the handshake, incoming messages, pings and closing. Outgoing messages bypass it,
+because all clients that watch an account receive the same bytes.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from contracts.cursors import parse_cursor
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.live.messages import LiveMessage, Pong, Unsubscribed, live_error
-from proxy.live.outbox import ClientOutbox, News, websocket_frame
+from proxy.live.outbox import ClientOutbox, Update, websocket_frame
 from proxy.live.requests import (
     Ping,
     Subscribe,
@@ -32,22 +32,22 @@ CONNECTION_ACCOUNTS_MAX: Final = 1_000
 """Accounts that one connection may watch."""
 
 CONNECTION_TRANSFERS_MAX: Final = 256
-"""Transfers of one connection that may be in flight. Then no further message is read."""
+"""Transfers in flight per connection. At the limit, no further messages are read."""
 
 HEARTBEAT_S: Final = 20.0
-"""Interval of pings. A client that does not answer within half of it is disconnected."""
+"""Ping interval. A client that does not respond within half of it is disconnected."""
 
 _STUCK: Final = 4_008
-"""Close code for a client that reads nothing. Codes from 4000 on are free to use."""
+"""Close code for a client that has stopped reading. Codes from 4000 are for applications."""
 
-_STUCK_REASON: Final = b"too slow: nothing was read for 10 s; come back with from_cursor"
-_GOING_AWAY_REASON: Final = b"ended by the wallet; come back with from_cursor"
+_STUCK_REASON: Final = b"too slow: nothing was read for 10 s; reconnect with from_cursor"
+_GOING_AWAY_REASON: Final = b"ended by the wallet; reconnect with from_cursor"
 
 _CLOSE: Final = 0x88
 
 
 class WebSocketListener:
-    """Port `Listener`: a WebSocket connection."""
+    """The `Listener` for a WebSocket connection."""
 
     def __init__(
         self,
@@ -63,19 +63,19 @@ class WebSocketListener:
         self._make_transfer = make_transfer
         self._subscribing = quota.subscription_lock()
         self._transfers: set[asyncio.Task[None]] = set()
-        """One for each transfer without an outcome."""
-        self._room = asyncio.Semaphore(CONNECTION_TRANSFERS_MAX)
+        """One task per transfer in flight."""
+        self._transfer_slots = asyncio.Semaphore(CONNECTION_TRANSFERS_MAX)
         self._accounts: dict[str, None] = {}
-        self.outbox = ClientOutbox(transport, self._cut_off)
+        self.outbox = ClientOutbox(transport, self._disconnect_stuck)
 
-    def tell(self, news: News) -> None:
-        """See the port."""
-        if news.message["type"] == "error":
-            self._accounts.pop(news.account_id, None)
-        self.outbox.tell(news)
+    def deliver(self, update: Update) -> None:
+        """Implement `Listener.deliver`."""
+        if update.message["type"] == "error":
+            self._accounts.pop(update.account_id, None)
+        self.outbox.deliver(update)
 
     async def serve(self, websocket: web.WebSocketResponse) -> None:
-        """Carry out the client's messages until either side closes the connection."""
+        """Handle the client's messages until either peer closes the connection."""
         try:
             async for message in websocket:
                 if message.type is not WSMsgType.TEXT:
@@ -83,14 +83,14 @@ class WebSocketListener:
                 elif has_transfer(message.data):
                     await self._begin_transfer(message.data)
                 else:
-                    await self._receive_paced(message.data)
+                    await self._receive_throttled(message.data)
                 await self.outbox.wait_for_capacity()
-                await self.quota.wait_for_turn()  # thousands of messages may have arrived at once
+                await self.quota.yield_to_others()  # thousands of messages may have arrived at once
         finally:
             self.close()
 
-    async def _receive_paced(self, text: str) -> None:
-        """Carry out a message that has no transfer. The caller's connections take turns."""
+    async def _receive_throttled(self, text: str) -> None:
+        """Handle a non-transfer message, rate-limited across all of the caller's connections."""
         async with self._subscribing:
             if self.outbox.is_closed:
                 return
@@ -104,7 +104,7 @@ class WebSocketListener:
 
     async def _begin_transfer(self, text: str) -> None:
         """Start a transfer. Backpressure: while too many are in flight, no message is read."""
-        await self._room.acquire()
+        await self._transfer_slots.acquire()
         await self.quota.requests.acquire()
         task = asyncio.create_task(self._transfer(text.encode()))
         self._transfers.add(task)
@@ -113,15 +113,15 @@ class WebSocketListener:
     async def _transfer(self, message: bytes) -> None:
         try:
             outcome = await self._make_transfer(message, self.identity)
-            self._say({"type": "outcome", **outcome})
+            self._send({"type": "outcome", **outcome})
         finally:
             self.quota.requests.release()
-            self._room.release()
+            self._transfer_slots.release()
 
     def receive(self, text: str) -> int:
-        """Carry out a message that has no transfer. Raise Problem if it is not valid.
+        """Handle a non-transfer message, and return the number of accounts it subscribes to.
 
-        Return how many accounts it begins to watch.
+        Raise Problem if the message is invalid.
         """
         operation = parse_operation(text)
         match operation:
@@ -131,17 +131,17 @@ class WebSocketListener:
             case Unsubscribe():
                 for account_id in operation.accounts:
                     self._unwatch(account_id)
-                self._say(Unsubscribed(type="unsubscribed", accounts=operation.accounts))
+                self._send(Unsubscribed(type="unsubscribed", accounts=operation.accounts))
             case Ping():
-                self._say(Pong(type="pong"))
+                self._send(Pong(type="pong"))
         return 0
 
     def go_away(self) -> None:
-        """Close the connection. The client may come back."""
+        """Close the connection with 1001 (going away). The client may reconnect."""
         self._end(WSCloseCode.GOING_AWAY, _GOING_AWAY_REASON)
 
     def close(self) -> None:
-        """Send nothing more, and stop watching. Transfers under way are made all the same."""
+        """Stop sending and unsubscribe from all accounts. Transfers in flight still execute."""
         self.outbox.close()
         for account_id in list(self._accounts):
             self._unwatch(account_id)
@@ -167,12 +167,12 @@ class WebSocketListener:
         self.outbox.forget(account_id)
 
     def _reject(self, problem: Problem, account_id: str | None = None) -> None:
-        self._say(live_error(problem, account_id))
+        self._send(live_error(problem, account_id))
 
-    def _say(self, message: LiveMessage) -> None:
+    def _send(self, message: LiveMessage) -> None:
         self.outbox.send(websocket_frame(orjson.dumps(message)))
 
-    def _cut_off(self) -> None:
+    def _disconnect_stuck(self) -> None:
         self._end(_STUCK, _STUCK_REASON)
 
     def _end(self, code: int, reason: bytes) -> None:

@@ -1,1 +1,1 @@
-"""Commands and queries from the bytes and addresses of requests. Pure."""
+"""Parsing and validation of requests into commands and queries. No I/O."""

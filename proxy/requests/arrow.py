@@ -1,8 +1,8 @@
-"""The transfers in an Arrow stream. Importing this module needs pyarrow, which is optional.
+"""Parse a batch of transfers from an Arrow stream. Requires the optional pyarrow package.
 
-Clients can send any bytes, and memory and CPU time must stay proportional to their number. So the
-message headers are checked first, then all lengths and offsets that pyarrow would trust, and then
-each value, with the same rules as in JSON.
+The input is untrusted, and memory and CPU time must stay proportional to its size. So the message
+headers are checked first, then all lengths and offsets that pyarrow would trust, and finally each
+value, by the same rules as in JSON.
 """
 
 from collections.abc import Callable
@@ -28,10 +28,10 @@ from proxy.requests.columns import Strings, Transfers
 
 
 class ArrowTransfers(Struct, frozen=True):
-    """The transfers of a stream."""
+    """A parsed Arrow batch."""
 
     transaction_ids: Any
-    """An Arrow array of strings, null for an invalid one."""
+    """An Arrow string array with one id per row; null where the id is invalid."""
     is_valid: NDArray[np.bool_]
     """Whether each transfer is valid."""
     valid: Transfers
@@ -40,7 +40,7 @@ class ArrowTransfers(Struct, frozen=True):
 def read_transfers(
     body: bytes, coordination: Coordination, caller: Caller | None
 ) -> ArrowTransfers:
-    """Return the transfers in a stream. Raise Problem if it can't be read."""
+    """Return the transfers in a stream. Raise Problem if it is malformed or has too many rows."""
     try:
         table = _read(body)
         columns = {name: _combined(table[name]) for name in table.column_names}
@@ -52,7 +52,7 @@ def read_transfers(
             masks.append(mask)
     except (InvalidArrowError, pa.ArrowException, OSError, UnicodeDecodeError) as error:
         why = str(error).partition("\n")[0]
-        raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} The error: {why}.") from None
+        raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} Cause: {why}.") from None
     is_valid = np.logical_and.reduce(masks)
     valid = checked
     if not is_valid.all():
@@ -93,9 +93,9 @@ def _strings(column: Any) -> Strings:
 
 def _texts(column: Any) -> Texts:
     texts = column.combine_chunks()
-    _, offsets, letters = texts.buffers()
+    _, offsets, data = texts.buffers()
     bounds = np.frombuffer(offsets or bytes(4), "<i4")[texts.offset :][: len(texts) + 1]
-    return texts_in((letters or b"")[bounds[0] : bounds[-1]], np.diff(bounds))
+    return texts_in((data or b"")[bounds[0] : bounds[-1]], np.diff(bounds))
 
 
 # --- values ---
@@ -105,7 +105,7 @@ def _identifiers(texts: Any) -> Any:
     sizes = pc.min_max(pc.binary_length(texts)).as_py()
     are_sized = sizes["min"] and sizes["max"] <= ID_LENGTH_MAX
     if are_sized and has_id_characters(str(texts.buffers()[2], "latin-1")):
-        return True  # nearly always, and found ten times as fast as below
+        return True  # the common case, ten times as fast as the regex below
     return pc.match_substring_regex(texts, ID_PATTERN)
 
 
@@ -126,11 +126,11 @@ def _references(texts: Any) -> tuple[Strings, NDArray[np.bool_]]:
 
 
 def _checked(is_valid: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return a function that makes plain strings of a column, with null for invalid ones."""
+    """Return a function that converts a column to plain strings, with null for invalid values."""
 
     def check(texts: Any) -> Any:
         if isinstance(texts, pa.DictionaryArray):
-            # Invalid values are gone before the column is expanded, so it can't get large.
+            # Null out invalid values before decoding the dictionary, to bound the result's size.
             return check(texts.dictionary).take(texts.indices)
         return _valid(texts, is_valid(texts)).cast(pa.string())
 
@@ -142,7 +142,7 @@ def _amounts(column: Any) -> Any:
 
 
 def _valid(column: Any, is_valid: Any) -> Any:
-    """Return a column with null for the invalid values."""
+    """Return the column with its invalid values replaced by null."""
     is_whole = is_valid is True or pc.all(is_valid).as_py()
     return column if is_whole else pc.if_else(is_valid, column, None)
 
@@ -161,7 +161,7 @@ _COLUMNS: Final = {*_RULES, "reference"}
 
 
 def _read(body: bytes) -> Any:
-    """Return a table whose columns have the right types. Its values are not validated yet."""
+    """Return a table with a validated schema. Its values are not validated yet."""
     check_messages(body)
     options = pa.ipc.IpcReadOptions(use_threads=False)
     with pa.ipc.open_stream(body, options=options) as reader:

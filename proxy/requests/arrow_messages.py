@@ -34,7 +34,7 @@ _PAIR_BYTES_MIN: Final = 16
 
 
 class InvalidArrowError(Exception):
-    """The body is not a stream of transfers. The message says why."""
+    """The body is not a valid Arrow stream of transfers. The message says why."""
 
 
 class _Table(NamedTuple):
@@ -87,7 +87,7 @@ def _unpack(layout: str, data: bytes, position: int) -> int:
 
 
 def check_messages(body: bytes) -> None:
-    """Raise InvalidArrowError unless pyarrow can read the stream in time and memory linear in its size."""
+    """Raise InvalidArrowError unless pyarrow can read the stream in linear time and memory."""
     try:
         for index, message in enumerate(_messages(body)):
             if index >= _MESSAGES_MAX:

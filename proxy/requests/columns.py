@@ -1,4 +1,4 @@
-"""Valid transfers of one request as columns, so that thousands can be handled at once."""
+"""A batch's valid transfers in columnar form, for vectorised processing."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -17,43 +17,43 @@ Strings = NDArray[Any]
 
 
 class Transfers(Struct, frozen=True):
-    """Transfers of one caller. Each column has one entry for each of them, in order."""
+    """One caller's transfers. Each column has one entry per transfer, in request order."""
 
     account_ids: Strings
-    """The accounts that take part, each once. This is no column."""
+    """Dictionary of the distinct account ids; not a column."""
     payers: Numbers
-    """Places in `account_ids`."""
+    """Indices into `account_ids`."""
     payees: Numbers
     amounts_minor: Numbers
     currency_codes: Strings
-    """The currencies of the transfers, each once. This is no column either."""
+    """Dictionary of the distinct currencies; not a column."""
     currencies: Numbers
-    """Places in `currency_codes`."""
+    """Indices into `currency_codes`."""
     transaction_ids: Texts
     references: Strings | None
     """None if no transfer has one."""
     coordination: Coordination
-    """The way of those between partitions."""
+    """The commit protocol for cross-partition transfers."""
     caller: Caller | None
 
     def __len__(self) -> int:
         return len(self.payers)
 
-    def names(self, places: Numbers) -> list[tuple[str, str]]:
-        """Return payer and transaction id of some transfers."""
-        payers = self.account_ids[self.payers[places]].tolist()
-        return list(zip(payers, map(bytes.decode, self.transaction_ids[places]), strict=True))
+    def names(self, indices: Numbers) -> list[tuple[str, str]]:
+        """Return the idempotency keys (payer, transaction id) of the given rows."""
+        payers = self.account_ids[self.payers[indices]].tolist()
+        return list(zip(payers, map(bytes.decode, self.transaction_ids[indices]), strict=True))
 
-    def command(self, place: int) -> Transfer:
-        """Return one of the transfers."""
+    def command(self, index: int) -> Transfer:
+        """Return one row as a command."""
         return Transfer(
-            from_account_id=self.account_ids[self.payers[place]],
-            to_account_id=self.account_ids[self.payees[place]],
-            amount_minor=int(self.amounts_minor[place]),
-            currency=self.currency_codes[self.currencies[place]],
-            transaction_id=self.transaction_ids[place].decode(),
+            from_account_id=self.account_ids[self.payers[index]],
+            to_account_id=self.account_ids[self.payees[index]],
+            amount_minor=int(self.amounts_minor[index]),
+            currency=self.currency_codes[self.currencies[index]],
+            transaction_id=self.transaction_ids[index].decode(),
             coordination=self.coordination,
-            reference="" if self.references is None else self.references[place],
+            reference="" if self.references is None else self.references[index],
             caller=self.caller,
         )
 
@@ -64,13 +64,13 @@ def columns_of(
     coordination: Coordination,
     caller: Caller | None,
 ) -> Transfers:
-    """Return transfers of one caller as columns."""
-    payers = [each.from_account_id for each in transfers]
-    payees = [each.to_account_id for each in transfers]
-    ids = [each.transaction_id for each in transfers]
-    references = [each.reference for each in transfers]
-    account_ids, legs = _encoded([*payers, *payees])
-    currency_codes, currencies = _encoded([each.currency for each in transfers])
+    """Convert one caller's transfers to columns."""
+    payers = [transfer.from_account_id for transfer in transfers]
+    payees = [transfer.to_account_id for transfer in transfers]
+    ids = [transfer.transaction_id for transfer in transfers]
+    references = [transfer.reference for transfer in transfers]
+    account_ids, legs = _dictionary_encode([*payers, *payees])
+    currency_codes, currencies = _dictionary_encode([transfer.currency for transfer in transfers])
     return Transfers(
         account_ids=account_ids,
         payers=legs[: len(payers)],
@@ -85,8 +85,8 @@ def columns_of(
     )
 
 
-def _encoded(texts: Sequence[str]) -> tuple[Strings, Numbers]:
-    """Return the different texts, and for each text its place among them."""
-    places: dict[str, int] = {}
-    found = [places.setdefault(text, len(places)) for text in texts]
-    return np.array(list(places), object), np.array(found, np.int64)
+def _dictionary_encode(texts: Sequence[str]) -> tuple[Strings, Numbers]:
+    """Dictionary-encode strings: return the distinct values, and each string's index."""
+    indices: dict[str, int] = {}
+    found = [indices.setdefault(text, len(indices)) for text in texts]
+    return np.array(list(indices), object), np.array(found, np.int64)

@@ -1,6 +1,6 @@
-"""The fields of requests: their schemas, the rules for their values, and the errors of fields.
+"""Request fields: their schemas, validation rules and error codes.
 
-A field has the same meaning in every path, query and body, so each has one rule.
+A field has the same meaning in every path, query string and body, so each has a single rule.
 """
 
 import re
@@ -25,18 +25,18 @@ from contracts.messages.queries import Rank
 from contracts.money import AMOUNT_PATTERN, DECIMALS
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
-from proxy.requests.instants import INSTANT_PATTERN, parse_instant
+from proxy.requests.timestamps import TIMESTAMP_PATTERN, parse_timestamp
 
 SEQUENCE_MAX: Final = 2**63 - 1
 
 STATUSES: Final = {status.name.lower(): status for status in AccountStatus}
-"""Statuses of accounts by name."""
+"""Account statuses by API name."""
 
 _POSITIVE: Final = "[1-9]"
 _OWNER_PATTERN: Final = f"^[!-~]{{0,{CALLER_LENGTH_MAX}}}$"
 
-# The patterns only go into the schemas. In Python a pattern would allow a final newline, and
-# msgspec would check each field a second time.
+# The patterns appear only in the JSON schemas. In Python, `$` would allow a trailing newline, and
+# msgspec would validate each field a second time.
 Identifier = Annotated[
     str,
     Meta(
@@ -55,7 +55,7 @@ Currency = Annotated[
 Amount = Annotated[
     str,
     Meta(
-        description="Decimal string with at most the currency's decimals.",
+        description="Decimal string, with no more decimal places than the currency has.",
         examples=["10.50"],
         extra_json_schema={"pattern": AMOUNT_PATTERN, "maxLength": AMOUNT_TEXT_LENGTH_MAX},
     ),
@@ -63,7 +63,7 @@ Amount = Annotated[
 PositiveAmount = Annotated[
     str,
     Meta(
-        description="Decimal string above zero with at most the currency's decimals.",
+        description="Positive decimal string, with no more decimal places than the currency has.",
         examples=["10.50"],
         extra_json_schema={
             "maxLength": AMOUNT_TEXT_LENGTH_MAX,
@@ -75,7 +75,7 @@ Reference = Annotated[
     str,
     Meta(
         description=(
-            f"A text for the statements of both sides: up to {REFERENCE_LENGTH_MAX} Unicode code"
+            f"Free text shown on both statements: up to {REFERENCE_LENGTH_MAX} Unicode code"
             " points, without control characters, line breaks or bidirectional overrides."
         ),
         examples=["Order 4711"],
@@ -102,11 +102,11 @@ Status = Annotated[
         extra_json_schema={"enum": list(STATUSES)},
     ),
 ]
-Instant = Annotated[
+Timestamp = Annotated[
     str,
     Meta(
         description="RFC 3339 date and time.",
-        extra_json_schema={"format": "date-time", "pattern": INSTANT_PATTERN},
+        extra_json_schema={"format": "date-time", "pattern": TIMESTAMP_PATTERN},
     ),
 ]
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
@@ -115,13 +115,13 @@ PageLimit = Annotated[int, Meta(ge=1, le=PAGE_ENTRIES_MAX)]
 
 
 class InvalidValue(Struct, frozen=True):
-    """An error that a rule found in a value."""
+    """A validation error for one value."""
 
     code: str
     detail: str
 
     def of(self, field: str) -> FieldProblem:
-        """Return the error with the name of its field."""
+        """Return this error attributed to a field."""
         return {"field": field, "code": self.code, "detail": self.detail}
 
 
@@ -130,23 +130,23 @@ COORDINATIONS: Final = {
     for coordination, name in COORDINATION_NAMES.items()
     if coordination is not Coordination.NONE
 }
-"""Ways that a client or a setting can choose, by name."""
+"""Commit protocols that a client or a setting can choose, by name."""
 
 COORDINATION_HEADER: Final = "Wallet-Coordination"
-"""In a request: the client's choice. In an answer: the way that was used."""
+"""Names the chosen commit protocol in a request, and the one that was used in a response."""
 
 CHOICES_DEFAULT: Final = (Coordination.CHOREOGRAPHY, Coordination.ORCHESTRATION, Coordination.TCC)
-"""The ways that clients may choose unless a setting says otherwise.
+"""The commit protocols that clients may choose by default.
 
-Two-phase commit is not among them. While the coordinator is away, it keeps the payee's account
-locked, and the payee's other transfers wait.
+Two-phase commit is excluded because it blocks: while the coordinator is down, the payee's account
+stays locked and its other transfers wait.
 """
 
-FIELD_FAULTS: Final = {
+FIELD_ERRORS: Final = {
     "missing_field": "is required",
-    "unknown_field": "is not known here",
+    "unknown_field": "is not a recognised field",
     "duplicate_field": "is given more than once",
-    "wrong_type": "must be a string",
+    "invalid_type": "must be a string",
     "invalid_identifier": f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -",
     "unknown_currency": "must be an ISO 4217 currency code such as USD",
     "invalid_amount": 'must be a decimal string such as "10.50"; no sign, no exponent',
@@ -159,24 +159,24 @@ FIELD_FAULTS: Final = {
     ),
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
-    "invalid_instant": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
-    "invalid_number": "must be a whole number in digits",
+    "invalid_timestamp": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
+    "invalid_number": "must be a non-negative integer",
     "number_out_of_range": "is out of range",
     "invalid_page_token": "must be the next_page_token of the previous page",
     "invalid_cursor": "must be the cursor of an earlier message",
-    "conflicting_fields": "at and sequence exclude each other",
-    "unknown_coordination": "must be one of the ways that clients may choose, and only one",
+    "conflicting_fields": "at and sequence are mutually exclusive",
+    "unknown_coordination": "must be exactly one of the allowed commit protocols",
 }
-"""Error codes of fields, each with its meaning."""
+"""Field-level error codes and their messages."""
 
 
 def invalid(code: str) -> InvalidValue:
-    """Return what is wrong with a value, by its code."""
-    return InvalidValue(code, FIELD_FAULTS[code])
+    """Return the validation error for a code."""
+    return InvalidValue(code, FIELD_ERRORS[code])
 
 
 def _text(is_valid: Callable[[str], object], code: str) -> Callable[[str], str | InvalidValue]:
-    """Return a rule that takes valid texts as they are."""
+    """Return a rule that passes valid strings through unchanged."""
     return lambda text: text if is_valid(text) else invalid(code)
 
 
@@ -186,22 +186,22 @@ def _reference(text: str) -> str | InvalidValue:
 
 
 OWNER: Final = re.compile(_OWNER_PATTERN)
-"""The name of a client, which may own accounts; or no text."""
+"""Matches an owner: a caller's name, or the empty string."""
 
 
 def _status(text: str) -> AccountStatus | InvalidValue:
     return STATUSES.get(text, invalid("unknown_status"))
 
 
-def _instant(text: str) -> int | InvalidValue:
-    at_ms = parse_instant(text)
-    return invalid("invalid_instant") if at_ms is None else at_ms
+def _timestamp(text: str) -> int | InvalidValue:
+    at_ms = parse_timestamp(text)
+    return invalid("invalid_timestamp") if at_ms is None else at_ms
 
 
-_DIGITS: Final = re.compile(r"[0-9]{1,19}")  # int() takes other digits, underscores and signs too
+_DIGITS: Final = re.compile(r"[0-9]{1,19}")  # int() also accepts signs, `_` and Unicode digits
 
 
-def _whole_number(smallest: int, largest: int) -> Callable[[str], int | InvalidValue]:
+def _integer(smallest: int, largest: int) -> Callable[[str], int | InvalidValue]:
     def rule(text: str) -> int | InvalidValue:
         if _DIGITS.fullmatch(text) is None:
             return invalid("invalid_number")
@@ -213,7 +213,7 @@ def _whole_number(smallest: int, largest: int) -> Callable[[str], int | InvalidV
 
 
 def _page_token(text: str) -> EventCursor | InvalidValue:
-    """Return the entry before which a page of a statement begins."""
+    """Parse a statement's page token: the entry before which the page starts."""
     return parse_cursor(text) or invalid("invalid_page_token")
 
 
@@ -221,13 +221,13 @@ _RANK: Final = re.compile(r"([0-9]{1,15})-([0-9]{1,4})-([0-9]{1,18})")
 
 
 def _rank_token(text: str) -> Rank | InvalidValue:
-    """Return the rank before which a page of transfers begins."""
+    """Parse a transfer listing's page token: the rank before which the page starts."""
     found = _RANK.fullmatch(text)
     return Rank(*map(int, found.groups())) if found else invalid("invalid_page_token")
 
 
-def _checked_later(text: str) -> str:
-    """Accept any text. The check needs more than this field, and follows later."""
+def _validated_later(text: str) -> str:
+    """Accept any string. Its validation needs more context and happens later."""
     return text
 
 
@@ -239,20 +239,20 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "to_account_id": _IDENTIFIER,
     "transaction_id": _IDENTIFIER,
     "currency": _text(DECIMALS.__contains__, "unknown_currency"),
-    "amount": _checked_later,
-    "overdraft_limit": _checked_later,
+    "amount": _validated_later,
+    "overdraft_limit": _validated_later,
     "reference": _reference,
     "owner": _text(OWNER.fullmatch, "invalid_owner"),
     "prefix": _IDENTIFIER,
     "status": _status,
-    "at_ms": _instant,
-    "from_ms": _instant,
-    "at_sequence": _whole_number(1, SEQUENCE_MAX),
-    "min_sequence": _whole_number(0, SEQUENCE_MAX),
-    "limit": _whole_number(1, PAGE_ENTRIES_MAX),
+    "at_ms": _timestamp,
+    "from_ms": _timestamp,
+    "at_sequence": _integer(1, SEQUENCE_MAX),
+    "min_sequence": _integer(0, SEQUENCE_MAX),
+    "limit": _integer(1, PAGE_ENTRIES_MAX),
     "before_entry": _page_token,
     "after_account_id": _text(is_identifier, "invalid_page_token"),
     "before": _rank_token,
-    "key": _checked_later,
+    "key": _validated_later,
 }
-"""The rule of each field of a form: it turns a text into a value, or into an InvalidValue."""
+"""Validation rules by field name. Each converts a string to a value or an InvalidValue."""

@@ -1,7 +1,7 @@
-"""The transfers in the body of a bulk request: a JSON array, or a line of JSON for each.
+"""Parse a batch of transfers from a JSON array or newline-delimited JSON.
 
-Nearly all bodies have only valid transfers, so a quick way reads these at once. All other bodies go
-the exact way, which reads each transfer alone and finds its errors.
+Nearly all batches are entirely valid, so a fast path decodes them in one pass. The rest take the
+slow path, which parses each transfer separately and reports its errors.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from contracts.coordination import Coordination
 from contracts.identifiers import are_identifiers, is_identifier
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from contracts.messages.commands import Caller
-from contracts.messages.frames import UNREADABLE
+from contracts.messages.frames import DECODE_ERRORS
 from contracts.money import parse_amounts
 from contracts.references import is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_JSON, Problem
@@ -22,60 +22,60 @@ from proxy.requests.columns import Transfers, columns_of
 from proxy.requests.schemas import REQUIRED_MEMBERS, TransferRequest
 
 _ARRAYS: Final = msgspec.json.Decoder(list[msgspec.Raw])
-_FORMS: Final = msgspec.json.Decoder(list[TransferRequest])
+_REQUESTS: Final = msgspec.json.Decoder(list[TransferRequest])
 
 
-class _Named(Struct):
+class _TransactionId(Struct):
     transaction_id: str
 
 
-_NAMES: Final = msgspec.json.Decoder(_Named)
+_TRANSACTION_IDS: Final = msgspec.json.Decoder(_TransactionId)
 
 
 def parse_transfers(
     body: bytes, coordination: Coordination, caller: Caller | None, *, is_lines: bool
 ) -> Transfers | None:
-    """Return the transfers of a body if all are certainly valid, else None."""
-    forms = _forms(body, is_lines=is_lines)
-    if forms is None or len(forms) > JSON_BATCH_TRANSFERS_MAX:
+    """Fast path: return the batch if every transfer is certainly valid, otherwise None."""
+    requests = _decode_requests(body, is_lines=is_lines)
+    if requests is None or len(requests) > JSON_BATCH_TRANSFERS_MAX:
         return None
     amounts_minor = parse_amounts(
-        [form.amount for form in forms], [form.currency for form in forms]
+        [request.amount for request in requests], [request.currency for request in requests]
     )
     if amounts_minor is None or 0 in amounts_minor:
         return None
-    references = [form.reference for form in forms]
+    references = [request.reference for request in requests]
     is_valid = (
-        not _may_repeat_keys(body, references)
-        and are_identifiers([form.transaction_id for form in forms])
+        not _may_have_duplicate_keys(body, references)
+        and are_identifiers([request.transaction_id for request in requests])
         and all(map(is_reference, set(references)))
     )
     if not is_valid:
         return None
-    transfers = columns_of(forms, amounts_minor, coordination, caller)
+    transfers = columns_of(requests, amounts_minor, coordination, caller)
     return transfers if are_identifiers(transfers.account_ids) else None
 
 
-def _forms(body: bytes, *, is_lines: bool) -> list[TransferRequest] | None:
+def _decode_requests(body: bytes, *, is_lines: bool) -> list[TransferRequest] | None:
     count = None
     if is_lines:
         lines = [line for line in map(bytes.strip, body.split(b"\n")) if line]
-        # No string of JSON has a line end, so each line has one whole object if the numbers match.
+        # JSON strings can't contain raw newlines, so matching counts mean one object per line.
         if not all(line[0] == ord("{") and line[-1] == ord("}") for line in lines):
             return None
         body, count = b"[%b]" % b",".join(lines), len(lines)
     try:
-        forms = _FORMS.decode(body)
-    except UNREADABLE:
+        requests = _REQUESTS.decode(body)
+    except DECODE_ERRORS:
         return None
-    return forms if count in {None, len(forms)} else None
+    return requests if count in {None, len(requests)} else None
 
 
-def _may_repeat_keys(body: bytes, references: Sequence[str]) -> bool:
-    """Return whether a transfer may have a key twice, which msgspec accepts.
+def _may_have_duplicate_keys(body: bytes, references: Sequence[str]) -> bool:
+    """Return whether a transfer may contain a duplicate key, which msgspec would accept.
 
-    A colon follows each key, and only references have further ones. An escaped colon would hide a
-    key, so a body with colons in references must not escape anything.
+    Each key is followed by a colon, and only references can contain others. An escaped colon could
+    hide a key, so a body with colons in its references must contain no escapes.
     """
     colons = "".join(references).count(":")
     expected = REQUIRED_MEMBERS * len(references) + sum(map(bool, references)) + colons
@@ -83,17 +83,14 @@ def _may_repeat_keys(body: bytes, references: Sequence[str]) -> bool:
 
 
 def split_transfers(body: bytes, *, is_lines: bool) -> list[bytes]:
-    """Return the JSON text of each transfer. Raise Problem if the body is no list.
-
-    Whether each transfer is valid is checked later, one by one.
-    """
+    """Return each transfer's raw JSON. Raise Problem if the batch is malformed or too long."""
     items: Sequence[bytes | msgspec.Raw]
     if is_lines:
         items = [line for line in body.split(b"\n") if line.strip()]
     else:
         try:
             items = _ARRAYS.decode(body)
-        except UNREADABLE as error:
+        except DECODE_ERRORS as error:
             raise Problem(
                 INVALID_JSON, f"The body is not a JSON array of transfers: {error}."
             ) from None
@@ -103,9 +100,9 @@ def split_transfers(body: bytes, *, is_lines: bool) -> list[bytes]:
 
 
 def transaction_id_in(item: bytes) -> str | None:
-    """Return the id of a transfer that has errors, None if it has no valid id."""
+    """Extract the transaction id of an invalid transfer, or None if it has no valid id."""
     try:
-        name = _NAMES.decode(item).transaction_id
-    except UNREADABLE:
+        name = _TRANSACTION_IDS.decode(item).transaction_id
+    except DECODE_ERRORS:
         return None
     return name if is_identifier(name) else None

@@ -1,6 +1,6 @@
-"""Parameters of each call in path, query and headers.
+"""The path, query and header parameters of each endpoint.
 
-Fields are named as in the query to a reader. `field(name=…)` gives the name in the API.
+Fields are named as in the reader's query, and `field(name=…)` gives the name in the API.
 """
 
 from collections.abc import Collection, Iterable
@@ -17,25 +17,25 @@ from proxy.requests.fields import (
     COORDINATION_HEADER,
     COORDINATIONS,
     Identifier,
-    Instant,
     InvalidValue,
     MinSequence,
     Owner,
     PageLimit,
     Sequence,
+    Timestamp,
 )
 from proxy.requests.validation import Values
 
 Pairs = list[tuple[str, str]]
-"""Names and values of parameters in their order. A name may come twice."""
+"""Parameter names and values in request order. A name may occur more than once."""
 
 _Account = Annotated[Identifier, Meta(examples=["alice"])]
-_Demanded = Annotated[
+_MinSequence = Annotated[
     MinSequence,
     Meta(
         description=(
-            "Wait until the answer includes this sequence. With the sequence of your transfer, you"
-            " read your own write."
+            "Wait until the response reflects this sequence. Pass your transfer's sequence to read"
+            " your own writes."
         )
     ),
 ]
@@ -44,50 +44,50 @@ _PageToken = Annotated[str, Meta(description="`next_page_token` of the previous 
 
 
 class NoParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of a call that takes none."""
+    """Parameters of an endpoint that takes none."""
 
 
-class NamedAccount(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the opening and of a change of an account."""
+class AccountIdParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for opening or updating an account."""
 
     account_id: _Account
 
 
 class AccountParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the call that shows an account."""
+    """Parameters for retrieving an account."""
 
     account_id: _Account
     at_ms: (
-        Annotated[Instant, Meta(description="Show the state at this past time. It never changes.")]
+        Annotated[Timestamp, Meta(description="Return the immutable state at this past time.")]
         | UnsetType
     ) = field(default=UNSET, name="at")
     at_sequence: (
-        Annotated[Sequence, Meta(description="Show the state after this sequence.")] | UnsetType
+        Annotated[Sequence, Meta(description="Return the state after this sequence.")] | UnsetType
     ) = field(default=UNSET, name="sequence")
-    min_sequence: _Demanded = 0
+    min_sequence: _MinSequence = 0
 
 
 class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the call that shows a statement."""
+    """Parameters for listing statement entries."""
 
     account_id: _Account
     from_ms: (
-        Annotated[Instant, Meta(description="Leave out entries before this time.")] | UnsetType
+        Annotated[Timestamp, Meta(description="Exclude entries before this time.")] | UnsetType
     ) = field(default=UNSET, name="from")
     at_ms: (
         Annotated[
-            Instant,
-            Meta(description="Leave out entries after this time. The answer never changes."),
+            Timestamp,
+            Meta(description="Exclude entries after this time. The result is immutable."),
         ]
         | UnsetType
     ) = field(default=UNSET, name="until")
     limit: Annotated[PageLimit, Meta(description="Entries per page.")] = PAGE_ENTRIES_DEFAULT
     before_entry: _PageToken | UnsetType = field(default=UNSET, name="page_token")
-    min_sequence: _Demanded = 0
+    min_sequence: _MinSequence = 0
 
 
 class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the call that lists accounts."""
+    """Parameters for listing accounts."""
 
     owner: (
         Annotated[
@@ -101,7 +101,7 @@ class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
         | UnsetType
     ) = UNSET
     prefix: (
-        Annotated[Identifier, Meta(description="List only ids that begin with this text.")]
+        Annotated[Identifier, Meta(description="List only ids that start with this prefix.")]
         | UnsetType
     ) = UNSET
     limit: Annotated[PageLimit, Meta(description="Accounts per page.")] = PAGE_ENTRIES_DEFAULT
@@ -109,48 +109,50 @@ class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the call that lists transfers."""
+    """Parameters for listing transfers."""
 
     limit: Annotated[PageLimit, Meta(description="Transfers per page.")] = PAGE_ENTRIES_DEFAULT
     before: _PageToken | UnsetType = field(default=UNSET, name="page_token")
 
 
 class TransferParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the call that shows a transfer. The account is its payer."""
+    """Parameters for retrieving a transfer. The account is the payer."""
 
     account_id: Annotated[Identifier, Meta(examples=["bank"])]
     transaction_id: Annotated[Identifier, Meta(examples=["order-4711"])]
     at_ms: (
-        Annotated[Instant, Meta(description="`final_at` of the transfer's `202`.")] | UnsetType
+        Annotated[Timestamp, Meta(description="`final_at` of the transfer's `202`.")] | UnsetType
     ) = field(default=UNSET, name="final_at")
 
 
 class UnfinishedParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters of the call that shows unfinished transfers."""
+    """Parameters for listing unfinished transfers."""
 
-    limit: Annotated[PageLimit, Meta(description="Number of transfers.")] = PAGE_ENTRIES_DEFAULT
+    limit: Annotated[PageLimit, Meta(description="Maximum number of transfers.")] = (
+        PAGE_ENTRIES_DEFAULT
+    )
 
 
 def choose_coordination(values: Iterable[str], choices: Collection[Coordination]) -> Coordination:
-    """Return the way that the header names. Raise Problem if it names several or one not allowed.
+    """Return the protocol named in the header. Raise Problem unless it is a single allowed one.
 
-    `values` is not empty. Proxies may join two headers of one name into a list, so a list counts as
-    several values.
+    `values` must not be empty. Intermediaries may join repeated headers with commas, so a
+    comma-separated list counts as several values.
     """
     named = {part.strip(" \t").lower() for value in values for part in value.split(",")}
     coordination = COORDINATIONS.get(named.pop()) if len(named) == 1 else None
     if coordination is None or coordination not in choices:
-        names = ", ".join(COORDINATION_NAMES[each] for each in sorted(choices))
+        names = ", ".join(COORDINATION_NAMES[choice] for choice in sorted(choices))
         found = InvalidValue("unknown_coordination", f"must be one of {names}, and only one")
         raise Problem(INVALID_REQUEST, errors=[found.of(COORDINATION_HEADER)])
     return coordination
 
 
 def split_query(query: str) -> Pairs:
-    """Return the names and values in a raw query string, percent-decoded.
+    """Return the percent-decoded names and values of a raw query string.
 
-    A `+` stays a `+` (RFC 3986), so the offset of a time needs no escape. Bytes that are not UTF-8
-    become U+FFFD, which no rule accepts.
+    `+` is not decoded as a space (RFC 3986), so a timestamp's UTC offset needs no escaping. Invalid
+    UTF-8 becomes U+FFFD, which no rule accepts.
     """
     pairs = (part.partition("=") for part in query.split("&") if part)
     return [(unquote(name), unquote(value)) for name, _, value in pairs]
@@ -164,9 +166,9 @@ def entries_query(values: Values, owner: str | None) -> EntriesQuery:
 
 
 def accounts_query(values: Values, owner: str | None) -> AccountsQuery:
-    """Return the query for a page of accounts. With a prefix, accounts after its own may follow."""
+    """Return the query for a page of accounts. Results may run past the end of the prefix."""
     after = values["after_account_id"] or ""
     if not after and (prefix := values["prefix"]):
-        # No id has a character like the last one, so this text is just before all with the prefix.
+        # DEL sorts after every id character, so this key sorts just before the first match.
         after = prefix[:-1] + chr(ord(prefix[-1]) - 1) + "\x7f"
     return AccountsQuery(values["limit"], after, owner)

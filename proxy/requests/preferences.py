@@ -1,4 +1,4 @@
-"""The header `Prefer` (RFC 7240): how long a client waits, and whether it wants timings."""
+"""The `Prefer` header (RFC 7240): how long a client waits, and whether it wants timings."""
 
 import re
 from functools import lru_cache
@@ -15,17 +15,17 @@ class Preferences(Struct, frozen=True):
     """The preferences of a request."""
 
     wait_ms: int | None = None
-    """How long the client waits for the outcome; None if it did not say."""
+    """How long to wait for the outcome; None if unspecified."""
     is_timed: bool = False
-    """The client wants the header `Server-Timing`."""
+    """Whether the client requested the `Server-Timing` header."""
 
 
 @lru_cache(64)  # most requests have none
 def parse_preferences(header: str) -> Preferences:
-    """Read a `Prefer` header. Ignore unknown and malformed preferences.
+    """Parse a `Prefer` header, ignoring unknown and malformed preferences.
 
-    `wait=n` waits n seconds, at most 60, and then answers 202. `server-timing` is an extension of
-    this wallet.
+    `wait=n` waits up to n seconds, at most 60, before responding with 202. `server-timing` is this
+    wallet's own extension.
     """
     wait = _WAIT.search(header)
     wait_ms = None if wait is None else min(int(wait[1]) * 1_000, WAIT_MS_MAX)

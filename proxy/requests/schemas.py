@@ -1,9 +1,9 @@
-"""Read a command from the JSON body of a request, or raise Problem with all invalid fields.
+"""Request body schemas, and parsers that return a command or raise Problem with all errors.
 
-Every transfer goes through `parse_transfer`, so it first tries a quick way that accepts only valid
-bodies. All other bodies go the exact way, which also finds the errors.
+Every single transfer goes through `parse_transfer`, so it first tries a fast path that accepts only
+valid bodies. The rest take the slow path, which also reports the errors.
 
-`proxy.access` checks whether the client has the right to do this.
+Authorisation is checked separately, in `proxy.access`.
 """
 
 import json
@@ -36,13 +36,13 @@ _LIMIT: Final = "How far the balance may go below zero."
 
 
 class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a transfer. The payer and the transaction id name it for ever."""
+    """A transfer. The payer and the transaction id form its permanent idempotency key."""
 
     from_account_id: Annotated[
-        Identifier, Meta(description="The account that pays.", examples=["bank"])
+        Identifier, Meta(description="The account to debit.", examples=["bank"])
     ]
     to_account_id: Annotated[
-        Identifier, Meta(description="The account that gets the amount.", examples=["alice"])
+        Identifier, Meta(description="The account to credit.", examples=["alice"])
     ]
     amount: PositiveAmount
     currency: Currency
@@ -50,7 +50,7 @@ class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
         Identifier,
         Meta(
             description=(
-                "An id of your choice: a new one for each transfer, and the same one to repeat it."
+                "Your idempotency key: use a new one for each transfer, and the same one to retry."
             ),
             examples=["order-4711"],
         ),
@@ -59,17 +59,17 @@ class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of the opening of an account."""
+    """The settings of a new account."""
 
     currency: Currency
     overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] = "0"
     owner: (
-        Annotated[Owner, Meta(description="Name of its owner. By default it is you.")] | UnsetType
+        Annotated[Owner, Meta(description="The owner's name. Defaults to the caller.")] | UnsetType
     ) = UNSET
 
 
 class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a change of an account. Fields that it leaves out don't change."""
+    """An account update. Omitted fields are left unchanged."""
 
     owner: Owner | UnsetType = UNSET
     overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] | UnsetType = UNSET
@@ -77,65 +77,65 @@ class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SignInRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body with which a browser signs in."""
+    """The credential with which a browser signs in."""
 
     key: Annotated[str, Meta(description="An API key.")]
 
 
 TRANSFER_OPERATION: Final = ("op", "transfer")
-"""The member that tells a WebSocket message with a transfer from others."""
+"""The JSON member that marks a WebSocket message as a transfer."""
 
 _TRANSFERS: Final = msgspec.json.Decoder(TransferRequest)
 
 REQUIRED_MEMBERS: Final = len(TransferRequest.__struct_fields__) - 1
-"""Fields of a transfer without a reference."""
+"""Number of fields in a transfer without a reference."""
 
 _MOST_DECIMALS: Final = max(DECIMALS, key=lambda code: DECIMALS[code])
-"""A currency that checks only the form of an amount, for requests without a valid currency."""
+"""Fallback for checking an amount's syntax when the request has no valid currency."""
 
 _AMOUNTS: Final = {"amount": 1, "overdraft_limit": 0}
-"""The fields with amounts, and the least minor units of each."""
+"""The amount fields, and the minimum of each in minor units."""
 
 
 def parse_transfer(
     body: bytes, coordination: Coordination, caller: Caller | None = None
 ) -> Transfer:
-    """Return the command in a body. Raise Problem with all of its errors."""
-    quickly = _transfer_quickly(body, coordination, caller)
-    return quickly or _transfer_of(_members(body), coordination, caller)
+    """Parse a transfer. Raise Problem listing all validation errors."""
+    fast = _parse_transfer_fast(body, coordination, caller)
+    return fast or _transfer_of(_members(body), coordination, caller)
 
 
-def _transfer_quickly(
+def _parse_transfer_fast(
     body: bytes, coordination: Coordination, caller: Caller | None
 ) -> Transfer | None:
-    """Return the command in a body that is certainly valid, or None."""
+    """Fast path: return the command if the body is certainly valid, otherwise None."""
     try:
-        form = _TRANSFERS.decode(body)
+        request = _TRANSFERS.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    # msgspec accepts a key that comes twice. A colon follows each key, so a body with only as many
-    # colons as different keys has no key twice.
-    keys = REQUIRED_MEMBERS + bool(form.reference)
-    if body.count(b":") != keys or form.currency not in DECIMALS:
+    # msgspec accepts duplicate keys. A colon follows each key, so a body with exactly as many
+    # colons as distinct keys has no duplicates.
+    keys = REQUIRED_MEMBERS + bool(request.reference)
+    if body.count(b":") != keys or request.currency not in DECIMALS:
         return None
-    amount_minor = parse_amount(form.amount, form.currency)
+    amount_minor = parse_amount(request.amount, request.currency)
     if (
         isinstance(amount_minor, AmountProblem)
         or amount_minor == 0
-        or not is_identifier(form.from_account_id)
-        or not is_identifier(form.to_account_id)
-        or not is_identifier(form.transaction_id)
-        or not is_reference(form.reference)
+        or not is_identifier(request.from_account_id)
+        or not is_identifier(request.to_account_id)
+        or not is_identifier(request.transaction_id)
+        or not is_reference(request.reference)
     ):
         return None
     return Transfer(
-        form.from_account_id,
-        form.to_account_id,
+        request.from_account_id,
+        request.to_account_id,
         amount_minor,
-        form.currency,
-        form.transaction_id,
+        request.currency,
+        request.transaction_id,
         coordination,
-        form.reference,
+        request.reference,
         caller,
     )
 
@@ -143,10 +143,7 @@ def _transfer_quickly(
 def parse_transfer_message(
     message: bytes, coordination: Coordination, caller: Caller | None = None
 ) -> Transfer:
-    """Return the command in a WebSocket message, which also has the member `op`.
-
-    Raise Problem with all errors.
-    """
+    """Parse a WebSocket transfer, which also has an `op`. Raise Problem listing all errors."""
     members = _members(message)
     members.remove(TRANSFER_OPERATION)
     return _transfer_of(members, coordination, caller)
@@ -161,9 +158,9 @@ def _transfer_of(
 
 
 def parse_account(account_id: str, body: bytes, caller: Caller | None = None) -> OpenAccount:
-    """Return the command that opens an account. Raise Problem with all errors of the body.
+    """Parse a request to open an account. Raise Problem listing all validation errors.
 
-    The owner is the caller unless the body names another one.
+    The owner defaults to the caller.
     """
     values = _valid(OpenAccountRequest, _members(body))
     owner = values["owner"]
@@ -175,9 +172,9 @@ def parse_account(account_id: str, body: bytes, caller: Caller | None = None) ->
 def parse_change(
     account_id: str, body: bytes, known: AccountResponse, caller: Caller | None = None
 ) -> ChangeAccount:
-    """Return the command that changes an account. Raise Problem with all errors of the body.
+    """Parse an account update. Raise Problem listing all validation errors.
 
-    `known` is the account as a reader knows it.
+    `known` is the account's current state according to a reader.
     """
     values = _valid(ChangeAccountRequest, _members(body), known.currency)
     owner, limit_minor, status = values["owner"], values["overdraft_limit"], values["status"]
@@ -185,27 +182,27 @@ def parse_change(
 
 
 def parse_sign_in(body: bytes) -> str:
-    """Return the API key in a body. Raise Problem with all errors of the body."""
+    """Return the API key in a sign-in request. Raise Problem listing all validation errors."""
     return str(_valid(SignInRequest, _members(body))["key"])
 
 
 def _valid(
-    form: type[Struct], members: Iterable[tuple[str, object]], currency: str | None = None
+    schema: type[Struct], members: Iterable[tuple[str, object]], currency: str | None = None
 ) -> dict[str, Any]:
-    """Return the values of a form, with amounts in minor units. Raise Problem with all errors.
+    """Return validated values, with amounts in minor units. Raise Problem listing all errors.
 
-    If there is no field for the currency, `currency` has it.
+    `currency` applies if the schema has no currency field.
     """
-    values, problems = validate(form, members)
+    values, problems = validate(schema, members)
     currency = values.get("currency", currency)
-    for field, least_minor in _AMOUNTS.items():
+    for field, min_minor in _AMOUNTS.items():
         if values.get(field) is None:
             continue
         minor = values[field] = parse_amount(values[field], currency or _MOST_DECIMALS)
         if isinstance(minor, AmountProblem):
-            if currency is not None or minor is AmountProblem.FORM:
+            if currency is not None or minor is AmountProblem.FORMAT:
                 problems.append(invalid(minor.value).of(field))
-        elif minor < least_minor:
+        elif minor < min_minor:
             problems.append(invalid("amount_not_positive").of(field))
     if problems:
         raise Problem(INVALID_REQUEST, errors=problems)
@@ -213,9 +210,9 @@ def _valid(
 
 
 def _members(body: bytes) -> list[tuple[str, object]]:
-    """Return the members of a JSON object in their order. A name may come twice.
+    """Return a JSON object's members in order, including duplicate keys.
 
-    Raise Problem if the body is no such object.
+    Raise Problem if the body is not a JSON object.
     """
     try:
         value = json.loads(
@@ -229,8 +226,8 @@ def _members(body: bytes) -> list[tuple[str, object]]:
 
 
 class _Object(list[tuple[str, object]]):
-    """The members of a JSON object, which must not be taken for a JSON array."""
+    """A JSON object's members, as a type distinct from a JSON array."""
 
 
 def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON number")
+    raise ValueError(f"{name} is not a JSON number")

@@ -1,4 +1,4 @@
-"""Check what a client sent against the fields of a form, in a path, a query or a body."""
+"""Validate path, query and body fields against a request schema."""
 
 from collections.abc import Iterable, Mapping
 from functools import cache
@@ -12,18 +12,18 @@ from proxy.problems import FieldProblem
 from proxy.requests.fields import RULES, InvalidValue, invalid
 
 Values = Mapping[str, Any]
-"""Values of a request's fields by name, valid, and None for one that was not given."""
+"""Validated field values by name. An omitted field without a default is None."""
 
 
 def validate(
-    form: type[Struct], pairs: Iterable[tuple[str, object]]
+    schema: type[Struct], pairs: Iterable[tuple[str, object]]
 ) -> tuple[dict[str, Any], list[FieldProblem]]:
-    """Check the given names and values against the fields of a form.
+    """Validate name-value pairs against a schema.
 
-    Return the valid values, with the form's defaults for those that were not given. Return an error
-    for each field that is invalid, unknown, missing, given twice, or not a text.
+    Return the valid values, with defaults for omitted fields, and an error for each field that is
+    invalid, unknown, missing, duplicated or not a string.
     """
-    known = _fields_of(form)
+    known = _fields_of(schema)
     values = {
         field.name: None if field.default is UNSET else field.default
         for field in known.values()
@@ -46,9 +46,9 @@ def validate(
 
 
 @cache
-def _fields_of(form: type[Struct]) -> dict[str, FieldInfo]:
-    """Return the fields of a form by their names in requests."""
-    return {field.encode_name: field for field in fields(form)}
+def _fields_of(schema: type[Struct]) -> dict[str, FieldInfo]:
+    """Return a schema's fields by API name."""
+    return {field.encode_name: field for field in fields(schema)}
 
 
 def _validate_one(key: str, value: object, *, is_duplicate: bool) -> object:
@@ -57,11 +57,11 @@ def _validate_one(key: str, value: object, *, is_duplicate: bool) -> object:
     if is_duplicate:
         return invalid("duplicate_field")
     if not isinstance(value, str):
-        return invalid("wrong_type")
+        return invalid("invalid_type")
     return RULES[key](value)
 
 
 def printable(name: str) -> str:
-    """Return a client's field name as short ASCII text, which is safe to show in an answer."""
+    """Return a client-supplied field name as truncated ASCII, safe to echo in a response."""
     text = name.encode("ascii", "backslashreplace").decode("ascii")
     return text if len(text) <= ID_LENGTH_MAX else text[: ID_LENGTH_MAX - 1] + "~"

@@ -1,1 +1,1 @@
-"""The documents of answers: results, problems and status. Pure."""
+"""Response bodies: resources, outcomes and status. Pure."""

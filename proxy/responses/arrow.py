@@ -1,4 +1,4 @@
-"""The outcomes of transfers as an Arrow stream. Importing this module needs pyarrow."""
+"""Batch outcomes as an Arrow IPC stream. Importing this module requires pyarrow."""
 
 from typing import Any, Final
 
@@ -8,9 +8,9 @@ import pyarrow as pa
 
 from proxy.responses.outcomes import BY_CODE, BatchResult
 
-_PLACES: Final = np.zeros(256, np.int8)
-"""For each code its place in `BY_CODE`."""
-_PLACES[list(BY_CODE)] = range(len(BY_CODE))
+_INDEXES: Final = np.zeros(256, np.int8)
+"""Maps each code to its index in `BY_CODE`."""
+_INDEXES[list(BY_CODE)] = range(len(BY_CODE))
 
 _DETAILS: Final = orjson.dumps(
     {outcome["code"]: outcome["detail"] for outcome in BY_CODE.values() if "code" in outcome}
@@ -23,12 +23,12 @@ def write_outcomes(transaction_ids: Any, result: BatchResult) -> bytes:
     `transaction_ids` is an Arrow array of strings. The schema's metadata `details` is a JSON object
     with the description of each code.
     """
-    places = pa.array(_PLACES[result.codes])
+    indexes = pa.array(_INDEXES[result.codes])
     table = pa.table(
         {
             "transaction_id": transaction_ids,
-            "status": _column("status", places),
-            "code": _column("code", places),
+            "status": _column("status", indexes),
+            "code": _column("code", indexes),
             "replayed": pa.array(result.replayed),
         },
         metadata={"details": _DETAILS},
@@ -40,8 +40,8 @@ def write_outcomes(transaction_ids: Any, result: BatchResult) -> bytes:
     return written
 
 
-def _column(name: str, places: Any) -> Any:
+def _column(name: str, indexes: Any) -> Any:
     texts = pa.array(
         [outcome.get(name) for outcome in BY_CODE.values()], pa.string()
     ).dictionary_encode()
-    return pa.DictionaryArray.from_arrays(texts.indices.take(places), texts.dictionary)
+    return pa.DictionaryArray.from_arrays(texts.indices.take(indexes), texts.dictionary)

@@ -1,6 +1,6 @@
-"""Throughput and latency of transfers, counted by each proxy and added up for the console.
+"""Transfer throughput and latency, counted by each proxy and aggregated for the console.
 
-The counters only grow, so the difference of two readings tells what happened between them.
+The counters are monotonic, so the difference between two samples covers that interval.
 """
 
 from bisect import bisect_left
@@ -14,21 +14,22 @@ from numpy.typing import NDArray
 from contracts.messages.status import ProxyStatus
 
 LATENCY_BOUNDS_US: Final = tuple(round(250 * 2 ** (step / 4)) for step in range(73))
-"""Upper bounds of the latency classes, from 0.25 ms to 65 s, each 19 % above the previous one. One
-more class holds everything above them."""
+"""Upper bounds of the latency histogram's buckets, from 0.25 ms to 65 s, each 19 % above the
+previous one. An overflow bucket holds everything above them.
+"""
 
-_CLASSES: Final = len(LATENCY_BOUNDS_US) + 1
+_BUCKETS: Final = len(LATENCY_BOUNDS_US) + 1
 
 
 class TransferMetrics:
-    """Counters of the transfers that one process has answered since its start."""
+    """Counters of the transfer outcomes that one process has returned since it started."""
 
     def __init__(self) -> None:
         self.completed = self.rejected = 0
-        self.latency_counts = [0] * _CLASSES
+        self.latency_counts = [0] * _BUCKETS
 
-    def note(self, elapsed_s: float, *, completed: int, rejected: int) -> None:
-        """Count transfers, with the time from reading them to knowing their outcome."""
+    def record(self, elapsed_s: float, *, completed: int, rejected: int) -> None:
+        """Count transfers, with the time from receiving them to knowing their outcome."""
         self.latency_counts[bisect_left(LATENCY_BOUNDS_US, 1e6 * elapsed_s)] += completed + rejected
         self.completed += completed
         self.rejected += rejected
@@ -38,24 +39,24 @@ _Latency = Annotated[
     float | None,
     Meta(
         description=(
-            "Milliseconds from reading a transfer to knowing its outcome, rounded up by at most"
-            " 19 %. null without any transfer."
+            "Milliseconds from receiving a transfer to knowing its outcome, rounded up by at most"
+            " 19 %. null if there were no transfers."
         )
     ),
 ]
 
 
 _SHORTEST_MS: Final = 900
-"""Shortest time that is measured. A call that comes sooner gets the last answer again."""
+"""Shortest sampling interval. An earlier call returns the previous summary."""
 _LONGEST_MS: Final = 10_000
-"""Longest time that is measured. What happened before is no longer the present."""
+"""Longest sampling interval. An older sample is too stale to describe the present."""
 
 
 class MetricsSummary(TypedDict):
-    """Throughput and latency of all proxies in about the last second."""
+    """Throughput and latency of all proxies over roughly the last second."""
 
-    interval_ms: Annotated[int, Meta(description="Length of the time that is counted.")]
-    proxies: Annotated[int, Meta(description="Number of proxy processes that were counted.")]
+    interval_ms: Annotated[int, Meta(description="Length of the sampling interval.")]
+    proxies: Annotated[int, Meta(description="Number of proxy processes sampled.")]
     completed_per_s: Annotated[float, Meta(description="Completed transfers per second.")]
     rejected_per_s: Annotated[float, Meta(description="Rejected transfers per second.")]
     latency_p50_ms: _Latency
@@ -63,7 +64,7 @@ class MetricsSummary(TypedDict):
 
 
 class MetricsSampler:
-    """Compares the counters of all proxies with those of an earlier call."""
+    """Computes rates and percentiles from successive samples of all proxies' counters."""
 
     def __init__(self) -> None:
         self._before: Mapping[str, ProxyStatus] = {}
@@ -71,9 +72,9 @@ class MetricsSampler:
         self._newest: MetricsSummary | None = None
 
     def measure(self, proxies: Sequence[ProxyStatus], now_ms: int) -> MetricsSummary | None:
-        """Return the metrics since an earlier call, or None if there was none lately.
+        """Return the metrics since the previous sample, or None if there is no recent one.
 
-        A new process counts from the next call on. A malformed report is ignored.
+        A new process is included from the next sample on. Malformed reports are ignored.
         """
         interval_ms = now_ms - self._before_ms
         if not 0 <= interval_ms < _SHORTEST_MS:
@@ -83,14 +84,14 @@ class MetricsSampler:
     def _measured(
         self, proxies: Sequence[ProxyStatus], now_ms: int, interval_ms: int
     ) -> MetricsSummary | None:
-        proxies = [each for each in proxies if len(each.latency_counts) == _CLASSES]
+        proxies = [proxy for proxy in proxies if len(proxy.latency_counts) == _BUCKETS]
         before = self._before
-        self._before, self._before_ms = {each.id: each for each in proxies}, now_ms
-        pairs = [(before[each.id], each) for each in proxies if each.id in before]
+        self._before, self._before_ms = {proxy.id: proxy for proxy in proxies}, now_ms
+        pairs = [(before[proxy.id], proxy) for proxy in proxies if proxy.id in before]
         if not pairs or not 0 < interval_ms <= _LONGEST_MS:
             return None
         growth = [np.subtract(new.latency_counts, old.latency_counts) for old, new in pairs]
-        reached = np.cumsum(np.sum(growth, axis=0))
+        cumulative = np.cumsum(np.sum(growth, axis=0))
         completed = sum(new.completed - old.completed for old, new in pairs)
         rejected = sum(new.rejected - old.rejected for old, new in pairs)
         return {
@@ -98,17 +99,17 @@ class MetricsSampler:
             "proxies": len(pairs),
             "completed_per_s": round(completed * 1_000 / interval_ms, 1),
             "rejected_per_s": round(rejected * 1_000 / interval_ms, 1),
-            "latency_p50_ms": _latency_ms(reached, 50),
-            "latency_p99_ms": _latency_ms(reached, 99),
+            "latency_p50_ms": _latency_ms(cumulative, 50),
+            "latency_p99_ms": _latency_ms(cumulative, 99),
         }
 
 
-def _latency_ms(reached: NDArray[np.int64], percent: int) -> float | None:
-    """Return the class bound below which this percentage of the latencies lies.
+def _latency_ms(cumulative: NDArray[np.int64], percent: int) -> float | None:
+    """Return the upper bound of the bucket that contains the given percentile.
 
-    `reached` has the number of latencies up to each class.
+    `cumulative` holds the cumulative count of each bucket.
     """
-    if not reached[-1]:
+    if not cumulative[-1]:
         return None
-    place = int(np.searchsorted(reached, reached[-1] * percent / 100))
-    return LATENCY_BOUNDS_US[min(place, len(LATENCY_BOUNDS_US) - 1)] / 1_000
+    index = int(np.searchsorted(cumulative, cumulative[-1] * percent / 100))
+    return LATENCY_BOUNDS_US[min(index, len(LATENCY_BOUNDS_US) - 1)] / 1_000

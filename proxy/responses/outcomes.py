@@ -1,4 +1,4 @@
-"""The outcomes of transfers that are sent in bulk or over WebSocket."""
+"""Outcomes of transfers that are sent in a batch or over WebSocket."""
 
 from collections.abc import Iterable
 from http import HTTPStatus
@@ -14,11 +14,11 @@ from proxy.problems import BY_REJECTION, INVALID_REQUEST, TOO_MANY_REQUESTS, Fie
 from proxy.requests.schemas import TransferRequest
 
 _ERRORS_MAX: Final = len(TransferRequest.__struct_fields__)
-"""Errors that are shown of one transfer. Otherwise small bodies could have very long answers."""
+"""Field errors reported per transfer, so that a small request cannot cause a huge response."""
 
 
 Codes = NDArray[np.uint8]
-"""For each transfer COMPLETED, PENDING, INVALID, or the number of its `Rejection`."""
+"""One code per transfer: COMPLETED, PENDING, INVALID, or the number of its `Rejection`."""
 
 PENDING: Final = 254
 INVALID: Final = 253
@@ -36,14 +36,13 @@ class TransferOutcome(TypedDict):
     """The outcome of one transfer."""
 
     transaction_id: Annotated[
-        str | None, Meta(description="null if the transfer came without a valid one.")
+        str | None, Meta(description="null if the transfer had no valid transaction id.")
     ]
     status: Annotated[
         Literal["completed", "rejected", "pending"],
         Meta(
             description=(
-                "`pending` if the outcome is not known in time. Send the transfer again to learn"
-                " it."
+                "`pending` if the outcome was not known in time. Retry the transfer to get it."
             )
         ),
     ]
@@ -59,16 +58,14 @@ class TransferOutcome(TypedDict):
         ]
     ]
     code: NotRequired[
-        Annotated[str, Meta(description="Stable name of the reason, if it was not completed.")]
+        Annotated[str, Meta(description="Stable error code, if the transfer did not complete.")]
     ]
     detail: NotRequired[str]
-    errors: NotRequired[
-        Annotated[list[FieldProblem], Meta(description="The fields that are wrong.")]
-    ]
+    errors: NotRequired[Annotated[list[FieldProblem], Meta(description="The invalid fields.")]]
 
 
 def code_of(result: Result | None) -> int:
-    """Return the code of a result, which is None if it is not known."""
+    """Return the code of a result, or PENDING for None."""
     if result is None:
         return PENDING
     return COMPLETED if result.rejection is None else result.rejection
@@ -86,7 +83,7 @@ def outcomes_of(transaction_ids: Iterable[str], result: BatchResult) -> list[Tra
     """Describe the outcomes of a batch."""
     outcomes: list[TransferOutcome] = [
         {**BY_CODE[code], "transaction_id": transaction_id}
-        if code  # most are completed, and have less to copy
+        if code  # fast path: most transfers complete
         else {"transaction_id": transaction_id, "status": "completed"}
         for transaction_id, code in zip(transaction_ids, result.codes.tolist(), strict=True)
     ]
@@ -96,7 +93,7 @@ def outcomes_of(transaction_ids: Iterable[str], result: BatchResult) -> list[Tra
 
 
 def rejection_of(transaction_id: str | None, problem: Problem) -> TransferOutcome:
-    """Describe why a transfer was not made. It is pending if the same one may succeed later."""
+    """Describe a transfer that was not executed. It is pending if a retry may succeed."""
     status = problem.kind.status
     may_succeed = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == TOO_MANY_REQUESTS.status
     outcome: TransferOutcome = {

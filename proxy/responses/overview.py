@@ -15,7 +15,7 @@ from contracts.messages.status import (
 from contracts.partitions import COORDINATOR
 from infra.runtime.memory import MEMORY_PERCENT_MAX
 from proxy.problems import FieldProblem
-from proxy.requests.instants import format_instant
+from proxy.requests.timestamps import format_timestamp
 from proxy.responses.metrics import MetricsSummary
 from proxy.responses.representations import Timestamp
 
@@ -38,27 +38,27 @@ class WriterOverview(TypedDict):
 
 
 class ReaderOverview(TypedDict):
-    """A reader that follows a partition."""
+    """A reader that consumes a partition's journal."""
 
     id: str
-    sequence: Annotated[int, Meta(description="Sequence of the last event that it knows.")]
+    sequence: Annotated[int, Meta(description="Sequence of the last event it has applied.")]
     stored_sequence: Annotated[int, Meta(description="Sequence of the last event in its store.")]
-    lag_frames: Annotated[int, Meta(description="Frames that it has received and not read yet.")]
+    lag_frames: Annotated[int, Meta(description="Frames received but not yet applied.")]
     accounts: int
     tip_hash: TipHash
     unchained_frames: Annotated[
         int,
         Meta(
             description=(
-                "Frames that it has ignored since its start, because they did not follow the tip. A"
-                " deposed writer can send such frames."
+                "Frames ignored since it started because they did not extend the hash chain, such"
+                " as those of a fenced writer."
             )
         ),
     ]
 
 
 Standbys = Annotated[
-    list[str], Meta(description="Ids of the writers that could take over at once.")
+    list[str], Meta(description="Ids of the writers that can take over immediately.")
 ]
 OldestUnfinished = Annotated[
     Timestamp | None, Meta(description="Start of the oldest unfinished transfer.")
@@ -80,14 +80,14 @@ class PartitionOverview(TypedDict):
 
 
 class CoordinatorOverview(TypedDict):
-    """The status of a coordinator, which drives transfers between partitions."""
+    """The status of a coordinator, which drives cross-partition transfers."""
 
     name: str
     writer: Annotated[str, Meta(description="Id of the writer that runs it.")]
     standbys: Standbys
     epoch: int
     sequence: Annotated[int, Meta(description="Sequence of the last durable event.")]
-    unfinished: Annotated[int, Meta(description="Transfers that it drives now.")]
+    unfinished: Annotated[int, Meta(description="Transfers that it is driving.")]
     oldest_unfinished_at: OldestUnfinished
 
 
@@ -95,15 +95,16 @@ class Overview(TypedDict):
     """The status of the wallet as one proxy process sees it."""
 
     missing: Annotated[
-        list[FieldProblem], Meta(description="Missing or faulty parts, and what to do about them.")
+        list[FieldProblem],
+        Meta(description="Missing or failed components, and what to do about them."),
     ]
     is_connected: Annotated[bool, Meta(description="Whether this proxy is connected to NATS.")]
     memory_percent: Annotated[
         dict[str, int],
         Meta(
             description=(
-                "Used part of the memory of each writer and reader. From 90 on no account can be"
-                " opened."
+                "Memory usage of each writer and reader, in percent. At 90 or above, no account can"
+                " be opened."
             )
         ),
     ]
@@ -114,28 +115,28 @@ class Overview(TypedDict):
 class StatusResponse(Overview):
     """The status of the wallet, and its throughput."""
 
-    at: Annotated[Timestamp, Meta(description="Time of the answer, by the proxy's clock.")]
+    at: Annotated[Timestamp, Meta(description="Time of the response, by the proxy's clock.")]
     metrics: Annotated[
         MetricsSummary | None,
-        Meta(description="Since an earlier answer; null if there was none lately."),
+        Meta(description="Since the previous response; null if there was no recent one."),
     ]
 
 
 class Healthy(TypedDict):
-    """The process runs."""
+    """The process is running."""
 
     status: str
 
 
 class Ready(TypedDict):
-    """Transfers can be made, though perhaps not in all partitions or ways."""
+    """The wallet accepts transfers, though perhaps not for every partition or protocol."""
 
     status: Annotated[str, Meta(description="`ready`, or `degraded` if anything is missing.")]
     missing: list[FieldProblem]
 
 
 class GatewayStatus(Struct, frozen=True):
-    """The status reports of all processes that answered."""
+    """The status reports of all processes that responded."""
 
     writers: list[WriterStatus]
     readers: list[ReaderStatus]
@@ -145,13 +146,13 @@ class GatewayStatus(Struct, frozen=True):
 
     @property
     def memory_percent(self) -> dict[str, int]:
-        """Used part of the memory of each writer and reader, by id."""
+        """Memory usage of each writer and reader in percent, by id."""
         writers = {each.id: each.memory_percent for each in self.writers}
         return writers | {each.id: each.memory_percent for each in self.readers}
 
     @property
     def is_full(self) -> bool:
-        """Whether a writer or reader has hardly any memory left."""
+        """Whether a writer or reader is nearly out of memory."""
         return max(self.memory_percent.values(), default=0) >= MEMORY_PERCENT_MAX
 
 
@@ -160,7 +161,7 @@ def partition_overviews(
 ) -> list[PartitionOverview]:
     """Return the status of each partition.
 
-    If two writers say that they lead a partition, the later epoch counts.
+    If two writers claim to lead a partition, the higher epoch wins.
     """
     found: list[PartitionOverview] = [
         {
@@ -185,23 +186,23 @@ def partition_overviews(
         }
         shown["unfinished"], shown["oldest_unfinished_at"] = each.unfinished, _oldest(each)
     for reader in readers:
-        for followed in reader.partitions:
-            found[followed.partition]["readers"].append(
+        for consumed in reader.partitions:
+            found[consumed.partition]["readers"].append(
                 {
                     "id": reader.id,
-                    "sequence": followed.sequence,
-                    "stored_sequence": followed.stored_sequence,
-                    "lag_frames": followed.lag_frames,
-                    "accounts": followed.accounts,
-                    "tip_hash": followed.tip_hash,
-                    "unchained_frames": followed.unchained_frames,
+                    "sequence": consumed.sequence,
+                    "stored_sequence": consumed.stored_sequence,
+                    "lag_frames": consumed.lag_frames,
+                    "accounts": consumed.accounts,
+                    "tip_hash": consumed.tip_hash,
+                    "unchained_frames": consumed.unchained_frames,
                 }
             )
     return found
 
 
 def coordinator_overviews(writers: Sequence[WriterStatus]) -> list[CoordinatorOverview]:
-    """Return the status of each coordinator. Of two leaders, the one of the later epoch counts."""
+    """Return the status of each coordinator. Between two leaders, the higher epoch wins."""
     run = [(writer.id, each) for writer in writers for each in writer.coordinators]
     found: dict[str, CoordinatorOverview] = {
         each.name: {
@@ -223,7 +224,7 @@ def _standbys(partition: int, writers: Sequence[WriterStatus]) -> list[str]:
 
 
 def _oldest(partition: WriterPartition | WriterCoordinator) -> str | None:
-    return format_instant(partition.oldest_started_at_ms) if partition.unfinished else None
+    return format_timestamp(partition.oldest_started_at_ms) if partition.unfinished else None
 
 
 def wallet_overview(partition_count: int, status: GatewayStatus) -> Overview:
@@ -242,33 +243,35 @@ def wallet_overview(partition_count: int, status: GatewayStatus) -> Overview:
 
 
 def is_ready(overview: Overview) -> bool:
-    """Return whether transfers can be made in every partition that is not rejected.
+    """Return whether every partition that is not quarantined can process transfers.
 
-    Some faults are no reason to send clients away from the whole wallet. A rejected partition waits
-    for an operator. Without the coordinator, the default way of transfers still works. The wallet
-    also goes on without one of three NATS servers, and with a wrong clock.
+    Some problems do not justify taking the whole wallet out of rotation. A quarantined partition
+    waits for an operator, and the default protocol works without the coordinator. The wallet also
+    tolerates the loss of one of three NATS servers, and a wrong clock.
     """
     missing = overview["missing"]
-    rejected = {each["field"] for each in missing if each["code"] == "rejected"} - {_COORDINATOR}
+    quarantined = {each["field"] for each in missing if each["code"] == "quarantined"} - {
+        _COORDINATOR
+    }
     stops = {each["field"] for each in missing if each["code"] in _STOPPING} - {_COORDINATOR}
-    return stops <= rejected and len(rejected) < len(overview["partitions"])
+    return stops <= quarantined and len(quarantined) < len(overview["partitions"])
 
 
 _COORDINATOR: Final = "coordinator"
-_STOPPING: Final = frozenset({"not_connected", "no_writer", "no_reader", "no_keys"})
+_STOPPING: Final = frozenset({"not_connected", "no_writer", "no_reader", "jwks_unavailable"})
 
 _DETAILS: Final = {
     "not_connected": "This proxy has no connection to NATS. Check that NATS runs.",
     "no_writer": "It has no writer. Check that a writer runs.",
     "no_reader": "It has no reader. Check that a reader runs.",
-    "rejected": "Its journal is damaged, or a bug stopped it. The writers' logs say what to do.",
+    "quarantined": "Its journal is damaged, or a bug stopped it. The writers' logs say what to do.",
 }
 
 _SEE_STATUS: Final = "`ewallet status` says more, with a key that has the scope `monitor`."
 
 
 def without_addresses(missing: Sequence[FieldProblem]) -> list[FieldProblem]:
-    """Return the missing parts as any client may see them. Faults of NATS name its servers."""
+    """Redact the problems for any client to see, since NATS faults name internal servers."""
     return [
         each if each["code"] in _DETAILS else {**each, "detail": _SEE_STATUS} for each in missing
     ]
@@ -279,7 +282,7 @@ def token_keys_problem(load_error: str, *, has_keys: bool) -> FieldProblem:
     effect = "Keys loaded earlier are still in use" if has_keys else "Requests with tokens get 503"
     return {
         "field": "tokens",
-        "code": "stale_keys" if has_keys else "no_keys",
+        "code": "jwks_stale" if has_keys else "jwks_unavailable",
         "detail": f"This proxy could not load the issuer's keys: {load_error}. {effect}. Check"
         " EWALLET_JWT_KEYS and https_proxy.",
     }
@@ -295,23 +298,23 @@ def _missing_parts(
     status: GatewayStatus,
 ) -> list[FieldProblem]:
     writers = status.writers
-    rejected = {partition for writer in writers for partition in writer.rejected}
+    quarantined = {partition for writer in writers for partition in writer.quarantined}
     missing: list[FieldProblem] = []
     for part in partitions:
         name = f"partition.{part['partition']}"
         if part["writer"] is None:
-            is_rejected = part["partition"] in rejected and not part["standbys"]
-            missing.append(_missing(name, "rejected" if is_rejected else "no_writer"))
+            is_quarantined = part["partition"] in quarantined and not part["standbys"]
+            missing.append(_missing(name, "quarantined" if is_quarantined else "no_writer"))
         if not part["readers"]:
             missing.append(_missing(name, "no_reader"))
     if not coordinators:
         missing.append(
-            _missing(_COORDINATOR, "rejected" if COORDINATOR in rejected else "no_writer")
+            _missing(_COORDINATOR, "quarantined" if COORDINATOR in quarantined else "no_writer")
         )
-    faults = {("nats", "server_fault", fault) for each in writers for fault in each.nats_faults}
-    faults |= {("clock", "wrong_time", each.clock_fault) for each in writers if each.clock_fault}
+    faults = {("nats", "server_unhealthy", fault) for each in writers for fault in each.nats_errors}
+    faults |= {("clock", "clock_skew", each.clock_error) for each in writers if each.clock_error}
     if status.is_full:
-        faults.add(("memory", "nearly_full", _too_full(status)))
+        faults.add(("memory", "low_memory", _too_full(status)))
     for field, code, detail in sorted(faults):
         missing.append({"field": field, "code": code, "detail": detail})
     return missing

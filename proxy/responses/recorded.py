@@ -1,7 +1,7 @@
-"""Answers about recorded transfers: the steps of one, pages of all, and the unfinished ones.
+"""Responses about recorded transfers: one with its steps, a page, or the unfinished ones.
 
-A transfer within one partition is a single event. One between partitions has steps on both sides,
-and each side records its own in the journal of its partition.
+A transfer within one partition is a single event. A cross-partition transfer has two legs, each of
+which records its steps in its own partition's journal.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,7 +20,7 @@ from contracts.messages.queries import (
 from contracts.money import format_amount
 from contracts.postings import PAYING_STEPS
 from proxy.problems import BY_REJECTION
-from proxy.requests.instants import format_instant
+from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     CoordinationName,
     NextPage,
@@ -39,7 +39,7 @@ StepName = Annotated[
     Meta(
         description=(
             "Steps that end in `credit` are taken by the payee's partition, all others by the"
-            " payer's. With choreography, `start` takes the amount from the payer."
+            " payer's. With choreography, `start` debits the payer."
         ),
         extra_json_schema={"enum": [_START, *(step.name.lower() for step in Step)]},
     ),
@@ -47,14 +47,14 @@ StepName = Annotated[
 Reason = Annotated[
     str,
     Meta(
-        description="Error code, as in the transfer's own answer.",
+        description="Error code, as in the response to the transfer.",
         extra_json_schema={"enum": [kind.code for kind in BY_REJECTION.values()]},
     ),
 ]
 
 
 class TransferStep(TypedDict):
-    """A step of a transfer between partitions."""
+    """A step of a cross-partition transfer."""
 
     name: StepName
     partition: PartitionNumber
@@ -62,7 +62,7 @@ class TransferStep(TypedDict):
     at: Timestamp
     code: NotRequired[
         Annotated[
-            Reason, Meta(description="Reason for which it was rejected, or undid the transfer.")
+            Reason, Meta(description="Why the step was rejected, or rolled the transfer back.")
         ]
     ]
 
@@ -72,14 +72,14 @@ Steps = Annotated[
     Meta(
         description=(
             "Ordered by time. Empty for a transfer within one partition. The payee's newest steps"
-            " may be missing for a moment. `status` does not depend on them."
+            " may be missing briefly. `status` does not depend on them."
         )
     ),
 ]
 
 
 class _Recorded(TransferFields):
-    """The fields that all recorded transfers have."""
+    """The fields common to all recorded transfers."""
 
     coordination: CoordinationName
     partition: PartitionNumber
@@ -95,7 +95,7 @@ class RecordedCompleted(TransferCompleted):
 
 
 class RecordedRejected(_Recorded):
-    """A transfer that was rejected or undone. No money moved."""
+    """A transfer that was rejected or rolled back. No money moved."""
 
     status: Literal["rejected"]
     code: Reason
@@ -104,38 +104,36 @@ class RecordedRejected(_Recorded):
 
 
 class RecordedPending(_Recorded):
-    """An unfinished transfer between partitions."""
+    """An unfinished cross-partition transfer."""
 
     status: Literal["pending"]
     started_at: Timestamp
 
 
 class Unfinished(TransferFields):
-    """A transfer that was started and has no outcome yet."""
+    """A transfer that has started but has no outcome yet."""
 
     coordination: CoordinationName
     partition: PartitionNumber
     sequence: Annotated[int, Meta(description="Sequence of its start.")]
     started_at: Timestamp
     age_ms: Annotated[int, Meta(description="Milliseconds from its start to `as_of`.")]
-    last_step: Annotated[StepName, Meta(description="The newest step of the payer's side.")]
+    last_step: Annotated[StepName, Meta(description="The latest step of the payer's leg.")]
 
 
 class UnfinishedTransfers(TypedDict):
     """The oldest unfinished transfers of all partitions, oldest first."""
 
-    count: Annotated[int, Meta(description="Number of all unfinished transfers.")]
-    as_of: Annotated[Timestamp, Meta(description="Time of this answer, by the proxy's clock.")]
+    count: Annotated[int, Meta(description="Total number of unfinished transfers.")]
+    as_of: Annotated[Timestamp, Meta(description="Time of the response, by the proxy's clock.")]
     transfers: list[Unfinished]
 
 
 class TransferSummary(TransferFields):
-    """A transfer that has its outcome."""
+    """A finished transfer."""
 
     status: Literal["completed", "rejected"]
-    code: Annotated[
-        Reason | None, Meta(description="Reason for which it was rejected; null if it was not.")
-    ]
+    code: Annotated[Reason | None, Meta(description="Why it was rejected; null if it completed.")]
     partition: PartitionNumber
     sequence: Annotated[int, Meta(description="Sequence of the outcome.")]
     at: Annotated[Timestamp, Meta(description="Time of the outcome.")]
@@ -144,19 +142,19 @@ class TransferSummary(TransferFields):
 class TransferPage(TypedDict):
     """A page of transfers."""
 
-    transfers: Annotated[list[TransferSummary], Meta(description="The newest ones first.")]
+    transfers: Annotated[list[TransferSummary], Meta(description="Newest first.")]
     next_page_token: NextPage
 
 
 def credited_at(credit_steps: Iterable[StepRecord]) -> int | None:
-    """Return the sequence of the step by which the payee got the amount, None if it is missing."""
+    """Return the sequence of the step that credited the payee, or None if it is missing."""
     return next((each.sequence for each in credit_steps if each.step in PAYING_STEPS), None)
 
 
 def transfer_record(
     response: TransferResponse, credit_steps: Sequence[StepRecord], to_partition: int
 ) -> RecordedCompleted | RecordedRejected | RecordedPending:
-    """Describe a recorded transfer. A completed one looks like the transfer's own answer."""
+    """Describe a recorded transfer. A completed one matches the original response."""
     steps = merge(response.steps, credit_steps, key=lambda each: (each.at_ms, _rank(each.step)))
     shared: _Recorded = {
         **transfer_fields(response),
@@ -166,7 +164,7 @@ def transfer_record(
         "to_partition": to_partition,
         "steps": [_step(record) for record in steps],
     }
-    at = format_instant(response.at_ms)
+    at = format_timestamp(response.at_ms)
     if not response.is_finished:
         return {"status": "pending", **shared, "started_at": at}
     if response.rejection is None:
@@ -197,7 +195,7 @@ _MIDDLES: Final = frozenset(
 
 
 def _rank(step: Step | None) -> int:
-    """Return the place of a step among those of the other side in the same millisecond."""
+    """Return the tie-breaker that orders steps of both legs within one millisecond."""
     return 0 if step in _BEGINNINGS else 1 if step in _MIDDLES else 2
 
 
@@ -206,7 +204,7 @@ def _step(record: StepRecord) -> TransferStep:
         "name": _step_name(record.step),
         "partition": record.partition,
         "sequence": record.sequence,
-        "at": format_instant(record.at_ms),
+        "at": format_timestamp(record.at_ms),
     }
     if record.reason is not None:
         shown["code"] = BY_REJECTION[record.reason].code
@@ -225,8 +223,8 @@ def unfinished_list(
     found.sort(key=lambda pair: (pair[0].started_at_ms, pair[1], pair[0].started_sequence))
     return {
         "count": sum(response.count for response in responses),
-        "as_of": format_instant(now_ms),
-        "transfers": [_unfinished(each, place, now_ms) for each, place in found[:limit]],
+        "as_of": format_timestamp(now_ms),
+        "transfers": [_unfinished(each, partition, now_ms) for each, partition in found[:limit]],
     }
 
 
@@ -236,7 +234,7 @@ def _unfinished(transfer: UnfinishedTransfer, partition: int, now_ms: int) -> Un
         "coordination": COORDINATION_NAMES[transfer.coordination],
         "partition": partition,
         "sequence": transfer.started_sequence,
-        "started_at": format_instant(transfer.started_at_ms),
+        "started_at": format_timestamp(transfer.started_at_ms),
         "age_ms": max(0, now_ms - transfer.started_at_ms),  # the writer's clock may be ahead
         "last_step": _step_name(transfer.last_step),
     }
@@ -259,5 +257,5 @@ def _summary(transfer: TransferResponse) -> TransferSummary:
         "code": None if reason is None else BY_REJECTION[reason].code,
         "partition": transfer.partition,
         "sequence": transfer.sequence,
-        "at": format_instant(transfer.at_ms),
+        "at": format_timestamp(transfer.at_ms),
     }

@@ -1,7 +1,7 @@
-"""The bodies of successful answers: their types, and functions that fill them.
+"""Bodies of successful responses: their types, and the functions that build them.
 
-The OpenAPI document takes its schemas from these types, so it always describes the real answers.
-Amounts are decimal strings. Times are in the form of RFC 3339.
+The OpenAPI schemas are generated from these types, so they always match the actual responses.
+Amounts are decimal strings, and timestamps use RFC 3339.
 """
 
 from collections.abc import Mapping
@@ -22,7 +22,7 @@ from contracts.messages.queries import (
 from contracts.messages.results import Result
 from contracts.money import format_amount
 from proxy.requests.fields import Owner, Reference, Status
-from proxy.requests.instants import format_instant
+from proxy.requests.timestamps import format_timestamp
 
 AccountId = Annotated[str, Meta(examples=["alice"])]
 TransactionId = Annotated[str, Meta(examples=["order-4711"])]
@@ -45,19 +45,19 @@ CoordinationName = Annotated[
     str,
     Meta(
         description=(
-            "The way in which the partitions were coordinated; `none` if one partition was enough."
+            "The commit protocol that was used; `none` for a transfer within one partition."
         ),
         extra_json_schema={"enum": list(COORDINATION_NAMES.values())},
     ),
 ]
-Number = Annotated[int, Meta(description="Sequence of the partition at which this was true.")]
+Number = Annotated[int, Meta(description="Partition sequence that this state reflects.")]
 
 FinalTimestamp = Annotated[
     str,
     Meta(
         description=(
-            "After this time the request can no longer take effect. If it has not done so, send it"
-            " again. Sending it again earlier is safe too."
+            "After this time the request can no longer take effect. If it has not done so, retry"
+            " it. Retrying earlier is safe too."
         ),
         examples=["2031-02-03T04:07:26.789Z"],
         extra_json_schema={"format": "date-time"},
@@ -86,7 +86,7 @@ class AccountPending(TypedDict):
 
 
 class TransferFields(TypedDict):
-    """The content of a transfer."""
+    """The fields that define a transfer."""
 
     transaction_id: TransactionId
     from_account_id: Annotated[AccountId, Meta(examples=["bank"])]
@@ -97,7 +97,7 @@ class TransferFields(TypedDict):
 
 
 class TransferCompleted(TransferFields):
-    """A transfer whose amount has moved, durably."""
+    """A transfer that has completed durably."""
 
     status: Literal["completed"]
     balance: Annotated[Text, Meta(description="Posted balance of the payer just after it.")]
@@ -109,9 +109,9 @@ class TransferCompleted(TransferFields):
         int | None,
         Meta(
             description=(
-                "Sequence in `to_partition` from which on the payee has the amount. Use it as"
-                " `min_sequence` to read the payee's account. null if it was not known in time: ask"
-                " at the address in `Location`."
+                "Sequence in `to_partition` at which the payee was credited. Pass it as"
+                " `min_sequence` to read the payee's account. null if it was not known in time;"
+                " fetch it from the URL in `Location`."
             )
         ),
     ]
@@ -119,7 +119,7 @@ class TransferCompleted(TransferFields):
 
 
 class TransferPending(TransferFields):
-    """A transfer whose outcome is not known yet. Ask for it at the address in `Location`."""
+    """A transfer whose outcome is not known yet. Poll the URL in `Location` for it."""
 
     status: Literal["pending"]
     final_at: FinalTimestamp
@@ -149,7 +149,7 @@ NextPage = Annotated[
 class AccountPage(TypedDict):
     """A page of accounts."""
 
-    accounts: Annotated[list[AccountState], Meta(description="In the order of their ids.")]
+    accounts: Annotated[list[AccountState], Meta(description="Sorted by id.")]
     next_page_token: NextPage
 
 
@@ -186,7 +186,7 @@ def account_opened(command: OpenAccount, result: Result, partition: int) -> Acco
         "owner": command.owner,
         "partition": partition,
         "sequence": result.sequence,
-        "opened_at": format_instant(result.at_ms),
+        "opened_at": format_timestamp(result.at_ms),
     }
 
 
@@ -196,7 +196,7 @@ def account_pending(command: OpenAccount | ChangeAccount, final_at: str) -> Acco
 
 
 def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) -> TransferFields:
-    """Describe the content of a transfer."""
+    """Return the fields that define a transfer."""
     return {
         "transaction_id": transfer.transaction_id,
         "from_account_id": transfer.from_account_id,
@@ -220,7 +220,7 @@ def transfer_completed(
         "sequence": result.sequence,
         "to_partition": to_partition,
         "to_sequence": to_sequence,
-        "completed_at": format_instant(result.at_ms),
+        "completed_at": format_timestamp(result.at_ms),
     }
 
 
@@ -244,7 +244,7 @@ def account_state(account_id: str, found: AccountResponse) -> AccountState:
         "status": found.status.name.lower(),
         "partition": found.partition,
         "sequence": found.sequence,
-        "as_of": format_instant(found.at_ms),
+        "as_of": format_timestamp(found.at_ms),
     }
 
 
@@ -261,7 +261,7 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
         "entries": [
             {
                 "sequence": entry.sequence,
-                "at": format_instant(entry.at_ms),
+                "at": format_timestamp(entry.at_ms),
                 "transaction_id": entry.transaction_id,
                 "counterparty_id": entry.counterparty_id,
                 "direction": "debit" if entry.amount_minor < 0 else "credit",

@@ -1,1 +1,1 @@
-"""Pure rules of the read side: event frames in, rows and results out."""
+"""The read side's pure core: event frames in, rows and results out."""

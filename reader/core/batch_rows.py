@@ -1,4 +1,4 @@
-"""The rows of a decided list. They stay columns until they are looked up."""
+"""The rows of a decided batch, kept in columnar form until they are looked up."""
 
 from collections.abc import Iterator, Mapping
 from functools import cached_property
@@ -18,17 +18,17 @@ from contracts.messages.batches import (
 )
 from contracts.messages.frames import DecidedBatch
 from contracts.postings import PostingColumn, batch_postings, net_changes
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage.rows import GROUP_ROWS, RowGroup, Table, in_groups
 from reader.core.fingerprints import KeyFingerprints, Records, Sums, fingerprints_of, records_of
 from reader.core.rows import OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
 
-_HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, *NOT_REMEMBERED])
-"""Whether an outcome leaves a row, by its code."""
+_HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, *KEY_NOT_CONSUMED])
+"""Outcome code → whether that outcome produces a row."""
 
 
 class BatchRows:
-    """The rows of one list. Look-ups are the same as in `unstored.EventRows`."""
+    """The rows of one batch, with the same lookup interface as `memtable.EventRows`."""
 
     def __init__(
         self,
@@ -37,20 +37,20 @@ class BatchRows:
         posted_minor: Numbers,
         fingerprints: KeyFingerprints,
     ) -> None:
-        """Take the numbers of the list's accounts, and their posted balances before it.
+        """Take the numbers of the batch's accounts and their posted balances before the batch.
 
         An account that was never opened has NO_ACCOUNT and a balance of 0.
         """
         self.first_sequence = decided.first_sequence
         self._at_ms = decided.at_ms
-        self._asked = asked = decided.transfers
+        self._batch = batch = decided.transfers
         self._numbers = accounts
         self._before = posted_minor
         self._fingerprints = fingerprints
-        self._payers = np.frombuffer(asked.payers, "<u4")
-        self._payees = np.frombuffer(asked.payees, "<u4")
-        self._amounts = np.frombuffer(asked.amounts_minor, "<i8")
-        codes = np.frombuffer(decided.outcomes.codes or bytes(asked.count), np.uint8)
+        self._payers = np.frombuffer(batch.payers, "<u4")
+        self._payees = np.frombuffer(batch.payees, "<u4")
+        self._amounts = np.frombuffer(batch.amounts_minor, "<i8")
+        codes = np.frombuffer(decided.outcomes.codes or bytes(batch.count), np.uint8)
         self._codes = codes
         self._is_completed = codes == COMPLETED
         self.changes_minor = net_changes(self._postings, len(accounts))
@@ -59,7 +59,7 @@ class BatchRows:
     @property
     def slim_count(self) -> int:
         """Number of transfers that take little memory, because they have no references."""
-        return 0 if self._asked.references else self._asked.count
+        return 0 if self._batch.references else self._batch.count
 
     # --- balances ---
 
@@ -70,87 +70,87 @@ class BatchRows:
 
     @property
     def _balances(self) -> Numbers:
-        """Posted balances of the payers after each transfer, and those of the payees."""
+        """Posted balances after each transfer, shape (2, transfers): payers, then payees."""
         postings = self._postings
-        # 16 bits are enough for the accounts of a list, and are sorted most quickly.
+        # 16 bits are enough for the accounts of a batch, and sort fastest.
         accounts = np.stack([each.accounts for each in postings], axis=1).astype(np.uint16).ravel()
         moved = np.stack([each.posted_minor for each in postings], axis=1).ravel()
         order = accounts.argsort(kind="stable")
-        # The running sum does not start again at each account. So subtract the accounts before.
+        # The running sum does not reset between accounts, so subtract the preceding ones.
         starts = self._before + self.changes_minor - np.cumsum(self.changes_minor)
         balances = np.empty_like(moved)
         balances[order] = np.cumsum(moved[order]) + starts[accounts[order]]
         return balances.reshape(-1, len(postings)).T.copy()
 
-    # --- look-ups ---
+    # --- lookups ---
 
     def until(self, sequence: int) -> TransferRow | RejectionRow | None:
         """Return the newest row up to a sequence, None if all are later."""
-        place = min(sequence - self.first_sequence, self._asked.count - 1)
-        while place >= 0 and not _HAS_ROW[self._codes[place]]:
-            place -= 1
-        return self._row(place) if place >= 0 else None
+        offset = min(sequence - self.first_sequence, self._batch.count - 1)
+        while offset >= 0 and not _HAS_ROW[self._codes[offset]]:
+            offset -= 1
+        return self._row(offset) if offset >= 0 else None
 
     def first_after(self, at_ms: int) -> int | None:
-        """Return the first sequence if the list was decided after a time."""
+        """Return the first sequence if the batch was decided after `at_ms`, otherwise None."""
         return self.first_sequence if self._at_ms > at_ms else None
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
-        """Return the newest sequences under a key between two others, the newest first."""
+        """Return up to `count` sequences under `key` in (after, before), newest first."""
         if key == OUTCOMES:
             found = self._outcomes
         else:
-            is_asked = self._numbers == key
-            is_entry = (is_asked[self._payers] | is_asked[self._payees]) & self._is_completed
+            is_match = self._numbers == key
+            is_entry = (is_match[self._payers] | is_match[self._payees]) & self._is_completed
             found = self.first_sequence + np.flatnonzero(is_entry)
         newest_first: list[int] = found[(found > after) & (found < before)][::-1][:count].tolist()
         return newest_first
 
-    def named(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
-        """Return the sequences of those names that are here. They come with their fingerprints."""
+    def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
+        """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
         known = self._sequences
-        return {name: known[each] for each, name in wanted.items() if each in known}
+        return {key: known[each] for each, key in wanted.items() if each in known}
 
     @cached_property
     def _sequences(self) -> dict[bytes, int]:
-        """Fingerprint of a name → the sequence of its outcome."""
+        """Fingerprint of an idempotency key → the sequence of its outcome."""
         return dict(zip(fingerprints_of(self._sums), self._outcomes.tolist(), strict=True))
 
     @property
     def _sums(self) -> Sums:
-        """Sums of the names that have an outcome here."""
+        """Hash sums of the idempotency keys that have an outcome here."""
         sums = self._fingerprints.transactions(self._transaction_ids)
         sums += self._fingerprints.payers(self._account_ids).take(self._payers, axis=0)
         return sums.take(self._outcomes - self.first_sequence, axis=0)
 
     @property
     def _outcomes(self) -> Numbers:
-        """Sequences of the outcomes that the list has. It has none of repeated transfers."""
+        """Sequences of the outcomes that this batch records, which excludes duplicates."""
         return self.first_sequence + np.flatnonzero(_HAS_ROW[self._codes])
 
-    # --- for the files ---
+    # --- flushing ---
 
     def row_groups(self) -> Iterator[RowGroup]:
-        """Yield the rows as files hold them."""
-        starts = np.arange(0, self._asked.count, GROUP_ROWS)
+        """Yield the rows in their on-disk form."""
+        starts = np.arange(0, self._batch.count, GROUP_ROWS)
         are_completed = np.logical_and.reduceat(self._is_completed, starts)
         changes = starts[np.flatnonzero(np.diff(are_completed)) + 1].tolist()
-        for start, end in pairwise([0, *changes, self._asked.count]):
+        for start, end in pairwise([0, *changes, self._batch.count]):
             if self._is_completed[start:end].all():
                 yield from self._table.groups(start, end)
             else:
-                places = np.flatnonzero(_HAS_ROW[self._codes[start:end]]) + start
-                yield from in_groups(map(self._row, places.tolist()))
+                offsets = np.flatnonzero(_HAS_ROW[self._codes[start:end]]) + start
+                yield from in_groups(map(self._row, offsets.tolist()))
 
     def records(self) -> Records:
-        """Return the records under which files find the names."""
+        """Return the on-disk records that map idempotency keys to sequences."""
         return records_of(self._sums, self._outcomes)
 
     def index(self) -> Numbers:
-        """Return the keys of the rows, and the sequence under each."""
-        places, outcomes = np.flatnonzero(self._is_completed), self._outcomes
-        moved = self.first_sequence + places
-        payers, payees = (self._numbers[each[places]] for each in (self._payers, self._payees))
+        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+        offsets, outcomes = np.flatnonzero(self._is_completed), self._outcomes
+        moved = self.first_sequence + offsets
+        payers, payees = (self._numbers[each[offsets]] for each in (self._payers, self._payees))
         keys = np.concatenate([payers, payees, np.full(len(outcomes), OUTCOMES)])
         return np.stack([keys, np.concatenate([moved, moved, outcomes])])
 
@@ -161,22 +161,22 @@ class BatchRows:
         """Yield the rows of the completed transfers."""
         return compress(self._table.rows(TransferRow), self._is_completed.tolist())
 
-    def _row(self, place: int) -> TransferRow | RejectionRow:
+    def _row(self, offset: int) -> TransferRow | RejectionRow:
         """Return the row of a transfer that has one."""
-        _, *fields = self._table[place]
-        row, code = TransferRow(*fields), int(self._codes[place])
+        _, *fields = self._table[offset]
+        row, code = TransferRow(*fields), int(self._codes[offset])
         if code == COMPLETED:
             return row
         ids = self._account_ids
         return RejectionRow(
             row.sequence,
             row.at_ms,
-            ids[self._payers[place]].decode(),
-            ids[self._payees[place]].decode(),
+            ids[self._payers[offset]].decode(),
+            ids[self._payees[offset]].decode(),
             row.transaction_id,
             row.reference,
             row.amount_minor,
-            self._asked.currency,
+            self._batch.currency,
             code,
             row.payer_balance_minor,
         )
@@ -188,7 +188,7 @@ class BatchRows:
             self._numbers[self._payers],
             self._numbers[self._payees],
             self._transaction_ids,
-            np.array([text.encode() for text in self._asked.references] or b""),
+            np.array([text.encode() for text in self._batch.references] or b""),
             self._amounts,
             *self._balances,
         )
@@ -196,10 +196,10 @@ class BatchRows:
 
     @cached_property
     def _account_ids(self) -> Texts:
-        return accounts_of(self._asked)
+        return accounts_of(self._batch)
 
     @property
     def _transaction_ids(self) -> Texts:
-        ends = np.frombuffer(self._asked.id_ends, "<i4")
+        ends = np.frombuffer(self._batch.id_ends, "<i4")
         lengths = np.diff(ends, prepend=np.int32(0))
-        return texts_in(self._asked.transaction_ids.encode(), lengths)
+        return texts_in(self._batch.transaction_ids.encode(), lengths)

@@ -1,6 +1,6 @@
-"""Changes of accounts, made from the rows that events leave.
+"""Derives account changes from rows.
 
-A change is the same whether it is pushed when its event is projected or asked for later.
+A change is identical whether it is pushed as its event is projected or queried later.
 """
 
 from typing import Final
@@ -14,7 +14,7 @@ _CREDIT: Final = Direction.CREDIT
 
 
 def changes_of(row: TransferRow, accounts: Accounts) -> tuple[Change, Change]:
-    """Return what a transfer has just done to its accounts."""
+    """Return the payer's and the payee's change for a transfer that was just applied."""
     ids, held, payer, payee = accounts.account_ids, accounts.held_minor, row.payer, row.payee
     when, what = (row.sequence, row.at_ms), (row.transaction_id, row.amount_minor)
     debited, credited = row.payer_balance_minor, row.payee_balance_minor
@@ -25,7 +25,7 @@ def changes_of(row: TransferRow, accounts: Accounts) -> tuple[Change, Change]:
 
 
 def change_of(row: EntryRow, account: int, account_id: str, held_minor: int) -> Change:
-    """Return what a row did to one of its accounts, given what the account then held."""
+    """Return a row's change to one of its accounts, given the amount on hold at that time."""
     amount_minor, direction = row.amount_minor, Direction.CREDIT
     if isinstance(row, TransferRow):
         if account == row.payer:

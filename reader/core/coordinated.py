@@ -1,7 +1,7 @@
-"""Transfers between partitions: the side of each that belongs to this partition.
+"""Projects this partition's legs of cross-partition transfers.
 
-Owns which transfers are unfinished, the row of each step, and which requests wait for an outcome.
-Knows no commit protocol: `contracts.postings` says what each step does to its account.
+Tracks the unfinished transfers, the row of each step, and the requests awaiting an outcome. It is
+independent of the commit protocol: `contracts.postings` says what each step does to its account.
 """
 
 from itertools import islice
@@ -33,12 +33,13 @@ from reader.core.rows import (
     StepKind,
     StepRow,
     UnfinishedRow,
-    credit_name,
+    credit_key,
 )
 
 WAITING_REQUESTS_MAX: Final = 64
-"""Requests that may wait for one outcome: the first, and the newest others. The proxy of a
-forgotten request repeats it after a second."""
+"""How many requests may await one outcome: the first, plus the most recent others. An evicted
+request is resent by its proxy after a second.
+"""
 
 PAYMENTS_MAX: Final = 16_384
 
@@ -51,25 +52,26 @@ _COORDINATIONS: Final = {int(protocol): protocol for protocol in Coordination}
 
 
 class StartedTransfer:
-    """A transfer whose payer's side is under way."""
+    """A transfer whose payer's leg is in progress."""
 
     __slots__ = ("newest", "requests", "start")
 
     def __init__(self, row: UnfinishedRow) -> None:
         self.start, self.newest = row
         self.requests: list[tuple[str, int, bool]] = []
-        """Requests that wait for the outcome: (proxy id, request number, whether it is a repeat).
-        Not stored: after a restart the proxies send them again."""
+        """Requests awaiting the outcome: (proxy id, request number, whether it is a duplicate). Not
+        persisted, because the proxies resend them after a restart.
+        """
 
     def add_request(self, proxy_id: str, request_number: int, *, duplicate: bool) -> None:
-        """Remember one more request that waits for the outcome."""
+        """Register another request that awaits the outcome."""
         self.requests.append((proxy_id, request_number, duplicate))
         if len(self.requests) > WAITING_REQUESTS_MAX:
-            del self.requests[1]  # never the first one: its result says that nothing was repeated
+            del self.requests[1]  # keep the first: only its result is not marked as a duplicate
 
 
 class CoordinatedTransfers:
-    """This partition's sides of transfers between partitions."""
+    """This partition's legs of cross-partition transfers."""
 
     def __init__(
         self,
@@ -78,11 +80,11 @@ class CoordinatedTransfers:
         memtable: Memtable,
         payments: dict[IdempotencyKey, int],
     ) -> None:
-        """Continue from the transfers that are unfinished in a state.
+        """Resume from the unfinished transfers in `state`.
 
-        `payments` maps those without an outcome to the sequences at which their payees were paid.
-        All partitions of a reader share it. If a sequence is missing there, the result lacks it,
-        too, and the proxy asks a reader of the payee's partition.
+        `payments` is a cache, shared by all partitions of a reader, from an unfinished transfer to
+        the sequence at which its payee was credited. On a miss, the result omits that sequence and
+        the proxy queries a reader of the payee's partition.
         """
         self.legs = dict(state.legs)
         """The unfinished legs of both payers and payees."""
@@ -91,8 +93,8 @@ class CoordinatedTransfers:
         self._payments = payments
         self._unfinished: dict[IdempotencyKey, StartedTransfer] = {}
         for row in state.unfinished:
-            name = (accounts.account_ids[row.start.account], row.start.transaction_id)
-            self._unfinished[name] = StartedTransfer(row)
+            key = (accounts.account_ids[row.start.account], row.start.transaction_id)
+            self._unfinished[key] = StartedTransfer(row)
 
     @property
     def appliers(self) -> dict[type, Applier]:
@@ -110,17 +112,17 @@ class CoordinatedTransfers:
         """Number of transfers that are started and have no outcome."""
         return len(self._unfinished)
 
-    def unfinished(self, name: IdempotencyKey) -> StartedTransfer | None:
+    def unfinished(self, key: IdempotencyKey) -> StartedTransfer | None:
         """Return a transfer that is started and has no outcome."""
-        return self._unfinished.get(name)
+        return self._unfinished.get(key)
 
     @property
     def unfinished_rows(self) -> list[UnfinishedRow]:
-        """All unfinished transfers in the order of their starts."""
+        """All unfinished transfers, oldest first."""
         return [UnfinishedRow(each.start, each.newest) for each in self._unfinished.values()]
 
     def oldest_unfinished(self, limit: int) -> list[StartedTransfer]:
-        """Return at most `limit` unfinished transfers in the order of their starts."""
+        """Return at most `limit` unfinished transfers, oldest first."""
         return list(islice(self._unfinished.values(), limit))
 
     # --- one event each: see `Applier` ---
@@ -145,9 +147,9 @@ class CoordinatedTransfers:
             amount_minor=event.amount_minor,
         )
         start = self._add(event, row, context)
-        name = (event.from_account_id, event.transaction_id)
-        assert name not in self._unfinished, "a name is taken once"
-        self._unfinished[name] = transfer = StartedTransfer(UnfinishedRow(start, start))
+        key = (event.from_account_id, event.transaction_id)
+        assert key not in self._unfinished, "an idempotency key is used once"
+        self._unfinished[key] = transfer = StartedTransfer(UnfinishedRow(start, start))
         transfer.add_request(context.sender_id, request_number, duplicate=False)
 
     def _transfer_awaited(
@@ -159,13 +161,13 @@ class CoordinatedTransfers:
     def _transfer_finished(
         self, event: TransferFinished, sequence: int, _number: int, context: Context
     ) -> None:
-        name = (event.from_account_id, event.transaction_id)
+        key = (event.from_account_id, event.transaction_id)
         outcome = self._add_debit_step(event, sequence, context)
-        to_sequence = self._payments.pop(name, 0)
+        to_sequence = self._payments.pop(key, 0)
         pending = self._memtable.pending
-        pending.names[name] = sequence
+        pending.sequence_by_key[key] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
-        for proxy_id, request_number, duplicate in self._unfinished.pop(name).requests:
+        for proxy_id, request_number, duplicate in self._unfinished.pop(key).requests:
             if duplicate:
                 result = duplicate_transfer(request_number, sequence)
             else:
@@ -181,7 +183,7 @@ class CoordinatedTransfers:
     def _add_credit_step(
         self, event: StepTaken | StepRejected, sequence: int, _number: int, context: Context
     ) -> None:
-        """Add the row of a step that the payee's side took or rejected."""
+        """Add the row of a step that the payee's leg took or rejected."""
         payer_id, payee_id = event.from_account_id, event.to_account_id
         payee = self._accounts.numbers.get(payee_id, NO_ACCOUNT)
         row = StepRow(
@@ -203,15 +205,15 @@ class CoordinatedTransfers:
             self._payments[payer_id, event.transaction_id] = sequence
             if len(self._payments) > PAYMENTS_MAX:
                 del self._payments[next(iter(self._payments))]  # the oldest one
-        name = credit_name(payer_id, event.transaction_id, event.step)
-        self._memtable.pending.names[name] = sequence
+        key = credit_key(payer_id, event.transaction_id, event.step)
+        self._memtable.pending.sequence_by_key[key] = sequence
 
     # --- rows ---
 
     def _add_debit_step(
         self, event: StepTaken | TransferFinished, sequence: int, context: Context
     ) -> StepRow:
-        """Add the row of a step on the payer's side, and return it."""
+        """Add and return the row of a step of the payer's leg."""
         transfer = self._unfinished[event.from_account_id, event.transaction_id]
         kind, reason = _DEBIT, 0
         if isinstance(event, TransferFinished):
@@ -229,14 +231,14 @@ class CoordinatedTransfers:
         return transfer.newest
 
     def _add(self, event: LegEvent, row: StepRow, context: Context) -> StepRow:
-        """Apply an event's postings. Add its row with their effect, and return that row."""
+        """Apply an event's postings, then add and return its row with their effect filled in."""
         accounts, account = self._accounts, row.account
-        name = (event.from_account_id, event.transaction_id)
-        leg = self.legs.pop(name, None)
+        key = (event.from_account_id, event.transaction_id)
+        leg = self.legs.pop(key, None)
         postings = leg_postings(event, leg)
         accounts.post(postings)
         if (leg := leg_after(event, leg)) is not None:
-            self.legs[name] = leg
+            self.legs[key] = leg
         if account != NO_ACCOUNT:
             row = replace(
                 row,

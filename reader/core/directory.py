@@ -1,4 +1,4 @@
-"""Finds the accounts of one partition for queries: by id, in id order, or by owner."""
+"""Looks up a partition's accounts for queries: by id, in id order, or by owner."""
 
 from collections.abc import Iterator
 from itertools import takewhile
@@ -10,11 +10,11 @@ from contracts.accounts import Accounts, AccountSettings
 from contracts.messages.events import AccountChanged, AccountOpened
 
 _AFTER_OWNER: Final = "\0"
-"""Separates owner and account id. It is in neither, and comes before all of their characters."""
+"""Separates owner and account id. It occurs in neither and sorts before all their characters."""
 
 
 class Account(NamedTuple):
-    """An account as it is now."""
+    """An account's current state."""
 
     number: int
     currency: str
@@ -30,28 +30,28 @@ class Directory:
     def __init__(self, accounts: Accounts) -> None:
         self._accounts = accounts
         self._sorted = SortedList(accounts.account_ids)
-        self._sorted_by_owner = SortedList(map(self._owned_name, accounts.account_ids))
+        self._sorted_by_owner = SortedList(map(self._owner_key, accounts.account_ids))
 
     def open(self, opened: AccountOpened, sequence: int, at_ms: int) -> None:
         """Add an account."""
         self._accounts.open(opened, sequence, at_ms)
         self._sorted.add(opened.account_id)
-        self._sorted_by_owner.add(self._owned_name(opened.account_id))
+        self._sorted_by_owner.add(self._owner_key(opened.account_id))
 
     def change(self, changed: AccountChanged, sequence: int) -> None:
-        """Give an account new terms."""
-        self._sorted_by_owner.remove(self._owned_name(changed.account_id))
+        """Apply new settings to an account."""
+        self._sorted_by_owner.remove(self._owner_key(changed.account_id))
         self._accounts.change(changed, sequence)
-        self._sorted_by_owner.add(self._owned_name(changed.account_id))
+        self._sorted_by_owner.add(self._owner_key(changed.account_id))
 
     def account(self, account_id: str, owner: str | None = None) -> Account | None:
-        """Return an account as it is now, None if it was never opened in this partition.
+        """Return an account's current state, or None if it was never opened in this partition.
 
-        With an owner, also return None if the account has another one.
+        If `owner` is given, also return None for an account with a different owner.
         """
         accounts = self._accounts
         number = accounts.numbers.get(account_id)
-        if number is None or owner not in {None, accounts.present_owner(number)}:
+        if number is None or owner not in {None, accounts.current_owner(number)}:
             return None
         return Account(
             number=number,
@@ -76,6 +76,6 @@ class Directory:
         owned = takewhile(lambda name: name.startswith(prefix), names)
         return (name[len(prefix) :] for name in owned)
 
-    def _owned_name(self, account_id: str) -> str:
-        owner = self._accounts.present_owner(self._accounts.numbers[account_id])
+    def _owner_key(self, account_id: str) -> str:
+        owner = self._accounts.current_owner(self._accounts.numbers[account_id])
         return owner + _AFTER_OWNER + account_id

@@ -1,11 +1,11 @@
-"""Fingerprints of names, by which the outcomes of transfers are found in files.
+"""128-bit fingerprints of idempotency keys, under which outcomes are found on disk.
 
-A name is a payer's id and a transaction id. Every four letters are a number, which is multiplied by
-a factor of its own. The upper halves of four such sums are the fingerprint. The factors come from a
-key that clients don't know. So a client can't choose two names with the same fingerprint, and by
-chance that happens to one pair in 2^128.
+An idempotency key is a payer's id and a transaction id. The fingerprint is a keyed multilinear
+hash: each 4-byte word is multiplied by its own factor, and the upper halves of four such sums are
+concatenated. The factors derive from a secret, so clients can't construct collisions, and a random
+pair collides with probability 2^-128.
 
-NumPy adds up thousands of names in the time that Python takes for hundreds of hashes.
+The hash vectorises: NumPy handles thousands of keys in the time Python takes to hash hundreds.
 """
 
 from collections.abc import Sequence
@@ -20,51 +20,51 @@ from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.batches import Texts, texts_in
 
 Sums = NDArray[np.uint64]
-"""Four sums for each name, or for a part of it."""
+"""Shape (keys, 4): the sums for each idempotency key, or for one of its two ids."""
 Records = NDArray[np.uint8]
-"""A row of bytes for each name: the fingerprint, and the sequence of the outcome."""
+"""One row of bytes per idempotency key: its fingerprint, then the sequence of its outcome."""
 
 _SUMS: Final = 4
-_NUMBERS_MAX: Final = ID_LENGTH_MAX // 4 + 1
-"""The number of a step may follow a transaction id."""
+_WORDS_MAX: Final = ID_LENGTH_MAX // 4 + 1
+"""Words per id. The extra word is for the step number that may follow a transaction id."""
 _SEQUENCE_BYTES: Final = 6
 NO_RECORDS: Final = np.empty((0, 4 * _SUMS + _SEQUENCE_BYTES), np.uint8)
 
 
 class KeyFingerprints:
-    """Makes the fingerprints of one partition."""
+    """Computes the fingerprints of one partition."""
 
     def __init__(self) -> None:
         self.use(b"")
 
     def use(self, key: bytes) -> None:
-        """Use the key that the partition's journal holds."""
+        """Derive the factors from the secret key in the partition's journal."""
         self.key = key
-        factors = np.frombuffer(shake_256(key).digest(2 * _NUMBERS_MAX * _SUMS * 8), "<u8")
-        self._factors = factors.reshape(2, _NUMBERS_MAX, _SUMS)
+        factors = np.frombuffer(shake_256(key).digest(2 * _WORDS_MAX * _SUMS * 8), "<u8")
+        self._factors = factors.reshape(2, _WORDS_MAX, _SUMS)
 
     def payers(self, ids: Texts) -> Sums:
-        """Return the payers' part of the sums."""
+        """Return the payer ids' contribution to the sums."""
         return _sums(ids, self._factors[0])
 
     def transactions(self, ids: Texts) -> Sums:
-        """Return the part of transaction ids."""
+        """Return the transaction ids' contribution to the sums."""
         return _sums(ids, self._factors[1])
 
-    def names(self, names: Sequence[IdempotencyKey]) -> Sums:
-        """Return the sums of some names."""
-        payers, transactions = zip(*names, strict=True) if names else ((), ())
+    def of_keys(self, keys: Sequence[IdempotencyKey]) -> Sums:
+        """Return the sums of whole idempotency keys."""
+        payers, transactions = zip(*keys, strict=True) if keys else ((), ())
         return self.payers(_joined(payers)) + self.transactions(_joined(transactions))
 
 
 def fingerprints_of(sums: Sums) -> list[bytes]:
-    """Return the fingerprints that belong to some sums."""
+    """Return the 16-byte fingerprint for each row of sums."""
     fingerprints: list[bytes] = _upper_halves(sums).view("V16").ravel().tolist()
     return fingerprints
 
 
 def records_of(sums: Sums, sequences: NDArray[np.int64]) -> Records:
-    """Return the records with which files find these sequences."""
+    """Return the on-disk records that map these fingerprints to these sequences."""
     ends = sequences.astype(">i8").view(np.uint8).reshape(-1, 8)
     return np.hstack([_upper_halves(sums), ends[:, -_SEQUENCE_BYTES:]])
 
@@ -74,9 +74,9 @@ def _upper_halves(sums: Sums) -> NDArray[np.uint8]:
 
 
 def _joined(ids: Sequence[str]) -> Texts:
-    # Only ASCII is valid. Anything else can only come from a proxy that checks nothing.
-    letters = "".join(ids).encode("ascii", "replace")
-    return texts_in(letters, np.fromiter(map(len, ids), np.int64, len(ids)))
+    # Only ASCII is valid. Anything else can only come from a proxy that skips validation.
+    encoded = "".join(ids).encode("ascii", "replace")
+    return texts_in(encoded, np.fromiter(map(len, ids), np.int64, len(ids)))
 
 
 def _sums(ids: Texts, factors: Sums) -> Sums:

@@ -1,8 +1,7 @@
-"""The newest rows, which are in no file yet.
+"""The memtable of the reader's LSM tree: the newest rows, not yet flushed to disk.
 
-Each list of transfers is a part, and so are the single events between two lists. All parts are
-written together. Rows only ever move from here to a file, so a look-up in that order finds them,
-from any thread.
+Each batch is one part, as is each run of single events between two batches. All parts are flushed
+together. Rows only ever move from here to a file, so a lookup in that order never misses one.
 """
 
 from bisect import bisect_left, bisect_right
@@ -25,17 +24,17 @@ _time = attrgetter("at_ms")
 
 
 class EventRows:
-    """Rows of single events. Look-ups are the same as in `infra.storage.segments.Segment`."""
+    """Rows of single events, with the lookup interface of `infra.storage.segments.Segment`."""
 
-    __slots__ = ("_fingerprints", "names", "rows", "sequences_of")
+    __slots__ = ("_fingerprints", "rows", "sequence_by_key", "sequences_of")
 
     def __init__(self, fingerprints: KeyFingerprints) -> None:
         self._fingerprints = fingerprints
         self.rows: list[AnyRow] = []
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
-        """Key → sequences of its rows, rising."""
-        self.names: dict[IdempotencyKey, int] = {}
-        """Name of an outcome or a credit step → its sequence."""
+        """Row key → sequences of its rows, ascending."""
+        self.sequence_by_key: dict[IdempotencyKey, int] = {}
+        """Idempotency key of an outcome or a credit step → its sequence."""
 
     @property
     def first_sequence(self) -> int:
@@ -53,28 +52,30 @@ class EventRows:
         return self.rows[at].sequence if at < len(self.rows) else None
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
-        """Return the newest sequences under a key between two others, the newest first."""
+        """Return up to `count` sequences under `key` in (after, before), newest first."""
         found = self.sequences_of.get(key, [])
         end = bisect_left(found, before)
         return found[max(bisect_right(found, after), end - count) : end][::-1]
 
-    def named(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
-        """Return the sequences of those names that are here. They come with their fingerprints."""
-        return {name: self.names[name] for name in wanted.values() if name in self.names}
+    def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
+        """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
+        return {
+            key: self.sequence_by_key[key] for key in wanted.values() if key in self.sequence_by_key
+        }
 
-    # --- for the files ---
+    # --- flushing ---
 
     def row_groups(self) -> Iterator[RowGroup]:
-        """Yield the rows as files hold them."""
+        """Yield the rows in their on-disk form."""
         return in_groups(self.rows)
 
     def records(self) -> Records:
-        """Return the records under which files find the names."""
-        sequences = np.fromiter(self.names.values(), np.int64, len(self.names))
-        return records_of(self._fingerprints.names([*self.names]), sequences)
+        """Return the on-disk records that map idempotency keys to sequences."""
+        sequences = np.fromiter(self.sequence_by_key.values(), np.int64, len(self.sequence_by_key))
+        return records_of(self._fingerprints.of_keys([*self.sequence_by_key]), sequences)
 
     def index(self) -> Numbers:
-        """Return the keys of the rows, and the sequence under each."""
+        """Return the index entries, shape (2, entries): row keys, then their sequences."""
         found = self.sequences_of
         counts = np.fromiter(map(len, found.values()), np.int64, len(found))
         keys = np.fromiter(found, np.int64, len(found)).repeat(counts)
@@ -86,51 +87,51 @@ AnyRows = EventRows | BatchRows
 
 
 class Memtable:
-    """The newest rows of one partition."""
+    """The unflushed rows of one partition."""
 
     def __init__(self) -> None:
         self.fingerprints = KeyFingerprints()
         self.pending = EventRows(self.fingerprints)
-        """Takes the rows of the next single events."""
+        """The mutable part, which receives the rows of single events."""
         self.writing: Sequence[AnyRows] = ()
-        """Parts that are being written."""
+        """Parts that are being flushed."""
         self._closed: Sequence[AnyRows] = ()
-        """Complete parts in their order. Those that are being written come first."""
+        """Immutable parts, oldest first, starting with those that are being flushed."""
         self.slim_count = 0
-        """Number of transfers in lists without references that are not being written."""
+        """Number of transfers in batches without references, excluding those being flushed."""
 
     @property
     def parts(self) -> Iterator[AnyRows]:
-        """Yield the parts with rows, the newest first."""
+        """Yield the non-empty parts, newest first."""
         pending = self.pending
         if pending.rows:
             yield pending
         yield from reversed(self._closed)
 
     def add(self, part: BatchRows) -> None:
-        """Add the rows of a list after all others."""
+        """Append the rows of a batch."""
         self._close()
         self._closed = [*self._closed, part]
         self.slim_count += part.slim_count
 
-    def begin_writing(self) -> Sequence[AnyRows]:
-        """Return all parts, to be written now. Call `end_writing` before the next time."""
-        assert not self.writing, "one file is written at a time"
+    def begin_flush(self) -> Sequence[AnyRows]:
+        """Seal and return all parts for a flush. Only one flush may be in progress."""
+        assert not self.writing, "one flush at a time"
         self._close()
         self.writing, self.slim_count = self._closed, 0
         return self.writing
 
-    def end_writing(self) -> None:
-        """Forget the parts that were being written. A file holds them now."""
+    def finish_flush(self) -> None:
+        """Drop the flushed parts, which are now on disk."""
         self._closed = self._closed[len(self.writing) :]
         self.writing = ()
 
-    def fail_writing(self) -> None:
-        """Keep the parts that could not be written. They are written with the next ones."""
+    def abort_flush(self) -> None:
+        """Keep the parts of a failed flush for the next one."""
         self.writing = ()
 
     def _close(self) -> None:
-        """Let further rows go to a new part."""
+        """Seal the mutable part and start a new one."""
         if self.pending.rows:
             self._closed = [*self._closed, self.pending]
             self.pending = EventRows(self.fingerprints)

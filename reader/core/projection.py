@@ -1,7 +1,7 @@
-"""One partition's projection: it folds a journal into balances, results and rows.
+"""One partition's projection, which folds a journal into balances, results and rows.
 
-Frames of the journal's chain come in (see contracts.chain). Results for the proxies come out, and
-rows for the history collect in `unstored`. It knows neither a broker nor files.
+It takes chained frames (see `contracts.chain`), returns results for the proxies, and adds history
+rows to the memtable. It performs no I/O.
 """
 
 from itertools import islice
@@ -28,7 +28,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import DecidedBatch, EventFrame
 from contracts.messages.results import Result, duplicate_transfer
-from contracts.rejections import NOT_REMEMBERED, Rejection
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from reader.core.batch_rows import BatchRows
 from reader.core.changes import changes_of
 from reader.core.context import Applier, Context
@@ -48,29 +48,30 @@ from reader.core.rows import (
 )
 
 COLUMNS_MIN: Final = 256
-"""Shorter lists are applied as single events. Columns would save little time, and look-ups would
-have to search hundreds of lists."""
+"""Smaller batches are applied as single events: columns would save little time, and lookups would
+have to search hundreds of parts.
+"""
 
 
 class Projection:
-    """The accounts of one partition at `cursor`, and what happened to them."""
+    """The accounts of one partition as of `cursor`, and their recent history."""
 
     def __init__(
         self, state: State, memtable: Memtable, payments: dict[IdempotencyKey, int]
     ) -> None:
-        """Continue from a state. New rows collect in `unstored`. See CoordinatedTransfers."""
+        """Resume from `state`, adding rows to `memtable`. `payments`: see CoordinatedTransfers."""
         self.cursor = state.cursor
         self.at_ms = state.at_ms
-        """Time of the newest event. The tip's can be later, because a source may have no events."""
+        """Timestamp of the newest event. The tip's can be later, if a source has no events."""
         self.memtable = memtable
         memtable.fingerprints.use(state.fingerprint_key)
         self.accounts = accounts = Accounts(checks_limits=False)
-        """The accounts, to be read only. Their limits were enforced by the writer."""
+        """The accounts; read-only for callers. The writer has already enforced their limits."""
         if state.accounts:
             accounts.load_state(iter(state.accounts))
         self.directory = Directory(accounts)
         self.coordinated = CoordinatedTransfers(state, accounts, memtable, payments)
-        # A dict is the quickest way from an event to its method.
+        # A dict is the fastest way to dispatch on the event's type.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
             AccountOpened: self._account_opened,
@@ -89,10 +90,10 @@ class Projection:
     def apply(
         self, frame: EventFrame | DecidedBatch, cursor: Cursor, changes: list[Change] | None = None
     ) -> dict[str, list[Result]]:
-        """Apply the frame that leads to a cursor, and return its results by proxy, in order.
+        """Apply the frame that leads to `cursor`, and return its results by proxy, in order.
 
-        A decided list returns none, because its outcomes are in the frame. The changes of accounts
-        are appended to `changes`, if it is given.
+        A decided batch returns none, because the frame itself holds its outcomes. Account changes
+        are appended to `changes`, if given.
         """
         if isinstance(frame, DecidedBatch):
             if frame.count < COLUMNS_MIN:
@@ -126,7 +127,7 @@ class Projection:
         return {sender_id: responses for sender_id, responses in results.items() if responses}
 
     def _apply_batch(self, decided: DecidedBatch, changes: list[Change] | None) -> None:
-        """Apply a list as if its events had come one by one."""
+        """Apply a batch, with the same effect as applying its events one by one."""
         if decided.at_ms != self.at_ms:
             self._note_time(decided.first_sequence, decided.at_ms)
         numbers = numbers_of(decided.transfers, self.accounts.numbers, decided.outcomes)
@@ -248,7 +249,7 @@ class Projection:
         )
         pending = self.memtable.pending
         pending.rows.append(row)
-        pending.names[accounts.account_ids[payer], transaction_id] = sequence
+        pending.sequence_by_key[accounts.account_ids[payer], transaction_id] = sequence
         sequences_of = pending.sequences_of
         sequences_of[payer].append(sequence)
         sequences_of[payee].append(sequence)
@@ -261,7 +262,7 @@ class Projection:
         self, event: TransferRejected, sequence: int, request_number: int, context: Context
     ) -> Result:
         balance_minor = self.directory.posted_minor(event.from_account_id)
-        if event.reason not in NOT_REMEMBERED:
+        if event.reason not in KEY_NOT_CONSUMED:
             row = RejectionRow(
                 sequence=sequence,
                 at_ms=context.at_ms,
@@ -276,7 +277,7 @@ class Projection:
             )
             pending = self.memtable.pending
             pending.rows.append(row)
-            pending.names[row.payer_id, row.transaction_id] = sequence
+            pending.sequence_by_key[row.payer_id, row.transaction_id] = sequence
             pending.sequences_of[OUTCOMES].append(sequence)
         return Result(
             request_number=request_number,
@@ -290,7 +291,7 @@ class Projection:
     def _transfer_forbidden(
         self, _event: TransferForbidden, sequence: int, request_number: int, context: Context
     ) -> Result:
-        reason = Rejection.NOT_YOUR_ACCOUNT
+        reason = Rejection.ACCOUNT_NOT_OWNED
         return Result(request_number, reason, 0, sequence, context.at_ms, duplicate=False)
 
     def _transfer_deduplicated(

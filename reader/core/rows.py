@@ -1,6 +1,6 @@
-"""Rows in which the projection records events, and the keys under which look-ups find them.
+"""The rows in which the projection records events, and the keys that index them.
 
-Each kind of row is a type, and files tell the kinds apart by their tags.
+Each kind of row is a type, identified on disk by its tag.
 """
 
 from collections.abc import Sequence
@@ -15,13 +15,13 @@ from contracts.postings import OpenLeg
 from infra.storage.rows import Row, StoredRow
 
 BEFORE_ANY_TIME: Final = -1
-"""Time of the newest event, Unix ms, while there is no event."""
+"""Stands in for the newest event's timestamp while there are no events."""
 
 # Keys of rows. The entries of an account's statement have the account's number as their key.
 HOLDS: Final = 1 << 28
-"""Added to an account's number: steps that changed what it holds."""
+"""Plus an account's number: the steps that changed its amount on hold."""
 SETTINGS: Final = 2 << 28
-"""Added to an account's number: changes of its terms."""
+"""Plus an account's number: the changes to its settings."""
 OUTCOMES: Final = 3 << 28
 """Outcomes of all transfers of the partition's payers."""
 
@@ -35,11 +35,11 @@ class Cursor(NamedTuple):
 
 
 class TimestampRow(Row, frozen=True, tag=1):
-    """The first event of a new time. Every event has the time of the newest row up to it."""
+    """The first event with a new timestamp. An event has that of the newest row up to it."""
 
 
 class SettingsRow(Row, frozen=True, tag=2):
-    """The new owner, limit and status of an account, which count from a sequence on."""
+    """An account's new owner, overdraft limit and status, effective from this sequence."""
 
     account: int
     owner: str
@@ -68,7 +68,7 @@ class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
 
 
 class RejectionRow(Row, frozen=True, tag=4):
-    """A rejected transfer that used up its transaction id. Its accounts need not exist."""
+    """A rejected transfer that consumed its idempotency key. Its accounts need not exist."""
 
     payer_id: str
     payee_id: str
@@ -82,16 +82,16 @@ class RejectionRow(Row, frozen=True, tag=4):
 
 
 class StepKind(IntEnum):
-    """The kind of a step of a transfer between partitions. Stored: never renumber."""
+    """The kind of a step of a cross-partition transfer. Persisted: never renumber."""
 
     START = 0
-    """The payer's side began."""
+    """The payer's leg began."""
     DEBIT = 1
-    """The payer's side took a further step."""
+    """The payer's leg took a further step."""
     OUTCOME = 2
-    """The payer's side ended: this is the transfer's outcome."""
+    """The payer's leg ended: this is the transfer's outcome."""
     CREDIT = 3
-    """The payee's side took or rejected a step."""
+    """The payee's leg took or rejected a step."""
 
 
 NO_ACCOUNT: Final = -1
@@ -99,9 +99,9 @@ NO_ACCOUNT: Final = -1
 
 
 class StepRow(Row, frozen=True, tag=5):
-    """A step of one side of a transfer between partitions.
+    """A step of one leg of a cross-partition transfer.
 
-    It is an entry of that side's account if moved_minor is not 0.
+    It is a statement entry of that leg's account if `moved_minor` is not 0.
     """
 
     kind: int
@@ -110,18 +110,18 @@ class StepRow(Row, frozen=True, tag=5):
     reason: int
     """contracts.rejections.Rejection; 0 if there is none."""
     coordination: int
-    """0 on the payee's side, which does not know it."""
+    """0 on the payee's leg, which does not know it."""
     account: int
-    """Number of this side's account, or NO_ACCOUNT."""
+    """Number of this leg's account, or NO_ACCOUNT."""
     unopened_id: str
-    """Id of this side's account if it was not open then, otherwise empty."""
+    """Id of this leg's account if it was not open then, otherwise empty."""
     counterparty_id: str
-    """Id of the other side's account. It belongs to another partition and has no number here."""
+    """Id of the other leg's account. It belongs to another partition and has no number here."""
     transaction_id: str
     reference: str
     amount_minor: int
     previous_step: int = 0
-    """Sequence of the step before this one on the payer's side; 0 for a start and for the payee."""
+    """Sequence of the step before this one on the payer's leg; 0 for a start and for the payee."""
     moved_minor: int = 0
     """Signed change of the account's posted balance."""
     held_change_minor: int = 0
@@ -133,7 +133,7 @@ class StepRow(Row, frozen=True, tag=5):
 
     @property
     def is_outcome(self) -> bool:
-        """Whether this step ended the payer's side, and with it the transfer."""
+        """Whether this step ended the payer's leg, and with it the transfer."""
         return self.kind == StepKind.OUTCOME
 
     def balance_of(self, _account: int) -> int:
@@ -159,8 +159,8 @@ def row_of(stored: StoredRow) -> AnyRow:
     return _KINDS[stored[0]](*stored[1:])
 
 
-def credit_name(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
-    """Return the name under which a step of the payee's side is found. Ids have no spaces."""
+def credit_key(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
+    """Return the lookup key of a step of the payee's leg. It is unique, as ids have no spaces."""
     return payer_id, f"{transaction_id} {step:d}"
 
 
@@ -169,13 +169,13 @@ class UnfinishedRow(NamedTuple):
 
     start: StepRow
     newest: StepRow
-    """The newest step of the payer's side; the start itself if there is none."""
+    """The newest step of the payer's leg; the start itself if there is none."""
 
 
 class State(Struct, frozen=True, array_like=True, tag=3):
-    """The state of a projection, without the past.
+    """A projection's state, excluding its history.
 
-    Increase the tag when a field or a row changes: older snapshots are skipped then.
+    Increase the tag when a field or a row changes, so that older snapshots are skipped.
     """
 
     cursor: Cursor
@@ -184,7 +184,7 @@ class State(Struct, frozen=True, array_like=True, tag=3):
     fingerprint_key: bytes = b""
     """See `EpochOpened`. Empty before the first."""
     unfinished: Sequence[UnfinishedRow] = ()
-    """In the order of their starts."""
+    """Oldest first."""
     legs: Sequence[tuple[IdempotencyKey, OpenLeg]] = ()
     """The unfinished legs of both payers and payees."""
     accounts: Sequence[bytes] = ()

@@ -1,4 +1,4 @@
-"""Snapshots: the state of a projection as chunks of bytes, and back."""
+"""Serialises a projection's state to snapshot chunks, and back."""
 
 from collections.abc import Iterator
 from itertools import chain
@@ -11,7 +11,7 @@ from reader.core.rows import State
 
 
 def dump_state(projection: Projection) -> Iterator[bytes]:
-    """Return the present state as chunks, which a thread may read while the projection goes on."""
+    """Return the current state as chunks, which a thread may read while the projection advances."""
     state = State(
         projection.cursor,
         projection.at_ms,
@@ -23,5 +23,5 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
 
 
 def state_in(chunks: Iterator[bytes]) -> State:
-    """Return the state in a snapshot. Raise msgspec.DecodeError if it is of another version."""
+    """Decode a snapshot. Raise msgspec.DecodeError if it has another format version."""
     return replace(msgpack.decode(next(chunks), type=State), accounts=[*chunks])

@@ -1,1 +1,1 @@
-"""Answers to queries about one partition: its present from memory, its past also from files."""
+"""Query handlers for one partition: current state from memory, history also from disk."""

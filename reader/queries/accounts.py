@@ -1,6 +1,6 @@
-"""Answers queries about accounts: their present and past state, their statements, and lists.
+"""Serves account queries: current and point-in-time state, statements and listings.
 
-The present comes from the projection in memory, at once. Look-ups in the past run in a thread.
+Current state comes straight from the in-memory projection. Historical lookups run in a thread.
 """
 
 from itertools import islice
@@ -26,24 +26,24 @@ from reader.queries.lookups import Lookups
 
 
 class AccountQueryHandler:
-    """Answers about the accounts of one partition.
+    """Serves queries about the accounts of one partition.
 
-    An account of another owner than the query's is missing, exactly as if it did not exist.
+    An account whose owner differs from the query's is indistinguishable from a nonexistent one.
     """
 
     def __init__(
-        self, partition: int, projection: Projection, past: History, lookups: Lookups
+        self, partition: int, projection: Projection, history: History, lookups: Lookups
     ) -> None:
-        """Use `past` in the thread of `lookups`."""
+        """Read `history` only in the thread of `lookups`."""
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
         self._directory = projection.directory
-        self._past = past
+        self._history = history
         self._lookups = lookups
 
     async def respond(self, query: AccountQuery | EntriesQuery | AccountsQuery) -> Response:
-        """Answer a query whose demanded sequence is reached."""
+        """Respond to a query whose required sequence has been reached."""
         if isinstance(query, AccountsQuery):
             return self._list(query)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
@@ -53,13 +53,13 @@ class AccountQueryHandler:
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            return await self._lookups.in_past(
-                lambda: self._entries_then(account, query, tip), query.owner
+            return await self._lookups.run(
+                lambda: self._entries_as_of(account, query, tip), query.owner
             )
         if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
             return self._account_response(account, tip, at_ms)
-        return await self._lookups.in_past(
-            lambda: self._account_then(account, query, tip), query.owner
+        return await self._lookups.run(
+            lambda: self._account_as_of(account, query, tip), query.owner
         )
 
     def _list(self, query: AccountsQuery) -> AccountsResponse:
@@ -77,21 +77,21 @@ class AccountQueryHandler:
 
     # --- in the thread ---
 
-    def _account_then(self, account: Account, query: AccountQuery, tip: int) -> Response:
+    def _account_as_of(self, account: Account, query: AccountQuery, tip: int) -> Response:
         sequence = tip
         if query.at_ms is not None:
-            sequence = self._past.sequence_at(query.at_ms, tip)
+            sequence = self._history.sequence_at(query.at_ms, tip)
         if query.at_sequence is not None:
             sequence = min(sequence, query.at_sequence)
         if sequence < account.opened_sequence:
             return NotFound(self._partition, max(sequence, 0), Missing.TIMESTAMP)
-        settings = self._past.settings_at(account.number, sequence)
+        settings = self._history.settings_at(account.number, sequence)
         then = account._replace(
             settings=settings or self._accounts.opening_settings(account.number),
-            posted_minor=self._past.posted_at(account.number, sequence),
-            held_minor=self._past.held_at(account.number, sequence),
+            posted_minor=self._history.posted_at(account.number, sequence),
+            held_minor=self._history.held_at(account.number, sequence),
         )
-        return self._account_response(then, sequence, self._past.time_of(sequence))
+        return self._account_response(then, sequence, self._history.time_of(sequence))
 
     def _account_response(self, account: Account, sequence: int, at_ms: int) -> AccountResponse:
         settings = account.settings
@@ -108,16 +108,16 @@ class AccountQueryHandler:
             settings_sequence=settings.sequence,
         )
 
-    def _entries_then(self, account: Account, query: EntriesQuery, tip: int) -> Response:
-        """Return a page of the statement as it was at a moment, by default at the tip."""
-        sequence = tip if query.at_ms is None else self._past.sequence_at(query.at_ms, tip)
+    def _entries_as_of(self, account: Account, query: EntriesQuery, tip: int) -> Response:
+        """Return a page of the statement as of the query's timestamp, or else as of the tip."""
+        sequence = tip if query.at_ms is None else self._history.sequence_at(query.at_ms, tip)
         if sequence < account.opened_sequence:
             return NotFound(self._partition, sequence, Missing.TIMESTAMP)
         before = sequence + 1
         if query.before_sequence is not None:
             before = min(before, query.before_sequence)
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        page = self._past.page(account.number, before, query.from_ms or 0, limit)
+        page = self._history.page(account.number, before, query.from_ms or 0, limit)
         return EntriesResponse(
             partition=self._partition,
             sequence=sequence,

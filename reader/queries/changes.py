@@ -1,4 +1,4 @@
-"""Finds the changes of accounts since a sequence."""
+"""Looks up the changes to accounts since a given sequence."""
 
 from collections.abc import Sequence
 
@@ -11,15 +11,15 @@ from reader.core.rows import StepRow
 from reader.queries.history import History
 
 AccountGap = tuple[Gap, Account | None]
-"""A gap of the query and its account as it is now; None if it is missing."""
+"""A gap from the query, and its account's current state; None if the account is missing."""
 
 
 def changed_accounts(
     history: History | None, gaps: Sequence[AccountGap], tip: int, limit: int
 ) -> list[AccountChanges | None]:
-    """Return the accounts with their changes, as many as fit into an answer.
+    """Return as many accounts, with their changes, as fit in one response.
 
-    Without a history, return the accounts alone.
+    If `history` is None, return the accounts without changes.
     """
     found: list[AccountChanges | None] = []
     changes = 0

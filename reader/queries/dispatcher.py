@@ -1,7 +1,7 @@
-"""Answers queries about one partition. Every answer agrees with all results pushed before it.
+"""Dispatches one partition's queries. Every response reflects all results pushed before it.
 
-This module waits until the reader has reached what a query demands. The present then comes from the
-projection in memory, and nothing is awaited while an answer is made from it. Look-ups in the past
+A query first waits until the reader has reached the sequence that it requires. Current state then
+comes from the in-memory projection, with no await while the response is built. Historical lookups
 run in a thread.
 """
 
@@ -37,7 +37,7 @@ from contracts.messages.queries import (
 )
 from contracts.postings import PAYING_STEPS
 from infra.broker.port import BrokerError
-from infra.runtime.waiting import Progress
+from infra.runtime.waits import Progress
 from infra.storage.checked_file import CorruptFileError
 from reader.core.projection import Projection
 from reader.queries.accounts import AccountQueryHandler
@@ -50,12 +50,12 @@ QUERY_WAIT_S: Final = SEQUENCE_WAIT_MS / 1_000
 """Longest time that a query waits for events which this reader has not projected yet."""
 
 _JOURNAL_END_S: Final = 0.5
-"""Longest time that a query waits until NATS tells where the journal ends. The query may also ask
-about accounts that are known."""
+"""Longest time that a query waits for NATS to report the journal's end. It is short because the
+same query may also cover known accounts.
+"""
 
 _CLAIM_WAIT_S: Final = 1.0
-"""Longest time that a query for changes waits for the sequences that clients have named. They may
-not exist."""
+"""Longest time that a changes query waits for client-supplied sequences, which may not exist."""
 
 
 class QueryDispatcher:
@@ -69,7 +69,7 @@ class QueryDispatcher:
         position: Progress,
         journal_end: Callable[[], Awaitable[int]],
         *,
-        past: History,
+        history: History,
         lookups: Lookups,
         on_damage: Callable[[CorruptFileError], None],
     ) -> None:
@@ -77,17 +77,17 @@ class QueryDispatcher:
         self._partition = partition
         self._projection = projection
         self._directory = projection.directory
-        self._about_accounts = AccountQueryHandler(partition, projection, past, lookups)
-        self.transfers = TransferQueryHandler(partition, projection, past, lookups)
+        self._account_handler = AccountQueryHandler(partition, projection, history, lookups)
+        self.transfers = TransferQueryHandler(partition, projection, history, lookups)
         self._projected = projected
         self._position = position
         self._journal_end = journal_end
-        self._past = past
+        self._history = history
         self._lookups = lookups
         self._on_damage = on_damage
 
     async def response_bytes(self, data: bytes) -> bytes | None:
-        """Answer an encoded query. Return None if the past can't be read; the proxy retries."""
+        """Respond to an encoded query. Return None if the history is damaged; the proxy resends."""
         try:
             return encode_response(await self.respond(decode_query(data)))
         except OverloadedError:
@@ -97,17 +97,17 @@ class QueryDispatcher:
             return None
 
     async def respond(self, query: Query) -> Response:
-        """Answer a query when the sequence that it demands is reached."""
+        """Respond to a query once the sequence that it requires has been reached."""
         if cursor := self._page_cursor(query):
             owner = query.owner if isinstance(query, EntriesQuery) else None
             if missing := await self._verify(cursor, owner):
                 return self._missing(missing)
         is_up_to_date = await _in_time(self._get_ready(query))
-        if self._projected.reached < _demanded(query):
+        if self._projected.reached < _required_sequence(query):
             return self._missing(Missing.SEQUENCE)
         if not (is_up_to_date or isinstance(query, ChangesQuery)) and self._is_unknown(query):
             return self._missing(Missing.SEQUENCE)
-        return await self._response_now(query, is_up_to_date=is_up_to_date)
+        return await self._respond_now(query, is_up_to_date=is_up_to_date)
 
     def _page_cursor(self, query: Query) -> EventCursor | None:
         """Return the event of this partition with which the client's previous page ended."""
@@ -126,7 +126,7 @@ class QueryDispatcher:
                 async with asyncio.timeout(QUERY_WAIT_S):
                     await self._projected.reach(cursor.sequence)
         tip = self._tip()
-        if await self._lookups.in_past(lambda: self._is_replaced(cursor, tip), owner):
+        if await self._lookups.run(lambda: self._is_replaced(cursor, tip), owner):
             return Missing.HISTORY
         return Missing.SEQUENCE if cursor.sequence > tip.sequence else None
 
@@ -134,21 +134,21 @@ class QueryDispatcher:
         return EventCursor(self._projection.cursor.tip.sequence, self._projection.at_ms)
 
     def _is_replaced(self, cursor: EventCursor, tip: EventCursor) -> bool:
-        """Return whether a cursor is of another history. This reads files if it is before `tip`."""
+        """Return whether a cursor belongs to a different history. Reads files if before `tip`."""
         if cursor.sequence > tip.sequence:
             return cursor.at_ms < tip.at_ms  # a journal's time never runs backwards
         if cursor.sequence == tip.sequence:
             return cursor.at_ms != tip.at_ms
-        return cursor.sequence < 1 or cursor.at_ms != self._past.time_of(cursor.sequence)
+        return cursor.sequence < 1 or cursor.at_ms != self._history.time_of(cursor.sequence)
 
     async def _get_ready(self, query: Query) -> bool:
-        """Wait for the sequence that a query demands, and for the journal's end if that is needed.
+        """Wait for the sequence that a query requires and, if necessary, for the journal's end.
 
-        Another reader may be ahead, and may have shown what this one does not know yet. So this one
-        reads to the journal's end before it says that something doesn't exist. Return whether it
-        may say so. If the end is unknown, it may say so of accounts, but not of payments.
+        Another reader may be ahead and may have exposed something that this one has not seen, so
+        this one catches up before reporting that something does not exist. Return whether it may
+        report that. If the journal's end is unknown, it may for accounts but not for payments.
         """
-        await self._projected.reach(_demanded(query))
+        await self._projected.reach(_required_sequence(query))
         if isinstance(query, ChangesQuery):
             await self._reach_claims(query)
         if not self._is_unknown(query):
@@ -160,21 +160,21 @@ class QueryDispatcher:
         return True
 
     async def _end_now(self) -> int | None:
-        """Return the last stream sequence of the journal; None if NATS doesn't tell in time."""
+        """Return the journal's last stream sequence; None if NATS does not respond in time."""
         with suppress(TimeoutError, BrokerError):
             async with asyncio.timeout(_JOURNAL_END_S):
                 return await self._journal_end()
         return None
 
     async def _reach_claims(self, query: ChangesQuery) -> None:
-        """Wait a moment for the newest sequence that clients say they have seen."""
+        """Wait briefly for the highest sequence that clients claim to have seen."""
         claimed = max((gap.after_sequence or 0 for gap in query.gaps), default=0)
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLAIM_WAIT_S):
                 await self._projected.reach(claimed)
 
     def _is_unknown(self, query: Query) -> bool:
-        """Return whether a query asks for something that may be in the rest of the journal."""
+        """Return whether a query refers to something that may be in the journal's unread tail."""
         match query:
             case ChangesQuery():
                 found = (self._directory.account(gap.account_id, gap.owner) for gap in query.gaps)
@@ -185,12 +185,12 @@ class QueryDispatcher:
             case _:
                 return False
 
-    async def _response_now(  # noqa: PLR0911  # a case per kind
+    async def _respond_now(  # noqa: PLR0911  # a case per kind
         self, query: Query, *, is_up_to_date: bool
     ) -> Response:
         match query:
             case AccountQuery() | EntriesQuery() | AccountsQuery():
-                return await self._about_accounts.respond(query)
+                return await self._account_handler.respond(query)
             case TransferQuery():
                 return self.transfers.transfer(query)
             case TransfersQuery():
@@ -202,16 +202,16 @@ class QueryDispatcher:
             case UnfinishedQuery():
                 return self.transfers.unfinished(query)
             case ChangesQuery():
-                return await self._response_changes(query, is_up_to_date=is_up_to_date)
+                return await self._respond_changes(query, is_up_to_date=is_up_to_date)
             case _:
                 assert_never(query)
 
-    async def _response_changes(self, query: ChangesQuery, *, is_up_to_date: bool) -> Response:
+    async def _respond_changes(self, query: ChangesQuery, *, is_up_to_date: bool) -> Response:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
         tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
 
-        def look(past: History | None) -> list[AccountChanges | None]:
-            accounts = changed_accounts(past, gaps, tip.sequence, limit)
+        def lookup(history: History | None) -> list[AccountChanges | None]:
+            accounts = changed_accounts(history, gaps, tip.sequence, limit)
             for at, (gap, found) in enumerate(zip(query.gaps, accounts, strict=False)):
                 if found is None or gap.after_sequence is None or gap.after_ms is None:
                     continue
@@ -221,9 +221,9 @@ class QueryDispatcher:
 
         afters = (gap.after_sequence for gap in query.gaps)
         if all(after is None or after >= tip.sequence for after in afters):
-            accounts = look(None)
+            accounts = lookup(None)
         else:
-            accounts = await self._lookups.in_past(lambda: look(self._past))
+            accounts = await self._lookups.run(lambda: lookup(self._history))
         return ChangesResponse(self._partition, *tip, accounts, is_up_to_date)
 
     def _missing(self, missing: Missing) -> NotFound:
@@ -239,8 +239,8 @@ async def _in_time(progress: Awaitable[bool]) -> bool:
         return False
 
 
-def _demanded(query: Query) -> int:
-    """Return the sequence that must be reached before a query is answered."""
+def _required_sequence(query: Query) -> int:
+    """Return the sequence that must be reached before a query is served."""
     if isinstance(query, CreditStepsQuery | UnfinishedQuery | AccountsQuery | TransfersQuery):
         return 0
     if isinstance(query, AccountQuery) and query.at_sequence is not None:

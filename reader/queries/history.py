@@ -1,7 +1,7 @@
-"""Look-ups in a partition's past, whether its rows are still in memory or in files.
+"""Historical lookups in one partition, across the memtable and the segments on disk.
 
-Each look-up searches the rows in memory first and then the files. Rows only ever move in that
-direction, so none is missed, from any thread.
+Each lookup searches the memtable first and the segments second. Rows only ever move in that
+direction, so a lookup from any thread misses none.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,9 +14,9 @@ from contracts.coordination import CREDIT_STEPS
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.commands import AccountStatus
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.ids import KEY_BYTES
 from infra.storage.partition_store import PartitionStore
 from infra.storage.segments import NO_KEYS, Segment
+from infra.storage.sorted_runs import KEY_BYTES
 from reader.core.fingerprints import NO_RECORDS, fingerprints_of
 from reader.core.memtable import AnyRows, Memtable
 from reader.core.rows import (
@@ -30,7 +30,7 @@ from reader.core.rows import (
     SettingsRow,
     StepRow,
     TransferRow,
-    credit_name,
+    credit_key,
     row_of,
 )
 
@@ -48,7 +48,7 @@ _Part = AnyRows | Segment
 
 
 class History:
-    """The past of one partition. All look-ups raise Damaged if a file that they need is lost."""
+    """One partition's history. Lookups raise CorruptFileError if a file they need is damaged."""
 
     def __init__(self, memtable: Memtable, files: PartitionStore) -> None:
         self._memtable = memtable
@@ -57,7 +57,7 @@ class History:
     # --- entries ---
 
     def page(self, account: int, before: int, from_ms: int, limit: int) -> Page:
-        """Return at most `limit` entries of an account before a sequence, and from a time on."""
+        """Return up to `limit` of an account's entries before a sequence, from `from_ms` on."""
         found = self._sequences(account, before, limit + 1)
         rows = [self._entry(at) for at in self._prefetched(found)]
         rows = [row for row in rows if row.at_ms >= from_ms]
@@ -75,7 +75,7 @@ class History:
         return self._step(newest[0]).held_minor if newest else 0
 
     def settings_at(self, account: int, sequence: int) -> AccountSettings | None:
-        """Return an account's terms after a sequence, None if they are those of its opening."""
+        """Return an account's settings as of a sequence; None if unchanged since it was opened."""
         newest = self._sequences(SETTINGS + account, sequence + 1, 1)
         if not newest:
             return None
@@ -86,9 +86,9 @@ class History:
         )
 
     def changes(self, account: int, after: int, tip: int, limit: int) -> list[EntryRow] | None:
-        """Return the rows that changed what an account has or holds, the oldest first.
+        """Return the rows in (after, tip] that changed an account's balance or holds.
 
-        They come after a sequence and up to the tip. None if there are more than `limit`.
+        They are ordered oldest first. Return None if there are more than `limit`.
         """
         found = {
             sequence
@@ -101,14 +101,14 @@ class History:
 
     # --- transfers ---
 
-    def outcome(self, name: IdempotencyKey) -> OutcomeRow | None:
-        """Return the outcome of a named transfer."""
-        return next(iter(self.outcomes([name])), None)
+    def outcome(self, key: IdempotencyKey) -> OutcomeRow | None:
+        """Return the outcome of the transfer with this idempotency key, if it has one."""
+        return next(iter(self.outcomes([key])), None)
 
-    def outcomes(self, names: Sequence[IdempotencyKey]) -> list[OutcomeRow]:
-        """Return the outcomes of those named transfers that have one, in the order of the names."""
-        found = self._named(names)
-        return [self._outcome(found[name]) for name in names if name in found]
+    def outcomes(self, keys: Sequence[IdempotencyKey]) -> list[OutcomeRow]:
+        """Return the outcomes for these idempotency keys, in order, skipping keys without one."""
+        found = self._find_keys(keys)
+        return [self._outcome(found[key]) for key in keys if key in found]
 
     def steps_until(self, newest: StepRow) -> list[StepRow]:
         """Return the payer's steps of a transfer, from its start to a given one."""
@@ -117,9 +117,9 @@ class History:
             rows.append(self._step(rows[-1].previous_step))
         return rows[::-1]
 
-    def credit_steps(self, name: IdempotencyKey) -> list[StepRow]:
-        """Return the payee's steps of a named transfer, oldest first."""
-        found = self._named([credit_name(*name, step) for step in CREDIT_STEPS])
+    def credit_steps(self, key: IdempotencyKey) -> list[StepRow]:
+        """Return the payee's steps of a transfer, oldest first."""
+        found = self._find_keys([credit_key(*key, step) for step in CREDIT_STEPS])
         return [self._step(sequence) for sequence in sorted(found.values())]
 
     def outcomes_before(self, sequence: int, limit: int) -> list[OutcomeRow]:
@@ -144,14 +144,14 @@ class History:
                 break  # older parts have earlier times only
         return later - 1
 
-    # --- inside ---
+    # --- internals ---
 
     def _parts(self) -> Iterator[_Part]:
         yield from self._memtable.parts
         yield from reversed(self._files.segments)
 
     def _sequences(self, key: int, before: int, count: int, after: int = 0) -> list[int]:
-        """Return the newest sequences under a key between two others, the newest first."""
+        """Return up to `count` sequences under `key` in (after, before), newest first."""
         found: list[int] = []
         for part in self._parts():
             if part.first_sequence >= before:
@@ -163,7 +163,7 @@ class History:
         return found
 
     def _prefetched(self, sequences: Sequence[int]) -> Sequence[int]:
-        """Let the disk read the rows of some sequences ahead. Return the sequences."""
+        """Start readahead for the rows of these sequences, and return the sequences."""
         for segment in reversed(self._files.segments if sequences else ()):
             segment.prefetch(sequences)
             if segment.first_sequence <= min(sequences):
@@ -195,24 +195,24 @@ class History:
         assert isinstance(row, TransferRow | StepRow | RejectionRow)
         return row
 
-    def _named(self, names: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:
-        """Return the sequences of those names that were used."""
-        wanted = self._by_fingerprint(names)
+    def _find_keys(self, keys: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:
+        """Return the sequences of those idempotency keys that have been used."""
+        wanted = self._by_fingerprint(keys)
         found: dict[IdempotencyKey, int] = {}
         for part in self._memtable.parts:
-            found |= part.named(wanted)
-        others = [fingerprint for fingerprint, name in wanted.items() if name not in found]
+            found |= part.find_keys(wanted)
+        others = [fingerprint for fingerprint, key in wanted.items() if key not in found]
         for fingerprint, record in self._files.find(others).items():
             found[wanted[fingerprint]] = int.from_bytes(record[KEY_BYTES:], "big")
         return found
 
-    def _by_fingerprint(self, names: Sequence[IdempotencyKey]) -> dict[bytes, IdempotencyKey]:
-        sums = self._memtable.fingerprints.names(names)
-        return dict(zip(fingerprints_of(sums), names, strict=True))
+    def _by_fingerprint(self, keys: Sequence[IdempotencyKey]) -> dict[bytes, IdempotencyKey]:
+        sums = self._memtable.fingerprints.of_keys(keys)
+        return dict(zip(fingerprints_of(sums), keys, strict=True))
 
 
 def store(files: PartitionStore, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
-    """Store rows from memory, and a snapshot after them. Raise as `PartitionStore.store`."""
+    """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`."""
     rows = [group for part in parts for group in part.row_groups()]
     index = np.concatenate([NO_KEYS, *(part.index() for part in parts)], axis=1)
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])

@@ -1,7 +1,7 @@
-"""Answers queries about transfers: one by its name, the newest, unfinished ones, and their steps.
+"""Serves transfer queries: by idempotency key, the newest, the unfinished, and their steps.
 
-The newest transfers are looked up in a thread. A single one is looked up on the event loop, because
-that is quicker than a thread.
+The newest transfers are looked up in a thread. A single transfer is looked up on the event loop,
+which is faster than handing it to a thread.
 """
 
 from contracts.accounts import Accounts
@@ -33,46 +33,46 @@ from reader.queries.lookups import Lookups
 
 
 class TransferQueryHandler:
-    """Answers about the transfers of one partition."""
+    """Serves queries about the transfers of one partition."""
 
     def __init__(
-        self, partition: int, projection: Projection, past: History, lookups: Lookups
+        self, partition: int, projection: Projection, history: History, lookups: Lookups
     ) -> None:
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
-        self._past = past
+        self._history = history
         self._lookups = lookups
 
     # --- one transfer ---
 
     def transfer(self, query: TransferQuery) -> Response:
-        """Return a transfer by its name, to the payer's owner now or when it was made.
+        """Return a transfer to the payer's current owner, or its owner when the transfer began.
 
-        All others get the same response, whether or not the account and the transfer exist.
+        Other owners get the same response whether or not the account and the transfer exist.
         """
-        name = (query.account_id, query.transaction_id)
+        key = (query.account_id, query.transaction_id)
         if query.owner is None or self._projection.directory.account(query.account_id, query.owner):
-            return self._find(name) or self._no_transfer(query, Missing.TRANSFER)
+            return self._find(key) or self._no_transfer(query, Missing.TRANSFER)
         payer = self._accounts.numbers.get(query.account_id)
-        if payer is not None and payer in self._accounts.changed and (found := self._find(name)):
+        if payer is not None and payer in self._accounts.changed and (found := self._find(key)):
             start = found.steps[0].sequence if found.steps else found.sequence
-            settings = self._past.settings_at(payer, start) or self._accounts.opening_settings(
+            settings = self._history.settings_at(payer, start) or self._accounts.opening_settings(
                 payer
             )
             if settings.owner == query.owner:
                 return found
         return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
 
-    def _find(self, name: IdempotencyKey) -> TransferResponse | None:
-        transfer = self._projection.coordinated.unfinished(name)
+    def _find(self, key: IdempotencyKey) -> TransferResponse | None:
+        transfer = self._projection.coordinated.unfinished(key)
         if transfer is not None:
             steps = transfer.start, transfer.newest
-            return _step_response(*steps, self._partition, self._accounts, self._past)
-        row = self._past.outcome(name)
+            return _step_response(*steps, self._partition, self._accounts, self._history)
+        row = self._history.outcome(key)
         if row is None:
             return None
-        return _outcome_response(row, self._partition, self._accounts, self._past)
+        return _outcome_response(row, self._partition, self._accounts, self._history)
 
     def _no_transfer(self, query: TransferQuery, missing: Missing) -> NotFound:
         is_early = query.at_ms is not None and query.at_ms >= self._projection.at_ms
@@ -80,8 +80,8 @@ class TransferQueryHandler:
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
 
     def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
-        """Return the transfers with these names that have an outcome."""
-        rows = self._past.outcomes(query.names)
+        """Return the transfers with these idempotency keys that have an outcome."""
+        rows = self._history.outcomes(query.keys)
         return TransfersResponse(
             [_outcome_response(row, self._partition, self._accounts) for row in rows]
         )
@@ -89,7 +89,7 @@ class TransferQueryHandler:
     def credit_steps(self, query: CreditStepsQuery) -> CreditStepsResponse:
         """Return the steps that this partition took for a payee."""
         number = self._accounts.numbers.get(query.account_id)
-        rows = self._past.credit_steps((query.from_account_id, query.transaction_id))
+        rows = self._history.credit_steps((query.from_account_id, query.transaction_id))
         steps = [
             _step_record(row, self._partition)
             for row in rows
@@ -97,21 +97,21 @@ class TransferQueryHandler:
         ]
         return CreditStepsResponse(self._partition, self._projection.cursor.tip.sequence, steps)
 
-    # --- lists ---
+    # --- listings ---
 
     async def newest(self, query: TransfersQuery) -> Response:
         """Return the newest transfers that have an outcome."""
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
 
-        def look() -> Response:
+        def lookup() -> Response:
             before = tip + 1 if query.before is None else self._until(query.before, tip, at_ms)
-            rows = self._past.outcomes_before(before, limit)
+            rows = self._history.outcomes_before(before, limit)
             return TransfersResponse(
                 [_outcome_response(row, self._partition, self._accounts) for row in rows]
             )
 
-        return await self._lookups.in_past(look)
+        return await self._lookups.run(lookup)
 
     def _until(self, rank: Rank, tip: int, tip_ms: int) -> int:
         """Return the first sequence of this partition that does not come before a rank."""
@@ -119,7 +119,7 @@ class TransferQueryHandler:
             return min(rank.sequence, tip + 1)
         # Events of the same time are in the order of their partitions.
         last_ms = rank.at_ms - (self._partition > rank.partition)
-        return min(self._past.sequence_at(min(max(last_ms, 0), tip_ms), tip), tip) + 1
+        return min(self._history.sequence_at(min(max(last_ms, 0), tip_ms), tip), tip) + 1
 
     def unfinished(self, query: UnfinishedQuery) -> UnfinishedResponse:
         """Return the oldest transfers that were started here and have no outcome."""
@@ -137,13 +137,13 @@ class TransferQueryHandler:
         )
 
 
-# --- rows to answers ---
+# --- rows to responses ---
 
 
 def _outcome_response(
     row: OutcomeRow, partition: int, accounts: Accounts, history: History | None = None
 ) -> TransferResponse:
-    """Return the answer for a transfer that has its outcome. Without a history it has no steps."""
+    """Return the response for a finished transfer. Without `history`, it omits the steps."""
     match row:
         case TransferRow():
             return _completed(row, partition, accounts)
@@ -156,9 +156,9 @@ def _outcome_response(
 def _step_response(
     row: StepRow, newest: StepRow, partition: int, accounts: Accounts, history: History | None
 ) -> TransferResponse:
-    """Return the answer for a transfer between partitions.
+    """Return the response for a cross-partition transfer.
 
-    `row` is its outcome, or its start while there is no outcome. `newest` is its newest step.
+    `row` is its outcome, or its start while it is unfinished. `newest` is its latest step.
     """
     steps = [] if history is None else history.steps_until(newest)
     return TransferResponse(

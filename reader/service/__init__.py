@@ -1,1 +1,1 @@
-"""The reader's loops: follow a journal, push results and changes, and store rows later."""
+"""The reader's I/O shell: consumes journals, pushes results and changes, and flushes rows."""

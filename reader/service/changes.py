@@ -1,9 +1,9 @@
-"""Pushes changes of accounts to the proxies, while any proxy listens to the partition."""
+"""Pushes account changes to the proxies while at least one is subscribed to the partition."""
 
 import asyncio
 import logging
 
-from contracts.limits import CHANGE_FRAME_CHANGES_MAX, LISTENS_UNTIL_MS
+from contracts.limits import CHANGE_FRAME_CHANGES_MAX, LISTEN_TIMEOUT_MS
 from contracts.messages.changes import Change, ChangeFrame
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.subjects import change_subject, listen_subject
@@ -15,20 +15,20 @@ _log = logging.getLogger(__name__)
 
 
 async def send_changes(broker: Broker, partition: int, frames: list[ChangeFrame]) -> None:
-    """Send frames of a partition. A proxy notices if one is lost, and asks for its changes."""
+    """Publish a partition's change frames. A proxy detects a lost frame and queries the gap."""
     for frame in frames:
         try:
             await broker.publish(change_subject(partition), CHANGE_FRAME.encode(frame))
         except DisconnectedError:
             _log.warning(
-                "partition %s: %s changes not sent: no connection. Proxies ask for them",
+                "partition %s: %s changes not sent: no connection. Proxies will query them",
                 partition,
                 len(frame.changes),
             )
 
 
 class Changes:
-    """The changes of one partition, and whether a proxy listens to them."""
+    """Publishes one partition's changes, and tracks whether any proxy is listening."""
 
     def __init__(
         self, partition: int, projection: Projection, outbox: Outbox[int, ChangeFrame]
@@ -41,13 +41,13 @@ class Changes:
         """The sequence up to which changes were pushed."""
 
     async def serve(self, broker: Broker) -> SubjectSubscription:
-        """Push changes from now on whenever a proxy listens."""
-        return await broker.subscribe(listen_subject(self._partition), self._hear)
+        """Subscribe to the proxies' announcements that they are listening."""
+        return await broker.subscribe(listen_subject(self._partition), self._on_listen)
 
     def wanted(self) -> list[Change] | None:
-        """Return a list for the changes of the next frame; None while no proxy listens."""
-        is_heard = asyncio.get_running_loop().time() < self._listened_until_s
-        return [] if is_heard else None
+        """Return a list to collect the next frame's changes in; None if no proxy is listening."""
+        has_listener = asyncio.get_running_loop().time() < self._listened_until_s
+        return [] if has_listener else None
 
     def push(self, changes: list[Change]) -> None:
         """Push all changes since the last push, in as many frames as they need."""
@@ -63,10 +63,10 @@ class Changes:
         after, self._pushed = self._pushed, tip
         self._outbox.add(self._partition, [ChangeFrame(self._partition, after, tip, changes)])
 
-    def _hear(self, _: bytes) -> None:
-        """Note that a proxy listens, and push this reader's sequence, which shows it gaps."""
+    def _on_listen(self, _: bytes) -> None:
+        """Record that a proxy is listening, and push the current sequence so it can detect gaps."""
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._listened_until_s:
             self._pushed = self._projection.cursor.tip.sequence
-        self._listened_until_s = now_s + LISTENS_UNTIL_MS / 1_000
+        self._listened_until_s = now_s + LISTEN_TIMEOUT_MS / 1_000
         self.push([])

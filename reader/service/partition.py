@@ -1,4 +1,4 @@
-"""One partition of a reader: follows its journal, pushes results, and answers queries."""
+"""One partition of a reader: consumes its journal, pushes results and serves queries."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ from infra.broker.verifier import ChainVerifier, Link
 from infra.runtime.journal_check import check_journal, journal_end
 from infra.runtime.outbox import Outbox
 from infra.runtime.process import retry_until_success
-from infra.runtime.waiting import PROGRESS_S, Progress, first_of, progress_bar
+from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
 from reader.core.rows import Cursor
@@ -27,8 +27,8 @@ from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
 from reader.service.changes import Changes
+from reader.service.flusher import Flusher, opened
 from reader.service.results import ResultSender
-from reader.service.storing import Storing, opened
 
 _log = logging.getLogger(__name__)
 
@@ -40,35 +40,35 @@ class Shared(Struct, frozen=True):
     results: ResultSender
     changes: Outbox[int, ChangeFrame]
     payments: dict[IdempotencyKey, int]
-    merging: asyncio.Lock
-    """Held by the partition that merges files, because that keeps a disk busy."""
+    compaction: asyncio.Lock
+    """Allows one compaction at a time, because a compaction keeps the disk busy."""
     lookups: Lookups
     due_events: int
-    """New events after which a partition writes files."""
+    """Number of new events after which a partition flushes its memtable."""
 
 
 class Partition:
-    """One partition of a reader, which continues from its last snapshot."""
+    """One partition of a reader, resumed from its latest snapshot."""
 
     def __init__(
         self, number: int, folder: Path, shared: Shared, high_water_mark: HighWaterMarkFile
     ) -> None:
-        """Use the files in a folder. This may take seconds."""
+        """Open the store in `folder`. This may block for seconds."""
         self.number = number
         self._shared = shared
         self._high_water_mark = high_water_mark
         self._folder = folder
         memtable, (files, state) = Memtable(), opened(folder, number)
-        self._past = History(memtable, files)
+        self._history = History(memtable, files)
         self._projection = Projection(state, memtable, shared.payments)
-        self.storing = Storing(
-            number, self._projection, files, shared.merging, due_events=shared.due_events
+        self.flusher = Flusher(
+            number, self._projection, files, shared.compaction, due_events=shared.due_events
         )
         self._changes = Changes(number, self._projection, shared.changes)
         self._projected = Progress(state.cursor.tip.sequence)
-        """The newest sequence that is projected."""
+        """The latest projected sequence."""
         self._position = Progress(state.cursor.stream_sequence)
-        """The stream sequence of the last frame read, whether it counted or not."""
+        """Stream sequence of the last frame read, whether or not it was chained."""
         self._unchained = 0
         """Number of frames that were dropped because they do not continue the chain."""
         self._consumer: Consumer | None = None
@@ -76,7 +76,7 @@ class Partition:
         """Subscriptions to the proxies' queries, and to their requests for live changes."""
 
     async def run(self, ready: Callable[[], None]) -> None:
-        """Follow the journal until cancelled. At its end, begin to answer queries and call `ready`.
+        """Consume the journal until cancelled. Once caught up, serve queries and call `ready`.
 
         Raise JournalMismatchError or FatalBrokerError if the journal can't be trusted.
         """
@@ -85,15 +85,15 @@ class Partition:
         after = await self._check(mark)
         tip = self._projection.cursor.tip
         chain = ChainVerifier(self.number, tip, end=end, mark=mark, on_skip=self._skip)
-        # For a new reader all results up to here are old, and no proxy waits for them.
+        # A new reader skips the results up to here, because no proxy is waiting for them.
         quiet_until = end if mark is None else 0
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.storing.run())
-                tasks.create_task(self._follow(chain, after, quiet_until))
+                tasks.create_task(self.flusher.run())
+                tasks.create_task(self._consume(chain, after, quiet_until))
                 await self._reach(end)
                 await self._serve_queries()
-                await self._end_now(mark)  # when NATS answers, it has all subscriptions
+                await self._end_now(mark)  # a round trip: NATS now has all subscriptions
                 ready()
         finally:
             for each in self._served:
@@ -105,7 +105,7 @@ class Partition:
         return ReaderPartition(
             partition=self.number,
             sequence=tip.sequence,
-            stored_sequence=self.storing.stored_sequence,
+            stored_sequence=self.flusher.stored_sequence,
             lag_frames=0 if self._consumer is None else self._consumer.backlog,
             accounts=len(self._projection.accounts),
             tip_hash=tip.hash.hex(),
@@ -119,15 +119,15 @@ class Partition:
         return await retry_until_success(broker, end, f"the journal {stream}")
 
     async def _check(self, mark: HighWaterMark | None) -> StoredMessage | None:
-        """Return the journal's message at the cursor. Raise JournalMismatchError if it has changed."""
+        """Return the journal message at the cursor. Raise JournalMismatchError if it differs."""
         broker, number = self._shared.broker, self.number
-        await check_journal(broker, number, mark, "this reader's witness file")
+        await check_journal(broker, number, mark, "this reader's high-water mark")
         tip, stream_sequence = self._projection.cursor
         stored = HighWaterMark(tip.sequence, tip.hash, stream_sequence)
         return await check_journal(broker, number, stored, f"its history in {self._folder}")
 
     async def _reach(self, end: int) -> None:
-        """Return when a stream sequence is reached. Log the progress meanwhile."""
+        """Wait until stream sequence `end` is reached, logging progress."""
         while self._position.reached < end:
             await first_of(self._position.reach(end), timeout_s=PROGRESS_S)
             bar = progress_bar(self._position.reached, end)
@@ -135,19 +135,19 @@ class Partition:
 
     # --- the journal ---
 
-    async def _follow(
+    async def _consume(
         self, chain: ChainVerifier, after: StoredMessage | None, quiet_until: int
     ) -> None:
-        """Follow the journal after the message at the cursor, until the broker is closed.
+        """Consume the journal from the cursor until the broker is closed.
 
-        Push the results of frames after the stream sequence quiet_until, if they were not read
-        before. Raise FatalBrokerError if the journal is damaged.
+        Push results only for frames after stream sequence `quiet_until` that this reader has not
+        read before. Raise FatalBrokerError if the journal is damaged.
         """
         broker, stream = self._shared.broker, journal_stream(self.number)
-        follow_journal = partial(broker.follow, stream, after=after)
-        # Only writers can make the consumer, and none may run yet.
+        open_consumer = partial(broker.consume, stream, after=after)
+        # Only writers may create the consumer, and possibly none is running yet.
         what = f"a writer that lets this reader follow {stream}"
-        self._consumer = await retry_until_success(broker, follow_journal, what)
+        self._consumer = await retry_until_success(broker, open_consumer, what)
         try:
             async for messages in self._consumer:
                 for message in messages:
@@ -157,13 +157,13 @@ class Partition:
         finally:
             await self._consumer.close()
 
-    def _skip(self, message: StoredMessage, why: str) -> None:
+    def _skip(self, message: StoredMessage, reason: str) -> None:
         self._unchained += 1
         _log.warning(
-            "partition %s: journal message %s does not count: %s",
+            "partition %s: journal message %s skipped: %s",
             self.number,
             message.sequence,
-            why,
+            reason,
         )
 
     async def _project(self, link: Link, *, is_quiet: bool) -> None:
@@ -181,12 +181,12 @@ class Partition:
         if changes:
             self._changes.push(changes)
         self._projected.advance(tip.sequence)
-        await self.storing.added()
+        await self.flusher.added()
 
     # --- queries ---
 
     async def _serve_queries(self) -> None:
-        """Answer queries, and push changes. Before the journal's end answers would be outdated."""
+        """Start serving queries and changes. Before catching up, responses would be stale."""
         broker = self._shared.broker
         dispatcher = QueryDispatcher(
             self.number,
@@ -194,13 +194,13 @@ class Partition:
             self._projected,
             self._position,
             lambda: broker.last_sequence(journal_stream(self.number)),
-            past=self._past,
+            history=self._history,
             lookups=self._shared.lookups,
-            on_damage=self.storing.give_up,
+            on_damage=self.flusher.give_up,
         )
-        response = dispatcher.response_bytes
+        handler = dispatcher.response_bytes
         self._served += [
-            await broker.serve(query_subject(self.number), response, queue=READER_QUEUE),
-            await broker.serve(query_all_subject(self.number), response),
+            await broker.serve(query_subject(self.number), handler, queue=READER_QUEUE),
+            await broker.serve(query_all_subject(self.number), handler),
             await self._changes.serve(broker),
         ]

@@ -1,6 +1,6 @@
-"""Pushes results to the proxies, for all partitions of one process together.
+"""Pushes results to the proxies, on behalf of all partitions of a process.
 
-All results that a proxy gets in one turn of the event loop leave in one frame.
+The results for one proxy from one event loop iteration are coalesced into a frame.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 
 
 class ResultSender:
-    """Gathers results by proxy. If one is lost, its proxy repeats the request."""
+    """Buffers and sends results per proxy. If a result is lost, the proxy resends its request."""
 
     def __init__(self, broker: Broker, now_us: Callable[[], int]) -> None:
         self._broker = broker
@@ -30,20 +30,20 @@ class ResultSender:
         self._batches: Outbox[str, ResultFrame] = Outbox()
 
     def push(self, results: Mapping[str, list[Result]], journaled_us: int) -> None:
-        """Send the results of one journal frame at the end of this turn.
+        """Send the results of one journal frame at the end of this event loop iteration.
 
-        journaled_us is the time at which that frame was stored.
+        `journaled_us` is when that frame was stored, Unix µs.
         """
         for proxy_id, responses in results.items():
             self._outbox.add(proxy_id, responses)
             self._journaled_us[proxy_id] = max(journaled_us, self._journaled_us.get(proxy_id, 0))
 
     def push_batch(self, decided: DecidedBatch, journaled_us: int) -> None:
-        """Send the outcomes of a list at the end of this turn, in a frame of their own."""
-        asked, outcomes = decided.transfers, decided.outcomes
-        result = BatchResult(asked.first_number, outcomes.final_codes, outcomes.replayed)
+        """Send a batch's outcomes in a frame of their own, at the end of this loop iteration."""
+        batch, outcomes = decided.transfers, decided.outcomes
+        result = BatchResult(batch.first_number, outcomes.final_codes, outcomes.replayed)
         frame = ResultFrame([], journaled_us, self._now_us(), [result])
-        self._batches.add(asked.sender_id, [frame])
+        self._batches.add(batch.sender_id, [frame])
 
     async def run(self) -> None:
         """Send until cancelled."""
@@ -52,7 +52,7 @@ class ResultSender:
             sending.create_task(self._batches.run(self._publish))
 
     async def _send(self, proxy_id: str, results: list[Result]) -> None:
-        """Send results in frames of limited size: one outcome may answer many requests."""
+        """Send results in frames of bounded size, since one outcome may resolve many requests."""
         rest, journaled_us = iter(results), self._journaled_us.pop(proxy_id, 0)
         while batch := list(islice(rest, EVENT_FRAME_EVENTS_MAX)):
             await self._publish(proxy_id, [ResultFrame(batch, journaled_us, self._now_us())])
@@ -63,7 +63,7 @@ class ResultSender:
                 await self._broker.publish(result_subject(proxy_id), RESULT_FRAME.encode(frame))
             except DisconnectedError:
                 _log.warning(
-                    "%s results not sent to %s: no connection to NATS. That proxy asks again",
+                    "%s results not sent to %s: no connection to NATS. The proxy will resend",
                     len(frame.results or frame.batches),
                     proxy_id,
                 )

@@ -1,4 +1,4 @@
-"""Runs all partitions of one reader. A partition that can't be served leaves the others alone."""
+"""Runs all partitions of one reader. A failing partition is quarantined; the others go on."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -23,77 +23,78 @@ class ReaderServer:
         self,
         name: str,
         shared: Shared,
-        makers: Mapping[int, Callable[[], Partition]],
-        rejections: Quarantine,
+        factories: Mapping[int, Callable[[], Partition]],
+        quarantine: Quarantine,
     ) -> None:
-        """Serve the partitions that `makers` return. Each maker runs in a thread."""
+        """Serve the partitions that `factories` create. Each factory runs in a thread."""
         self._name = name
         self._shared = shared
-        self._makers = makers
-        self._rejections = rejections
-        self._starting = set(makers)
-        self._dispatcher: dict[int, Partition] = {}
-        """Partitions that answer queries."""
+        self._factories = factories
+        self._quarantine = quarantine
+        self._starting = set(factories)
+        self._serving: dict[int, Partition] = {}
+        """Partitions that are serving queries."""
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], None]) -> None:
-        """Serve until `stop` is set; call `ready` when every partition is served or can't be.
+        """Serve until `stop` is set. Call `ready` once every partition is served or quarantined.
 
-        Raise a fault that a restart may cure, and the last reason if no partition can be served.
+        Raise transient errors, which a restart may fix, and the last fatal error if no partition
+        can be served.
         """
         broker = self._shared.broker
-        await broker.serve(status_subject(ROLE), self._response_status)
+        await broker.serve(status_subject(ROLE), self._respond_status)
         await run_until(
             stop,
             until_closed(broker),
             self._shared.results.run(),
             self._shared.changes.run(partial(send_changes, broker)),
-            *(self._serve(number, make, ready) for number, make in self._makers.items()),
+            *(self._serve(number, factory, ready) for number, factory in self._factories.items()),
         )
 
     async def _serve(
-        self, number: int, make: Callable[[], Partition], ready: Callable[[], None]
+        self, number: int, factory: Callable[[], Partition], ready: Callable[[], None]
     ) -> None:
-        """Serve a partition until cancelled. If that is not possible, leave the others alone."""
+        """Serve a partition until cancelled, or quarantine it after a fatal error."""
         try:
-            await self._run(number, make, ready)
+            await self._run(number, factory, ready)
         except Exception as error:
-            if _is_cured_by_restart(error):
+            if _is_transient(error):
                 raise
-            self._dispatcher.pop(number, None)
-            self._rejections.note(number, error)
+            self._serving.pop(number, None)
+            self._quarantine.note(number, error)
             self._note_started(number, ready)
         await asyncio.Event().wait()
 
     async def _run(
-        self, number: int, make: Callable[[], Partition], ready: Callable[[], None]
+        self, number: int, factory: Callable[[], Partition], ready: Callable[[], None]
     ) -> None:
-        """Run a partition. If its files are damaged, it goes on until a successor has new ones."""
+        """Run a partition. If its files are damaged, it serves until a successor rebuilds them."""
         async with asyncio.TaskGroup() as tasks:
-            present: asyncio.Task[None] | None = None
+            current: asyncio.Task[None] | None = None
             while True:
-                partition, responses = await asyncio.to_thread(make), asyncio.Event()
-                successor = tasks.create_task(partition.run(responses.set))
-                await responses.wait()
-                if present is not None:
-                    present.cancel()
-                present, self._dispatcher[number] = successor, partition
+                partition, caught_up = await asyncio.to_thread(factory), asyncio.Event()
+                successor = tasks.create_task(partition.run(caught_up.set))
+                await caught_up.wait()
+                if current is not None:
+                    current.cancel()
+                current, self._serving[number] = successor, partition
                 self._note_started(number, ready)
-                await partition.storing.is_lost.wait()
+                await partition.flusher.is_lost.wait()
 
     def _note_started(self, number: int, ready: Callable[[], None]) -> None:
-        """Note that a partition is served, or can't be. After the last one the reader is ready."""
+        """Record a partition as served or quarantined, and call `ready` after the last one."""
         if number in self._starting:
             self._starting.remove(number)
             if not self._starting:
                 ready()
 
-    async def _response_status(self, _request: bytes) -> bytes:
-        partitions = [each.status() for _, each in sorted(self._dispatcher.items())]
+    async def _respond_status(self, _request: bytes) -> bytes:
+        partitions = [each.status() for _, each in sorted(self._serving.items())]
         return encode_status(ReaderStatus(self._name, partitions, memory_percent()))
 
 
-def _is_cured_by_restart(error: Exception) -> bool:
-    """Return whether a new process may do better, as after a lost connection."""
+def _is_transient(error: Exception) -> bool:
+    """Return whether a restart may fix the error, as it may a lost connection."""
     return any(
         isinstance(cause, BrokerError | TransientError) and not isinstance(cause, FatalBrokerError)
         for cause in causes(error)

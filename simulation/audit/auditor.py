@@ -1,8 +1,8 @@
 """The auditor: re-derives every decision from the journals' bytes and keeps the naive books.
 
-It sees every stored message in order, and drops frames that don't chain by a check of its own. For
-each event of the other frames it predicts the right event from the books and the command or step.
-It knows the contracts and nothing of the writer.
+It sees every stored message in order and verifies the hash chain independently, dropping fenced
+frames. For each remaining event it predicts the correct event from the books and the command or
+step. It knows the contracts but none of the writer's code.
 """
 
 from collections import Counter
@@ -45,7 +45,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import STEP_FRAME, decode_commands, decode_event_frame
 from contracts.messages.steps import StepResponse, TakeStep
 from contracts.partitions import all_partitions
-from contracts.rejections import NOT_REMEMBERED, Rejection
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream, queue_stream, step_subject
 from simulation.audit.books import (
@@ -57,7 +57,7 @@ from simulation.audit.books import (
     check,
 )
 from simulation.audit.coordinator import Coordinations
-from simulation.audit.journals import Journal, Where
+from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
 from simulation.audit.lifecycles import (
     CONFIRMS,
@@ -74,7 +74,7 @@ from simulation.world import Appended
 
 
 class Auditor:
-    """Follows all stored messages. Raises Violated with a sentence."""
+    """Consumes every stored message. Raises InvariantError on a violation."""
 
     def __init__(self, slots: SlotMap, cases: Counter[str]) -> None:
         self.books = Books()
@@ -82,7 +82,7 @@ class Auditor:
         self.journals = {
             partition: Journal(partition) for partition in all_partitions(slots.partition_count)
         }
-        self.events: dict[tuple[str, int], list[tuple[Where, Event]]] = {}
+        self.events: dict[tuple[str, int], list[tuple[Position, Event]]] = {}
         """Proxy id and request number to the events that the request caused."""
         self.stored_at_s: dict[tuple[int, int], float] = {}
         """Partition and sequence to the time at which the event was durable."""
@@ -94,7 +94,7 @@ class Auditor:
         self._commands: dict[tuple[str, int], Command] = {}
         self._by_stream = {journal_stream(partition): partition for partition in self.journals}
         self._by_queue = {queue_stream(partition): partition for partition in self.journals}
-        self._appliers: dict[type, Callable[[Any, Where], None]] = {
+        self._appliers: dict[type, Callable[[Any, Position], None]] = {
             EpochOpened: self._epoch_opened,
             AccountOpened: self._opening,
             AccountOpenDeduplicated: self._opening,
@@ -112,7 +112,7 @@ class Auditor:
             StepTaken: self._legs.taken,
             StepRejected: self._legs.rejected,
             CoordinationBegun: coordinations.begun,
-            StepResponseRecorded: coordinations.answered,
+            StepResponseRecorded: coordinations.responded,
             CoordinationTimedOut: coordinations.timed_out,
         }
 
@@ -135,7 +135,7 @@ class Auditor:
                 self._commands[frame.sender_id, number] = command
 
     def _note_step(self, step: object) -> None:
-        """Count steps that come late or again as hard cases."""
+        """Count late and duplicate steps as hard cases."""
         if isinstance(step, StepResponse):
             self.cases[SUSPENDED_TRY] += step.reason is Rejection.CANCELLED
         elif isinstance(step, TakeStep) and step.step in CONFIRMS:
@@ -146,7 +146,7 @@ class Auditor:
     def _take_frame(self, journal: Journal, appended: Appended) -> None:
         data = appended.message.data
         frame = decode_event_frame(data)
-        if not journal.takes(frame):
+        if not journal.accepts(frame):
             self.cases[STALE_FRAME] += 1
             return
         events = zip(frame.events, frame.callers_of_events(), strict=True)
@@ -154,53 +154,57 @@ class Auditor:
         for source in frame.sources:
             for number in range(source.first_number, source.first_number + source.count):
                 sequence += 1
-                where = Where(journal.partition, sequence, source.at_ms, source.sender_id, number)
-                self._take_event(*next(events), where)
+                position = Position(
+                    journal.partition, sequence, source.at_ms, source.sender_id, number
+                )
+                self._take_event(*next(events), position)
                 self.stored_at_s[journal.partition, sequence] = appended.at_s
         journal.advance(frame, data)
 
-    def _take_event(self, event: Event, caller: Caller | None, where: Where) -> None:
+    def _take_event(self, event: Event, caller: Caller | None, position: Position) -> None:
         try:
-            self._check_caller(caller, where)
-            self._appliers[type(event)](event, where)
+            self._check_caller(caller, position)
+            self._appliers[type(event)](event, position)
             self.books.check_conservation()
         except InvariantError as violation:
-            place = f"partition {where.partition}, sequence {where.sequence}, {event}"
-            raise InvariantError(f"{violation} ({place})") from None
-        if (where.sender_id, where.number) in self._commands:
-            self.events.setdefault((where.sender_id, where.number), []).append((where, event))
+            location = f"partition {position.partition}, sequence {position.sequence}, {event}"
+            raise InvariantError(f"{violation} ({location})") from None
+        if (position.sender_id, position.number) in self._commands:
+            self.events.setdefault((position.sender_id, position.number), []).append(
+                (position, event)
+            )
             if isinstance(event, TransferCompleted | TransferStarted | AccountChanged):
-                self.effective.add(self._commands[where.sender_id, where.number])
+                self.effective.add(self._commands[position.sender_id, position.number])
 
     # --- commands ---
 
-    def _check_caller(self, caller: Caller | None, where: Where) -> None:
-        """Check that the journal names the client who asked for an event, and no other."""
-        command = self._commands.get((where.sender_id, where.number))
-        asked_by = command.caller if isinstance(command, ClientCommand) else None
-        check(caller == asked_by, f"{asked_by} asked for it, not {caller}")
+    def _check_caller(self, caller: Caller | None, position: Position) -> None:
+        """Check that the journal attributes an event to the caller who requested it."""
+        command = self._commands.get((position.sender_id, position.number))
+        requester = command.caller if isinstance(command, ClientCommand) else None
+        check(caller == requester, f"requested by {requester}, but attributed to {caller}")
 
-    def _command(self, where: Where) -> Command:
-        command = self._commands.get((where.sender_id, where.number))
+    def _command(self, position: Position) -> Command:
+        command = self._commands.get((position.sender_id, position.number))
         if command is None:
-            raise InvariantError("no command asked for it")
+            raise InvariantError("no command caused this event")
         owner = self._slots.partition_of(command.routing_account_id)
-        check(owner == where.partition, "the command was decided by another partition")
+        check(owner == position.partition, "the command was decided by another partition")
         return command
 
-    def _epoch_opened(self, event: EpochOpened, where: Where) -> None:
-        journal = self.journals[where.partition]
-        check(not where.sender_id, "an epoch has no sender")
+    def _epoch_opened(self, event: EpochOpened, position: Position) -> None:
+        journal = self.journals[position.partition]
+        check(not position.sender_id, "an epoch has no sender")
         known = journal.fingerprint_key
         check(known in (None, event.fingerprint_key), "the fingerprint key changed")
         journal.fingerprint_key = event.fingerprint_key
 
-    def _timestamp_closed(self, _event: Event, where: Where) -> None:
-        command = self._command(where)
-        check(isinstance(command, CloseTimestamp), "a client did not ask for a past balance")
+    def _timestamp_closed(self, _event: Event, position: Position) -> None:
+        command = self._command(position)
+        check(isinstance(command, CloseTimestamp), "nobody requested a closed timestamp")
 
-    def _opening(self, event: Event, where: Where) -> None:
-        command = self._command(where)
+    def _opening(self, event: Event, position: Position) -> None:
+        command = self._command(position)
         assert isinstance(command, OpenAccount)
         known = self.books.accounts.get(command.account_id)
         limit_minor, owner = command.overdraft_limit_minor, command.owner
@@ -208,19 +212,19 @@ class Auditor:
         expected: Event
         if known is None:
             expected = opened
-            settings = AccountSettings(where.sequence, owner, limit_minor)
-            self.books.accounts[command.account_id] = Account(opened, where.at_ms, [settings])
+            settings = AccountSettings(position.sequence, owner, limit_minor)
+            self.books.accounts[command.account_id] = Account(opened, position.at_ms, [settings])
         elif known.opened == opened:
             expected = AccountOpenDeduplicated(command.account_id, known.history[0].sequence)
         else:
             expected = AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
         _compare(event, expected)
 
-    def _change(self, event: Event, where: Where) -> None:
-        command = self._command(where)
+    def _change(self, event: Event, position: Position) -> None:
+        command = self._command(position)
         assert isinstance(command, ChangeAccount)
         reason = self.books.rejection_to_change(command)
-        if reason is not Rejection.NOT_YOUR_ACCOUNT:  # strangers need not wait for the lock
+        if reason is not Rejection.ACCOUNT_NOT_OWNED:  # non-owners are rejected without the lock
             self._check_unlocked(command.account_id)
         if reason is not None:
             _compare(event, AccountChangeRejected(command.account_id, reason))
@@ -231,24 +235,24 @@ class Auditor:
             known.owner, known.limit_minor, known.status
         )
         _compare(event, AccountChanged(command.account_id, owner, limit_minor, status))
-        account.history.append(AccountSettings(where.sequence, owner, limit_minor, status))
+        account.history.append(AccountSettings(position.sequence, owner, limit_minor, status))
         self.cases[SETTINGS_CHANGED] += 1
 
-    def _transfer(self, event: Event, where: Where) -> None:
-        command = self._command(where)
+    def _transfer(self, event: Event, position: Position) -> None:
+        command = self._command(position)
         assert isinstance(command, TransferCommand)
         expected = self._expected(command)
         _compare(event, expected)
         content = content_of(command)
         if isinstance(expected, TransferCompleted):
-            self._legs.complete(content, where)
+            self._legs.complete(content, position)
         elif isinstance(expected, TransferStarted):
-            self._legs.start(content, command.coordination, where)
-        elif isinstance(expected, TransferRejected) and expected.reason not in NOT_REMEMBERED:
-            self._legs.reject(content, expected.reason, where)
+            self._legs.start(content, command.coordination, position)
+        elif isinstance(expected, TransferRejected) and expected.reason not in KEY_NOT_CONSUMED:
+            self._legs.reject(content, expected.reason, position)
 
     def _expected(self, command: TransferCommand) -> Event:
-        """Return the event that a transfer must cause, by the books."""
+        """Return the event that a transfer must cause, according to the books."""
         content = content_of(command)
         transfer = self.books.transfers.get((content[0], content[4]))
         if not self.books.may_debit(command.caller, command.from_account_id):

@@ -1,7 +1,7 @@
-"""The naive books: all accounts and transfers, added up from the events of all journals.
+"""A naive double-entry model of all accounts and transfers, built from every journal.
 
-They take one event at a time, in the order in which the events became durable, and reject events
-that must not happen. Nothing here is taken from the writer.
+It applies one event at a time, in the order in which the events became durable, and raises on
+events that must not happen. It shares no code with the writer.
 """
 
 from collections import Counter, defaultdict
@@ -20,11 +20,11 @@ Content = tuple[str, str, int, str, str, str]
 
 
 class InvariantError(Exception):
-    """A promise of the wallet does not hold."""
+    """An invariant of the wallet was violated."""
 
 
 def check(holds: object, what: str) -> None:
-    """Raise Violated with a sentence unless the condition holds."""
+    """Raise InvariantError with the message `what` unless the condition holds."""
     if not holds:
         raise InvariantError(what)
 
@@ -44,7 +44,7 @@ class Line:
 
 @dataclass(frozen=True)
 class AccountSettings:
-    """The terms of an account from a sequence on."""
+    """An account's settings, effective from `sequence`."""
 
     sequence: int
     owner: str
@@ -59,7 +59,7 @@ class Account:
     opened: AccountOpened
     opened_at_ms: int
     history: list[AccountSettings]
-    """All terms that the account has had, the first ones from its opening."""
+    """Every version of the account's settings, starting with those it was opened with."""
     posted_minor: int = 0
     held_minor: int = 0
     incoming_minor: int = 0
@@ -75,21 +75,21 @@ class Account:
 
     @property
     def settings(self) -> AccountSettings:
-        """Return the present terms."""
+        """Return the current settings."""
         return self.history[-1]
 
     def settings_at(self, sequence: int) -> AccountSettings:
-        """Return the terms after a sequence of its partition."""
+        """Return the settings as of a sequence in the account's partition."""
         return next(
             settings for settings in reversed(self.history) if settings.sequence <= sequence
         )
 
     def posted_at(self, sequence: int) -> int:
-        """Return the posted balance after a sequence of its partition."""
+        """Return the posted balance as of a sequence in the account's partition."""
         return sum(line.amount_minor for line in self.lines if line.sequence <= sequence)
 
     def held_at(self, sequence: int) -> int:
-        """Return the held amount after a sequence of its partition."""
+        """Return the held amount as of a sequence in the account's partition."""
         return next((held for at, held in reversed(self.holdings) if at <= sequence), 0)
 
     @property
@@ -115,8 +115,8 @@ class Ending:
 
 
 @dataclass
-class Taken:
-    """A step that one side took or rejected."""
+class AuditedStep:
+    """A step that one leg took or rejected."""
 
     step: Step | None
     partition: int
@@ -127,7 +127,7 @@ class Taken:
 
 @dataclass
 class Transfer:
-    """One transfer, with the states of both sides."""
+    """One transfer, with the states of both legs."""
 
     content: Content
     coordination: Coordination = Coordination.NONE
@@ -137,36 +137,36 @@ class Transfer:
     started_at_ms: int = 0
     held_at_ms: int = 0
     payee_reason: Rejection | None = None
-    """The reason for which the payee's side rejected its first step."""
+    """Why the payee's leg rejected its first step."""
     ending: Ending | None = None
-    payer_steps: list[Taken] = field(default_factory=list)
-    payee_steps: list[Taken] = field(default_factory=list)
+    payer_steps: list[AuditedStep] = field(default_factory=list)
+    payee_steps: list[AuditedStep] = field(default_factory=list)
     responses: dict[Step, Rejection | None] = field(default_factory=dict)
-    """Answers that the coordinator has recorded."""
+    """Step responses that the coordinator has recorded."""
     begun_at_ms: int | None = None
     """The time at which the coordinator began."""
     is_timed_out: bool = False
 
     @property
-    def name(self) -> IdempotencyKey:
-        """Return the transfer's lasting name: payer and transaction id."""
+    def key(self) -> IdempotencyKey:
+        """Return the idempotency key: payer and transaction id."""
         return self.content[0], self.content[4]
 
     @property
-    def in_flight_minor(self) -> int:
-        """Return the amount on its way to the payee, or minus the amount on its way back."""
+    def in_transit_minor(self) -> int:
+        """Return the amount in transit; negative if the payee was credited before the debit."""
         left = self.payer in MONEY_HAS_LEFT
         return self.content[2] * (left - (self.payee == "credited"))
 
     @property
     def is_open(self) -> bool:
-        """Return whether a side or the coordinator still has something to do."""
+        """Return whether either leg is still in progress."""
         payee_open = self.payee not in ENDED and self.payee != "absent"
         return (self.payer != "" and self.payer not in ENDED) or payee_open
 
     @property
-    def is_split_brained(self) -> bool:
-        """Return whether the two sides have ended differently."""
+    def legs_disagree(self) -> bool:
+        """Return whether the two legs ended with different outcomes."""
         return (self.payer == "paid") != (self.payee == "credited")
 
 
@@ -177,7 +177,7 @@ class Books:
         self.accounts: dict[str, Account] = {}
         self.transfers: dict[IdempotencyKey, Transfer] = {}
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
-        self.in_flight_minor: defaultdict[str, int] = defaultdict(int)
+        self.in_transit_minor: defaultdict[str, int] = defaultdict(int)
         self.outcomes = Counter[str]()
 
     def move(self, account_id: str, effect: Effect, transfer: Transfer, line: Line) -> None:
@@ -199,17 +199,17 @@ class Books:
     def lock(self, account_id: str, transfer: Transfer) -> None:
         """Lock an account for a transfer."""
         account = self.accounts[account_id]
-        check(account.locked_by is None, f"{account_id} is locked twice, for {transfer.name} too")
-        account.locked_by = transfer.name
+        check(account.locked_by is None, f"{account_id} is locked twice, for {transfer.key} too")
+        account.locked_by = transfer.key
 
     def unlock(self, account_id: str, transfer: Transfer) -> None:
         """Release the lock of a transfer."""
         account = self.accounts[account_id]
-        check(account.locked_by == transfer.name, f"{account_id}: {transfer.name} had no lock")
+        check(account.locked_by == transfer.key, f"{account_id}: {transfer.key} had no lock")
         account.locked_by = None
 
     def check_limits(self, account: Account) -> None:
-        """Check that every account is within its limits, whatever happens to it later."""
+        """Check that an account stays within its limits however its pending transfers end."""
         check(account.held_minor >= 0, f"{account.account_id}: held {account.held_minor}")
         check(account.incoming_minor >= 0, f"{account.account_id}: incoming below 0")
         check(
@@ -225,20 +225,20 @@ class Books:
             raise InvariantError(f"{what} while {account_id} is locked by {account.locked_by}")
 
     def check_conservation(self) -> None:
-        """Check that posted amounts and money in flight sum to 0 for each currency."""
+        """Check that posted balances and money in transit sum to zero in each currency."""
         for currency, posted in self.posted_minor.items():
-            total = posted + self.in_flight_minor[currency]
+            total = posted + self.in_transit_minor[currency]
             check(total == 0, f"{currency}: {total} minor units too many")
 
     def may_debit(self, caller: Caller | None, account_id: str) -> bool:
-        """Return whether a client may pay from an account. Without a name it may do everything."""
+        """Return whether a caller may debit an account. Without authentication, anyone may."""
         if caller is None or caller.may_debit_any:
             return True
         account = self.accounts.get(account_id)
         return account is not None and account.settings.owner == caller.name
 
     def owner_at_start(self, transfer: Transfer) -> str | None:
-        """Return who owned the payer's account when a transfer was made, or else opened it."""
+        """Return the payer's owner when the transfer began, or at opening if that was later."""
         account = self.accounts.get(transfer.content[0])
         if account is None:
             return None
@@ -246,9 +246,9 @@ class Books:
         return account.settings_at(max(sequence, account.history[0].sequence)).owner
 
     def rejection_to_change(self, command: ChangeAccount) -> Rejection | None:
-        """Return the reason to reject new terms, None if the account can have them."""
+        """Return the reason to reject a change of settings, or None if it is allowed."""
         if not self.may_debit(command.caller, command.account_id):
-            return Rejection.NOT_YOUR_ACCOUNT
+            return Rejection.ACCOUNT_NOT_OWNED
         account = self.accounts.get(command.account_id)
         if account is None:
             return Rejection.ACCOUNT_CHANGED
@@ -265,7 +265,7 @@ class Books:
         return None
 
     def rejection(self, content: Content, *, payer: bool, payee: bool) -> Rejection | None:
-        """Return the reason to reject a transfer, as far as the given sides tell, or None."""
+        """Return the reason to reject a transfer, checking only the selected legs, or None."""
         from_id, to_id, amount, currency, *_ = content
         reasons = {
             Rejection.SAME_ACCOUNT: payer and payee and from_id == to_id,

@@ -1,7 +1,7 @@
-"""The auditor's part about the coordinator: the events that it may record and cause.
+"""Audits the coordinator: which events it may record, and which steps it may request.
 
-A step is allowed only when everything that it relies on is durable. No side commits before both
-votes are in a journal. No payee is credited before the payer's side has paid or is bound to.
+A step is allowed only once everything it depends on is durable. Neither leg commits before both
+votes are journaled, and no payee is credited before the payer has paid or is committed to paying.
 """
 
 from collections import Counter
@@ -17,7 +17,7 @@ from contracts.messages.events import (
 )
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, InvariantError, Transfer, check
-from simulation.audit.journals import Where
+from simulation.audit.journals import Position
 from simulation.audit.lifecycles import CANCELS
 from simulation.cases import TIMED_OUT
 
@@ -37,7 +37,7 @@ class Coordinations:
 
     # --- events of its journal ---
 
-    def begun(self, event: CoordinationBegun, where: Where) -> None:
+    def begun(self, event: CoordinationBegun, position: Position) -> None:
         """Check that the coordinator began a transfer that a partition had started."""
         transfer = self._transfer(event)
         content = (
@@ -48,22 +48,22 @@ class Coordinations:
             event.transaction_id,
             event.reference,
         )
-        check(transfer.content == content, "another content than was started")
-        check(transfer.coordination is event.coordination, "another way than was started")
+        check(transfer.content == content, "the content differs from the started transfer")
+        check(transfer.coordination is event.coordination, "the protocol changed after the start")
         check(transfer.started_sequence, "it was not started")
-        check(transfer.begun_at_ms is None, "it is begun twice")
-        transfer.begun_at_ms = where.at_ms
+        check(transfer.begun_at_ms is None, "the coordination began twice")
+        transfer.begun_at_ms = position.at_ms
 
-    def answered(self, event: StepResponseRecorded, _where: Where) -> None:
-        """Check that a side took or rejected a step before the coordinator recorded it."""
+    def responded(self, event: StepResponseRecorded, _where: Position) -> None:
+        """Check that a leg took or rejected a step before the coordinator recorded the response."""
         transfer = self._transfer(event)
-        check(transfer.begun_at_ms is not None, "an answer before it is begun")
+        check(transfer.begun_at_ms is not None, "a response before the coordination began")
         check(event.step not in transfer.responses, f"{event.step!r} is recorded twice")
         steps = transfer.payee_steps if event.step in CREDIT_STEPS else transfer.payer_steps
         leg = transfer.payee if event.step in CREDIT_STEPS else transfer.payer
         taken = [taken for taken in steps if taken.step is event.step and taken.reason is None]
         if event.reason is None and event.step in CANCELS | {Step.REFUND}:
-            check(leg in {"kept", "rejected"}, f"it did not give up: it is {leg}")
+            check(leg in {"kept", "rejected"}, f"the leg was not cancelled: it is {leg}")
         elif event.reason is None:
             check(taken, f"{event.step!r} was not taken")
         else:
@@ -77,54 +77,54 @@ class Coordinations:
             reason = transfer.payee_reason
         else:
             reason = None if transfer.ending is None else transfer.ending.reason
-        check(event.reason is reason, f"the side rejected for {reason!r}")
+        check(event.reason is reason, f"the leg rejected for {reason!r}")
 
-    def timed_out(self, event: CoordinationTimedOut, _where: Where) -> None:
-        """Check that the coordinator gave up neither too early nor after a decision."""
+    def timed_out(self, event: CoordinationTimedOut, _where: Position) -> None:
+        """Check that the coordinator timed out once, after beginning and before deciding."""
         transfer = self._transfer(event)
-        check(not transfer.is_timed_out, "it is out of time twice")
-        check(transfer.begun_at_ms is not None, "it gave up before it began")
-        check(not self._has_decided(transfer), "it gave up after its decision")
+        check(not transfer.is_timed_out, "it timed out twice")
+        check(transfer.begun_at_ms is not None, "it timed out before it began")
+        check(not self._has_decided(transfer), "it timed out after its decision")
         transfer.is_timed_out = True
         self._cases[TIMED_OUT] += 1
 
-    # --- what may follow from it ---
+    # --- steps that its journal permits ---
 
     def check_step(self, transfer: Transfer, step: Step) -> None:
-        """Check that the step of a side could have been asked for by now."""
+        """Check that the coordinator could have requested this step by now."""
         protocol = transfer.coordination
         if protocol is not Coordination.CHOREOGRAPHY:
             check(transfer.begun_at_ms is not None, "it is not coordinated yet")
         if step is Step.CREDIT:
             check(
-                transfer.payer == "debited", f"credited while the payer's side is {transfer.payer}"
+                transfer.payer == "debited", f"credited while the payer's leg is {transfer.payer}"
             )
             if protocol is Coordination.ORCHESTRATION:
                 check(Step.DEBIT in transfer.responses, "credited before the debit was recorded")
         elif step is Step.CONFIRM_CREDIT:
             check(
                 transfer.payer == "captured",
-                f"confirmed while the payer's side is {transfer.payer}",
+                f"confirmed while the payer's leg is {transfer.payer}",
             )
             check(Step.CONFIRM_DEBIT in transfer.responses, "confirmed before that was recorded")
         elif step in _COMMITS:
             check(self._may_commit(transfer), f"{step!r} before the decision was recorded")
             if step is Step.COMMIT_DEBIT:
-                check(transfer.payee == "credited", "answered before the payee has the money")
+                check(transfer.payee == "credited", "committed before the payee was credited")
         elif step in CANCELS:
             check(self._may_cancel(transfer), f"{step!r} without a reason on record")
 
-    def check_ending(self, transfer: Transfer, event: TransferFinished, where: Where) -> None:
-        """Check that the payer's side may end so, by the other side, coordinator or time."""
+    def check_ending(self, transfer: Transfer, event: TransferFinished, position: Position) -> None:
+        """Check that the payee's leg, the coordinator or an expiry justifies this ending."""
         if event.step is Step.COMPLETE:
             check(transfer.payee == "credited", f"complete while the payee is {transfer.payee}")
         elif event.step is Step.REFUND:
             check(transfer.payee == "rejected", f"refunded while the payee is {transfer.payee}")
             check(event.reason is transfer.payee_reason, f"not for {transfer.payee_reason!r}")
         elif event.step is Step.EXPIRE_DEBIT:
-            held_ms = where.at_ms - transfer.held_at_ms
+            held_ms = position.at_ms - transfer.held_at_ms
             check(held_ms >= HOLD_MS, f"a hold expired after {held_ms} ms")
-            check(not where.sender_id, "the time alone lets a hold expire")
+            check(not position.sender_id, "a hold must expire by time alone")
         elif event.step in CANCELS:
             self.check_step(transfer, event.step)
             check(event.reason is self._reason(transfer), f"not for {self._reason(transfer)!r}")
@@ -138,7 +138,7 @@ class Coordinations:
         )
 
     def _may_cancel(self, transfer: Transfer) -> bool:
-        """Return whether time is up or a side rejected (a hold may expire later)."""
+        """Return whether the transfer timed out or a leg rejected it (a hold may expire later)."""
         rejected = any(reason is not None for reason in transfer.responses.values())
         return transfer.is_timed_out or rejected
 
@@ -147,7 +147,7 @@ class Coordinations:
         return rejected or self._may_commit(transfer)
 
     def _reason(self, transfer: Transfer) -> Rejection | None:
-        """Return the reason for which the coordinator gave up: the first one on record."""
+        """Return why the coordinator aborted: the first recorded reason."""
         reasons = [reason for reason in transfer.responses.values() if reason is not None]
         if reasons:
             return reasons[0]

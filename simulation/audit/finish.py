@@ -1,4 +1,4 @@
-"""The last checks of a run, when the faults are over and every client knows its outcome."""
+"""The final checks of a run, after the faults have ended and every command has an outcome."""
 
 import asyncio
 from random import Random
@@ -26,8 +26,8 @@ _POLL_S: Final = 0.5
 _SAMPLE: Final = 12
 
 
-class Finish:
-    """Waits until nothing is under way, and compares the state of every process with the books."""
+class FinalChecks:
+    """Waits for quiescence, then compares the state of every process with the books."""
 
     def __init__(self, world: World, auditor: Auditor, queries: Queries, rng: Random) -> None:
         self._world = world
@@ -37,10 +37,10 @@ class Finish:
         self._queries = queries
 
     async def check(self) -> None:
-        """Raise Violated with the first thing that does not hold."""
+        """Raise InvariantError on the first violation."""
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
         for transfer in self._books.transfers.values():
-            check(not transfer.is_split_brained, f"{transfer.name}: the sides disagree")
+            check(not transfer.legs_disagree, f"{transfer.key}: the legs disagree")
         await self._until(self._not_ready, _READY_S_MAX)
         self._check_replay()
         for writer in self._world.writers:
@@ -55,44 +55,44 @@ class Finish:
         await self._check_readers(self._gateway())
 
     async def _until(self, problem: Any, for_s: float) -> None:
-        """Wait until there is no problem. Raise Violated if it lasts too long."""
+        """Wait until `problem()` returns None. Raise InvariantError after `for_s`."""
         deadline_s = self._world.now_s() + for_s
         while (found := problem()) is not None:
             if self._world.now_s() > deadline_s:
-                raise InvariantError(f"{found} {for_s} s after the last answer")
+                raise InvariantError(f"{found} {for_s} s after the last response")
             await asyncio.sleep(_POLL_S)
 
     def _in_progress(self) -> str | None:
-        """Name a transfer, a hold or a lock that has not ended. They must end by themselves."""
+        """Describe a transfer, hold or lock that is still open. All must resolve unaided."""
         for transfer in self._books.transfers.values():
             if transfer.is_open or transfer.ending is None:
-                return f"{transfer.name} is unfinished ({transfer.payer}, {transfer.payee})"
+                return f"{transfer.key} is unfinished ({transfer.payer}, {transfer.payee})"
         for account in self._books.accounts.values():
             if account.held_minor or account.incoming_minor or account.locked_by:
                 return f"{account.account_id} is held or locked"
         return None
 
     def _not_ready(self) -> str | None:
-        """Say why the wallet is not ready for the last checks."""
+        """Return why the wallet is not ready for the final checks, or None."""
         leaders = self._leaders()
         if sorted(leader.partition for leader in leaders) != sorted(self._auditor.journals):
             return "a writer is missing"
         for leader in leaders:
             if leader.in_flight or leader.machine.rules.unfinished_count:
-                return f"partition {leader.partition} is not at rest"
+                return f"partition {leader.partition} is not idle"
             if leader.machine.tip.sequence != self._auditor.journals[leader.partition].sequence:
                 self._replace(leader)
-                return f"partition {leader.partition} has another tip than its journal"
+                return f"partition {leader.partition} is not at its journal's tip"
         return self._missing()
 
     def _replace(self, deposed: Leader) -> None:
-        """End a replaced writer. Without anything to append, it would not notice by itself."""
+        """Crash a deposed writer, which would not notice while it has nothing to append."""
         for process in self._world.writers:
             if process.is_alive and deposed in process.leaders:
                 self._world.crash(process)
 
     def _missing(self) -> str | None:
-        """Say which processes are not back yet."""
+        """Describe a process that has not recovered yet, or return None."""
         if not all(proxy.is_alive and proxy.gateway for proxy in self._world.proxies):
             return "a proxy is missing"
         if not all(process.is_connected for process in self._world.alive):
@@ -132,7 +132,7 @@ class Finish:
                 self._check_accounts(partition, machine.rules)
 
     def _check_accounts(self, partition: int, rules: Partition) -> None:
-        """Check that the writer's amounts are those of the books, and that no amount is held."""
+        """Check that the writer's accounts match the books and that nothing is held."""
         accounts = rules.accounts
         of = self._auditor.partition_of
         known = {account_id for account_id in self._books.accounts if of(account_id) == partition}
@@ -141,7 +141,7 @@ class Finish:
             posted = self._books.accounts[account_id].posted_minor
             has = (accounts.posted_minor[number], accounts.held_minor[number])
             check(has == (posted, 0), f"{account_id}: the writer has {has}, the books {posted}")
-            check(accounts.incoming_minor[number] == 0, f"{account_id}: room is still set aside")
+            check(accounts.incoming_minor[number] == 0, f"{account_id}: headroom is still reserved")
             settings = accounts.settings(number)
             known_settings = self._books.accounts[account_id].settings
             has_settings = AccountSettings(
@@ -154,7 +154,7 @@ class Finish:
         check(not rules.legs.locked, f"partition {partition}: an account is still locked")
 
     def _check_high_water_marks(self) -> None:
-        """Check that the journal holds every frame that a witness names."""
+        """Check that every high-water mark refers to a frame in the journal."""
         for partition, journal in self._auditor.journals.items():
             for process in [*self._world.writers, *self._world.readers]:
                 path = high_water_mark_path(process.settings.data_dir, partition, process.role)
@@ -166,7 +166,7 @@ class Finish:
     # --- readers ---
 
     async def _check_readers(self, gateway: Gateway) -> None:
-        """Check that readers answer what the books say, once they have read everything."""
+        """Check that the readers agree with the books once they have caught up."""
         rng, books = self._rng, self._books
         for account_id in books.accounts:
             tip = self._auditor.journals[self._auditor.partition_of(account_id)].sequence

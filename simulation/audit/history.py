@@ -1,4 +1,4 @@
-"""Damage some of the writers' files during a run, and check all others."""
+"""Corrupts storage files during a run, and verifies the intact ones afterwards."""
 
 import shutil
 from pathlib import Path
@@ -7,8 +7,8 @@ from random import Random
 from contracts.slot_map import SlotMap
 from infra.broker.memory.jetstream import Stream
 from infra.storage.checked_file import CorruptFileError
-from infra.storage.ids import by_name
 from infra.storage.partition_store import PartitionStore
+from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.books import check
 from simulation.audit.states import state_of
 from writer.core.machine import Machine
@@ -16,16 +16,16 @@ from writer.core.snapshot import load_state
 
 
 def damage(folder: Path, rng: Random) -> tuple[str, Path] | None:
-    """Flip a bit of a file, cut it, or delete it. Return the kind of damage, None without files."""
+    """Flip a bit in, truncate or delete a random file. Return how and which; None if no files."""
     files = sorted(file for file in folder.glob("*/*") if file.stat().st_size)
     if not files:
         return None
-    file, how = rng.choice(files), rng.choice(("flipped", "cut", "deleted"))
+    file, how = rng.choice(files), rng.choice(("flipped", "truncated", "deleted"))
     content = bytearray(file.read_bytes())
     at = rng.randrange(len(content))
     if how == "deleted":
         file.unlink()
-    elif how == "cut":
+    elif how == "truncated":
         file.write_bytes(content[:at])
     else:
         content[at] ^= 1 << rng.randrange(8)
@@ -34,9 +34,9 @@ def damage(folder: Path, rng: Random) -> tuple[str, Path] | None:
 
 
 def check_history(folder: Path, journal: Stream, partition: int, slots: SlotMap) -> None:
-    """Check that a snapshot and its files of ids equal a replay up to their place.
+    """Check that a snapshot and its idempotency store equal a replay up to the same sequence.
 
-    The folder may be in use, so a copy of it is read.
+    Reads a copy, because the folder may be in use.
     """
     if not folder.exists():
         return
@@ -52,13 +52,13 @@ def check_history(folder: Path, journal: Stream, partition: int, slots: SlotMap)
         replayed = Machine(partition, slots)
         for message in journal.messages[: head.stream_sequence]:
             replayed.replay(message.data)
-        records = by_name(replayed.rules.outcomes.begin_writing())
+        records = by_fingerprint(replayed.rules.outcomes.begin_flush())
         found = history.find(list(records))
     except CorruptFileError:
-        return  # a fault did that
+        return  # caused by an injected fault
     check(
         state_of(restored) == state_of(replayed),
-        f"partition {partition}: the snapshot at {restored.tip.sequence} is not what a replay gives",
+        f"partition {partition}: the snapshot at {restored.tip.sequence} differs from a replay",
     )
     check(
         found == records, f"partition {partition}: ids before {restored.tip.sequence} are missing"

@@ -1,12 +1,12 @@
-"""The auditor's own check of one journal: which of its frames count."""
+"""The auditor's independent implementation of the hash-chain fencing rule."""
 
 from contracts.chain import genesis
 from contracts.messages.events import EpochOpened
 from contracts.messages.frames import EventFrame, frame_hash
 
 
-class Where:
-    """The place of one event."""
+class Position:
+    """The position and origin of one event."""
 
     __slots__ = ("at_ms", "number", "partition", "sender_id", "sequence")
 
@@ -33,8 +33,8 @@ class Journal:
         self.hash_at: dict[int, bytes] = {0: self.hash}
         """Last sequence of a frame to the frame's hash."""
 
-    def takes(self, frame: EventFrame) -> bool:
-        """Return whether the frame counts: it must follow the one before in every respect."""
+    def accepts(self, frame: EventFrame) -> bool:
+        """Return whether the frame extends the chain in hash, sequence, epoch and time."""
         times = [source.at_ms for source in frame.sources]
         opens = isinstance(frame.events[0], EpochOpened) if frame.events else False
         return (
@@ -47,7 +47,7 @@ class Journal:
         )
 
     def advance(self, frame: EventFrame, data: bytes) -> None:
-        """Go on to the end of a frame that counts."""
+        """Advance the tip past an accepted frame."""
         self.hash = frame_hash(data)
         self.sequence += len(frame.events)
         self.epoch = frame.epoch

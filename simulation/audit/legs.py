@@ -1,7 +1,7 @@
-"""The auditor's part about money: starts, steps and endings of transfers change the books.
+"""Audits money movement: applies the start, steps and end of each transfer to the books.
 
-Each event moves one side of a transfer from one state to another, as `lifecycles` has it. The
-books and the coordinator's journal must allow it at that moment.
+Each event moves one leg of a transfer through a transition in `lifecycles`, which the books and the
+coordinator's journal must permit at that point.
 """
 
 from collections import Counter
@@ -12,17 +12,17 @@ from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from simulation.audit.books import (
+    AuditedStep,
     Books,
     Content,
     Ending,
     InvariantError,
     Line,
-    Taken,
     Transfer,
     check,
 )
 from simulation.audit.coordinator import Coordinations
-from simulation.audit.journals import Where
+from simulation.audit.journals import Position
 from simulation.audit.lifecycles import (
     CANCELS,
     ENDED,
@@ -40,7 +40,7 @@ _CREDITED = Effect("credited", posted=1)
 
 
 class Legs:
-    """Both sides of all transfers."""
+    """Tracks both legs of every transfer."""
 
     def __init__(
         self, books: Books, coordinations: Coordinations, slots: SlotMap, cases: Counter[str]
@@ -52,105 +52,105 @@ class Legs:
 
     # --- begin and end ---
 
-    def complete(self, content: Content, where: Where) -> None:
+    def complete(self, content: Content, position: Position) -> None:
         """Record a transfer within one partition."""
         transfer = self._known(Transfer(content))
-        self._post(transfer, content[0], _PAID, where)
-        self._post(transfer, content[1], _CREDITED, where)
-        self._end(transfer, None, where)
+        self._post(transfer, content[0], _PAID, position)
+        self._post(transfer, content[1], _CREDITED, position)
+        self._end(transfer, None, position)
 
-    def reject(self, content: Content, reason: Rejection, where: Where) -> None:
+    def reject(self, content: Content, reason: Rejection, position: Position) -> None:
         """Record a transfer that was rejected before anything began."""
-        self._end(self._known(Transfer(content)), reason, where)
+        self._end(self._known(Transfer(content)), reason, position)
 
-    def start(self, content: Content, protocol: Coordination, where: Where) -> None:
-        """Record the start of a transfer between partitions."""
+    def start(self, content: Content, protocol: Coordination, position: Position) -> None:
+        """Record the start of a cross-partition transfer."""
         transfer = self._known(Transfer(content, protocol))
-        transfer.started_sequence, transfer.started_at_ms = where.sequence, where.at_ms
+        transfer.started_sequence, transfer.started_at_ms = position.sequence, position.at_ms
         effect = FIRST_STATES[protocol]
         transfer.payer = effect.to
-        self._post(transfer, content[0], effect, where)
-        self._count_in_flight(transfer, 0)
-        _note_taken(transfer.payer_steps, None, where, None)
+        self._post(transfer, content[0], effect, position)
+        self._count_in_transit(transfer, 0)
+        _note_taken(transfer.payer_steps, None, position, None)
 
     def _known(self, transfer: Transfer) -> Transfer:
-        check(transfer.name not in self._books.transfers, f"{transfer.name} begins twice")
-        self._books.transfers[transfer.name] = transfer
+        check(transfer.key not in self._books.transfers, f"{transfer.key} begins twice")
+        self._books.transfers[transfer.key] = transfer
         return transfer
 
-    def _end(self, transfer: Transfer, reason: Rejection | None, where: Where) -> None:
-        check(transfer.ending is None, f"{transfer.name} has a second outcome")
+    def _end(self, transfer: Transfer, reason: Rejection | None, position: Position) -> None:
+        check(transfer.ending is None, f"{transfer.key} has a second outcome")
         balance = self._books.balance_minor(transfer.content[0])
         transfer.ending = Ending(
-            where.sequence, where.at_ms, reason, balance, transfer.coordination
+            position.sequence, position.at_ms, reason, balance, transfer.coordination
         )
         what = "completed" if reason is None else reason.name.lower()
         self._books.outcomes[f"{COORDINATION_NAMES[transfer.coordination]}: {what}"] += 1
 
     # --- events of steps ---
 
-    def finished(self, event: TransferFinished, where: Where) -> None:
-        """Record the end of the payer's side, and with it of the transfer."""
-        transfer = self._asked(event.from_account_id, event.transaction_id, event.step)
-        check(transfer.ending is None, f"{transfer.name} ends twice")
+    def finished(self, event: TransferFinished, position: Position) -> None:
+        """Record the end of the payer's leg, and with it of the transfer."""
+        transfer = self._started_transfer(event.from_account_id, event.transaction_id, event.step)
+        check(transfer.ending is None, f"{transfer.key} ends twice")
         owner = self._slots.partition_of(transfer.content[0])
-        check(owner == where.partition, "another partition than the payer's ended it")
+        check(owner == position.partition, "it ended outside the payer's partition")
         if event.step in FIRST_STEPS:
             self._check_rejection(transfer, event.step, event.reason)
             check(transfer.payer == "started", f"rejected in state {transfer.payer}")
             transfer.payer = "kept"
         else:
-            self._coordinations.check_ending(transfer, event, where)
-            self._move_payer(transfer, event.step, where)
-        check(transfer.payer in ENDED, "an outcome before the payer's side has ended")
-        check((transfer.payer == "paid") == (event.reason is None), "the reason does not fit")
-        _note_taken(transfer.payer_steps, event.step, where, event.reason)
-        self._end(transfer, event.reason, where)
+            self._coordinations.check_ending(transfer, event, position)
+            self._move_payer(transfer, event.step, position)
+        check(transfer.payer in ENDED, "an outcome before the payer's leg has ended")
+        check((transfer.payer == "paid") == (event.reason is None), "the reason does not match")
+        _note_taken(transfer.payer_steps, event.step, position, event.reason)
+        self._end(transfer, event.reason, position)
 
-    def taken(self, event: StepTaken, where: Where) -> None:
-        """Record a step that doesn't end the payer's side."""
-        transfer = self._stepped(event, where)
+    def taken(self, event: StepTaken, position: Position) -> None:
+        """Record a step that doesn't end the payer's leg."""
+        transfer = self._stepped(event, position)
         if event.step in FIRST_STEPS or event.step is Step.CREDIT:
             self._check_rejection(transfer, event.step, None)
         if event.step in CREDIT_STEPS:
-            self._move_payee(transfer, event.step, where)
-            _note_taken(transfer.payee_steps, event.step, where, None)
+            self._move_payee(transfer, event.step, position)
+            _note_taken(transfer.payee_steps, event.step, position, None)
         else:
-            self._move_payer(transfer, event.step, where)
-            check(transfer.payer not in ENDED, "the payer's side ended without an outcome")
-            transfer.held_at_ms = where.at_ms
-            _note_taken(transfer.payer_steps, event.step, where, None)
+            self._move_payer(transfer, event.step, position)
+            check(transfer.payer not in ENDED, "the payer's leg ended without an outcome")
+            transfer.held_at_ms = position.at_ms
+            _note_taken(transfer.payer_steps, event.step, position, None)
 
-    def rejected(self, event: StepRejected, where: Where) -> None:
-        """Record that the payee's side rejected its first step."""
-        transfer = self._stepped(event, where)
-        check(event.step in CREDIT_STEPS, "only the payee's side rejects with this event")
+    def rejected(self, event: StepRejected, position: Position) -> None:
+        """Record that the payee's leg rejected its first step."""
+        transfer = self._stepped(event, position)
+        check(event.step in CREDIT_STEPS, "only the payee's leg rejects with this event")
         self._check_rejection(transfer, event.step, event.reason)
         check(transfer.payee == "absent", f"rejected in state {transfer.payee}")
         transfer.payee = "rejected"
         transfer.payee_reason = event.reason
-        _note_taken(transfer.payee_steps, event.step, where, event.reason)
+        _note_taken(transfer.payee_steps, event.step, position, event.reason)
 
-    def _stepped(self, event: StepTaken | StepRejected, where: Where) -> Transfer:
+    def _stepped(self, event: StepTaken | StepRejected, position: Position) -> Transfer:
         """Return the transfer of a step that this partition may take or reject now."""
-        transfer = self._asked(event.from_account_id, event.transaction_id, event.step)
-        check(transfer.content == content_of(event), "the step is of another content")
+        transfer = self._started_transfer(event.from_account_id, event.transaction_id, event.step)
+        check(transfer.content == content_of(event), "the step's content differs")
         payer_id, payee_id = transfer.content[:2]
         account_id = payee_id if event.step in CREDIT_STEPS else payer_id
         owner = self._slots.partition_of(account_id)
-        check(owner == where.partition, "a step of another partition's account")
+        check(owner == position.partition, "a step of another partition's account")
         self._coordinations.check_step(transfer, event.step)
         return transfer
 
-    def _asked(self, payer_id: str, transaction_id: str, step: Step) -> Transfer:
+    def _started_transfer(self, payer_id: str, transaction_id: str, step: Step) -> Transfer:
         transfer = self._books.transfers.get((payer_id, transaction_id))
         if transfer is None:
             raise InvariantError("a step of a transfer that was never started")
-        check(transfer.coordination in PROTOCOLS_OF_STEP[step], "a step of another way")
+        check(transfer.coordination in PROTOCOLS_OF_STEP[step], "a step of another protocol")
         return transfer
 
     def _check_rejection(self, transfer: Transfer, step: Step, reason: Rejection | None) -> None:
-        """Check that a first step was rejected for exactly the reason that the books give."""
+        """Check that a first step's rejection reason is exactly what the books predict."""
         is_credit = step in CREDIT_STEPS
         payer_id, payee_id = transfer.content[:2]
         self._books.check_unlocked(payee_id if is_credit else payer_id, "a first step")
@@ -159,59 +159,67 @@ class Legs:
 
     # --- moves ---
 
-    def _move_payer(self, transfer: Transfer, step: Step, where: Where) -> None:
+    def _move_payer(self, transfer: Transfer, step: Step, position: Position) -> None:
         self._cases[EMPTY_CANCEL] += step in CANCELS and transfer.payer == "started"
         self._cases[HOLD_EXPIRED] += step is Step.EXPIRE_DEBIT
         effect = PAYER.get((transfer.payer, step))
         if effect is None:
-            raise InvariantError(f"the payer's side is {transfer.payer}")
-        before, lock = transfer.in_flight_minor, transfer.payer == "locked"
+            raise InvariantError(f"the payer's leg is {transfer.payer}")
+        before, lock = transfer.in_transit_minor, transfer.payer == "locked"
         transfer.payer = effect.to
-        self._move(transfer, transfer.content[0], effect, where, was_locked=lock)
-        self._count_in_flight(transfer, before)
+        self._move(transfer, transfer.content[0], effect, position, was_locked=lock)
+        self._count_in_transit(transfer, before)
 
-    def _move_payee(self, transfer: Transfer, step: Step, where: Where) -> None:
+    def _move_payee(self, transfer: Transfer, step: Step, position: Position) -> None:
         self._cases[EMPTY_CANCEL] += step in CANCELS and transfer.payee == "absent"
         effect = PAYEE.get((transfer.payee, step))
         if effect is None:
-            raise InvariantError(f"the payee's side is {transfer.payee}")
-        before, lock = transfer.in_flight_minor, transfer.payee == "locked"
+            raise InvariantError(f"the payee's leg is {transfer.payee}")
+        before, lock = transfer.in_transit_minor, transfer.payee == "locked"
         transfer.payee = effect.to
-        self._move(transfer, transfer.content[1], effect, where, was_locked=lock)
-        self._count_in_flight(transfer, before)
+        self._move(transfer, transfer.content[1], effect, position, was_locked=lock)
+        self._count_in_transit(transfer, before)
 
     def _move(
-        self, transfer: Transfer, account_id: str, effect: Effect, where: Where, *, was_locked: bool
+        self,
+        transfer: Transfer,
+        account_id: str,
+        effect: Effect,
+        position: Position,
+        *,
+        was_locked: bool,
     ) -> None:
         if was_locked:
             self._books.unlock(account_id, transfer)
         if account_id in self._books.accounts:  # otherwise it can only reject or cancel
-            self._post(transfer, account_id, effect, where)
+            self._post(transfer, account_id, effect, position)
         if effect.to == "locked":
             self._books.lock(account_id, transfer)
 
-    def _post(self, transfer: Transfer, account_id: str, effect: Effect, where: Where) -> None:
+    def _post(
+        self, transfer: Transfer, account_id: str, effect: Effect, position: Position
+    ) -> None:
         payer_id, payee_id, _, _, transaction_id, reference = transfer.content
         counterparty_id = payee_id if account_id == payer_id else payer_id
-        line = Line(where.sequence, where.at_ms, transaction_id, counterparty_id, reference)
+        line = Line(position.sequence, position.at_ms, transaction_id, counterparty_id, reference)
         self._books.move(account_id, effect, transfer, line)
 
-    def _count_in_flight(self, transfer: Transfer, before_minor: int) -> None:
-        in_flight_minor = transfer.in_flight_minor
-        self._books.in_flight_minor[transfer.content[3]] += in_flight_minor - before_minor
+    def _count_in_transit(self, transfer: Transfer, before_minor: int) -> None:
+        in_transit_minor = transfer.in_transit_minor
+        self._books.in_transit_minor[transfer.content[3]] += in_transit_minor - before_minor
         if transfer.coordination is not Coordination.TWO_PHASE_COMMIT:
-            check(in_flight_minor >= 0, "the payee has what the payer did not pay")
+            check(in_transit_minor >= 0, "the payee has what the payer did not pay")
 
 
 def _note_taken(
-    steps: list[Taken], step: Step | None, where: Where, reason: Rejection | None
+    steps: list[AuditedStep], step: Step | None, position: Position, reason: Rejection | None
 ) -> None:
     check(all(taken.step is not step for taken in steps), f"{step!r} is taken twice")
-    steps.append(Taken(step, where.partition, where.sequence, where.at_ms, reason))
+    steps.append(AuditedStep(step, position.partition, position.sequence, position.at_ms, reason))
 
 
 def content_of(of: Any) -> Content:
-    """Return what a transfer is from anything that has these fields."""
+    """Return the content of any command or event that has a transfer's fields."""
     return (
         of.from_account_id,
         of.to_account_id,

@@ -1,7 +1,7 @@
-"""The allowed states of a transfer between partitions, written again for the auditor.
+"""The auditor's own transition tables for the legs of a cross-partition transfer.
 
-These tables come from the description of the four ways, not from the writer's code. So they don't
-repeat its mistakes. The state of a side is a word. An event without an entry must not happen.
+They are derived from the specification of the four commit protocols rather than from the writer's
+code, so they don't share its bugs. A transition that is not in a table is forbidden.
 """
 
 from typing import Final
@@ -28,7 +28,7 @@ FIRST_STATES: Final = {
     _C.TCC: Effect("started"),
     _C.TWO_PHASE_COMMIT: Effect("started"),
 }
-"""The state of the payer's side when the transfer starts."""
+"""The state of the payer's leg when the transfer starts."""
 
 FIRST_STEPS: Final = {
     Step.DEBIT: _C.ORCHESTRATION,
@@ -37,7 +37,7 @@ FIRST_STEPS: Final = {
     Step.PREPARE_DEBIT: _C.TWO_PHASE_COMMIT,
     Step.PREPARE_CREDIT: _C.TWO_PHASE_COMMIT,
 }
-"""First steps that check an account, with their way. A credit does so too, in both sagas."""
+"""First steps, which validate an account, by protocol. In both sagas a credit validates too."""
 
 PAYER: Final[dict[tuple[str, Step], Effect]] = {
     ("started", Step.DEBIT): Effect("debited", posted=-1, incoming=1),
@@ -75,10 +75,10 @@ CONFIRMS: Final = frozenset(
 )
 
 MONEY_HAS_LEFT: Final = frozenset({"debited", "captured", "paid"})
-"""States of the payer's side in which the amount is not on its account."""
+"""States of the payer's leg in which the amount is not on its account."""
 
 ENDED: Final = frozenset({"paid", "kept", "credited", "rejected"})
-"""States that a side never leaves."""
+"""Terminal states of a leg."""
 
 _SAGAS: Final = frozenset({_C.CHOREOGRAPHY, _C.ORCHESTRATION})
 _STEPS_OF_ONE_PROTOCOL: Final = {

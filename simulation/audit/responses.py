@@ -1,7 +1,7 @@
-"""Checks every answer to a client against the audited journals.
+"""Checks every response to a client against the audited journals.
 
-A result names the request that it answers, and the journals say what that request caused. So there
-is one right answer, or several equal ones if the request's frame was doubled.
+A result identifies its request, and the journals record what that request caused. There is
+therefore exactly one correct response, or several if the request's frame was duplicated.
 """
 
 from collections.abc import Iterable, Iterator
@@ -24,11 +24,11 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.results import Result
-from contracts.rejections import NOT_REMEMBERED, Rejection
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
-from simulation.audit.journals import Where
-from simulation.clients import Answered
+from simulation.audit.journals import Position
+from simulation.clients import ClientResponse
 
 _TRANSFERS = (
     TransferAwaited,
@@ -40,61 +40,61 @@ _TRANSFERS = (
 
 
 class Responses:
-    """Checks each answer as soon as a client has it."""
+    """Checks each response as soon as a client receives it."""
 
     def __init__(self, auditor: Auditor) -> None:
         self._auditor = auditor
 
-    def take(self, answered: Answered) -> None:
-        """Raise Violated unless this is the right answer and was durable before it came."""
-        number = answered.result.request_number
-        caused = self._auditor.events.get((answered.proxy_id, number), [])
-        expected = [result for each in caused for result in self._results(number, *each)]
-        told = f"{answered.command} was answered {answered.result}"
-        # Where the payee got the money may be unknown, but never wrong.
+    def take(self, response: ClientResponse) -> None:
+        """Raise InvariantError unless the response is correct and was durable when it arrived."""
+        number = response.result.request_number
+        caused = self._auditor.events.get((response.proxy_id, number), [])
+        expected = [result for pair in caused for result in self._results(number, *pair)]
+        context = f"{response.command} returned {response.result}"
+        # The sequence of the payee's credit may be missing, but must never be wrong.
         check(
-            replace(answered.result, to_sequence=0) in expected,
-            f"{told}, expected one of {expected}",
+            replace(response.result, to_sequence=0) in expected,
+            f"{context}, expected one of {expected}",
         )
-        self._check_payment(answered, told)
-        partition = self._partition(answered, caused)
-        stored_at_s = self._auditor.stored_at_s[partition, answered.result.sequence]
-        check(stored_at_s <= answered.at_s, f"{told} before it was durable")
+        self._check_payment(response, context)
+        partition = self._partition(response, caused)
+        stored_at_s = self._auditor.stored_at_s[partition, response.result.sequence]
+        check(stored_at_s <= response.at_s, f"{context} before it was durable")
 
     def check_rejected(self, commands: Iterable[Command]) -> None:
-        """Raise Violated if a command took effect although every request for it was rejected."""
+        """Raise InvariantError if a command took effect although all its requests were rejected."""
         for command in commands:
             check(command not in self._auditor.effective, f"{command} was rejected and took effect")
 
-    def _check_payment(self, answered: Answered, told: str) -> None:
-        sequence, command = answered.result.to_sequence, answered.command
+    def _check_payment(self, response: ClientResponse, context: str) -> None:
+        sequence, command = response.result.to_sequence, response.command
         if sequence:
             assert isinstance(command, Transfer), "only transfers have a payee"
             payment = (sequence, command.transaction_id, command.amount_minor)
             lines = self._auditor.books.accounts[command.to_account_id].lines
             paid = [(line.sequence, line.transaction_id, line.amount_minor) for line in lines]
-            check(payment in paid, f"{told}, but the payee was not paid there")
+            check(payment in paid, f"{context}, but the payee has no credit at that sequence")
 
-    def _partition(self, answered: Answered, caused: list[tuple[Where, Event]]) -> int:
+    def _partition(self, response: ClientResponse, caused: list[tuple[Position, Event]]) -> int:
         if not caused:
-            raise InvariantError(f"nothing came of {answered.command}")
+            raise InvariantError(f"no event was recorded for {response.command}")
         return caused[0][0].partition
 
-    def _results(self, number: int, where: Where, event: Event) -> Iterator[Result]:
-        """Yield the right results for an event: none while its transfer has no outcome."""
+    def _results(self, number: int, position: Position, event: Event) -> Iterator[Result]:
+        """Yield the correct results for an event; none while its transfer has no outcome."""
         if isinstance(event, AccountOpened | AccountOpenDeduplicated):
             account = self._auditor.books.accounts[event.account_id]
             duplicate = isinstance(event, AccountOpenDeduplicated)
             opened_sequence = account.history[0].sequence
             yield Result(number, None, 0, opened_sequence, account.opened_at_ms, duplicate)
         elif isinstance(event, AccountChanged):
-            yield self._at(number, None, event.account_id, where)
+            yield self._at(number, None, event.account_id, position)
         elif isinstance(event, AccountOpenRejected | AccountChangeRejected):
-            yield self._at(number, event.reason, event.account_id, where)
+            yield self._at(number, event.reason, event.account_id, position)
         elif isinstance(event, TransferForbidden):
-            yield self._at(number, Rejection.NOT_YOUR_ACCOUNT, "", where)  # without a balance
-        elif isinstance(event, TransferRejected) and event.reason in NOT_REMEMBERED:
-            yield self._at(number, event.reason, event.from_account_id, where)
+            yield self._at(number, Rejection.ACCOUNT_NOT_OWNED, "", position)  # without a balance
+        elif isinstance(event, TransferRejected) and event.reason in KEY_NOT_CONSUMED:
+            yield self._at(number, event.reason, event.from_account_id, position)
         elif isinstance(event, _TRANSFERS):
             duplicate = isinstance(event, TransferDeduplicated | TransferAwaited)
             yield from self._outcome(
@@ -116,8 +116,10 @@ class Responses:
                 ending.coordination,
             )
 
-    def _at(self, number: int, reason: Rejection | None, account_id: str, where: Where) -> Result:
-        """Return the result for a change of an account, or for a rejection that is not remembered."""
+    def _at(
+        self, number: int, reason: Rejection | None, account_id: str, position: Position
+    ) -> Result:
+        """Return the result of an account change, or of a rejection that consumes no key."""
         account = self._auditor.books.accounts.get(account_id)
-        balance = 0 if account is None else account.posted_at(where.sequence)
-        return Result(number, reason, balance, where.sequence, where.at_ms, duplicate=False)
+        balance = 0 if account is None else account.posted_at(position.sequence)
+        return Result(number, reason, balance, position.sequence, position.at_ms, duplicate=False)

@@ -1,7 +1,7 @@
-"""The state of any object as plain values, to compare a live machine with a replayed one.
+"""Converts any object to plain values, to compare a live state machine with a replayed one.
 
-It goes field by field, whatever the classes are, so new fields are compared too. Only state that
-doesn't come from events is left out.
+The conversion is reflective, so new fields are compared automatically. Only state that is not
+derived from events is excluded.
 """
 
 from array import array
@@ -15,57 +15,56 @@ from msgspec import Struct
 
 from contracts.slot_map import SlotMap
 
-_NOT_MADE_BY_EVENTS: Final = frozenset(
+_NOT_DERIVED_FROM_EVENTS: Final = frozenset(
     {
-        "_waiting",  # commands that wait for a lock are as good as still queued
+        "_waiting",  # commands that wait for a lock count as still queued
         "waiting_count",
         "released",
-        "asked",  # what was sent, and how long ago
-        "ticks",
+        "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found
-        "name",  # objects that stand for the key beside them
-        "_names",
+        "of_key",  # hashers and caches derived from the fingerprint key
+        "_keys",
         "_contents",
         "_reference",
-        "recent",  # ids that are in no file; `check_history` looks at all of them
-        "unwritten",
-        "writing",
+        "recent",  # keys not yet flushed; `check_history` covers them
+        "memtable",
+        "flushing",
         "known",
-        "quick_numbers",  # only lists need it
+        "account_table",  # only used for batches
     }
 )
 
 
-def state_of(thing: Any) -> Any:
-    """Return nested lists of plain values, which are equal for equal states."""
-    if isinstance(thing, Counter):  # the order of its items has no meaning
-        thing = {(key, count) for key, count in thing.items() if count}
-    match thing:
+def state_of(obj: Any) -> Any:
+    """Return nested lists of plain values that are equal if and only if the states are."""
+    if isinstance(obj, Counter):  # the order of its items has no meaning
+        obj = {(key, count) for key, count in obj.items() if count}
+    match obj:
         case None | Enum() | SlotMap() | str() | bytes() | int() | float():
-            return thing
+            return obj
         case bytearray() | array():
-            return bytes(thing)
+            return bytes(obj)
         case Mapping():
-            items = [(state_of(key), state_of(value)) for key, value in thing.items()]
-            return sorted(items) if all(isinstance(number, int) for number in thing) else items
+            items = [(state_of(key), state_of(value)) for key, value in obj.items()]
+            return sorted(items) if all(isinstance(number, int) for number in obj) else items
         case AbstractSet():
-            return sorted(map(state_of, thing))
+            return sorted(map(state_of, obj))
         case Sequence():
-            return [state_of(each) for each in thing]
+            return [state_of(item) for item in obj]
         case _:
-            return _fields_of(thing)
+            return _fields_of(obj)
 
 
-def _fields_of(thing: Any) -> list[tuple[str, Any]]:
+def _fields_of(obj: Any) -> list[tuple[str, Any]]:
     return [
-        (name, state_of(getattr(thing, name)))
-        for name in _names(thing)
-        if name not in _NOT_MADE_BY_EVENTS
+        (name, state_of(getattr(obj, name)))
+        for name in _names(obj)
+        if name not in _NOT_DERIVED_FROM_EVENTS
     ]
 
 
-def _names(thing: Any) -> Sequence[str]:
-    if isinstance(thing, Struct):
-        return thing.__struct_fields__
-    slots = [name for kind in type(thing).__mro__ for name in getattr(kind, "__slots__", ())]
-    return [*slots, *sorted(getattr(thing, "__dict__", ()))]
+def _names(obj: Any) -> Sequence[str]:
+    if isinstance(obj, Struct):
+        return obj.__struct_fields__
+    slots = [name for kind in type(obj).__mro__ for name in getattr(kind, "__slots__", ())]
+    return [*slots, *sorted(getattr(obj, "__dict__", ()))]

@@ -45,7 +45,7 @@ def test_a_child_that_worked_and_ended_stays_in_the_sum() -> None:
     assert machine_busy_us() > 0
 
 
-def test_a_process_that_runs_has_used_what_all_its_threads_did() -> None:
+def test_a_process_cpu_time_includes_all_its_threads() -> None:
     program = """
 import sys, threading, time
 def work():

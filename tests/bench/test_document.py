@@ -10,7 +10,7 @@ from bench.rig.machine import describe
 from bench.settings import BenchError
 
 
-def test_only_what_stands_between_the_markers_is_replaced() -> None:
+def test_only_the_text_between_the_markers_is_replaced() -> None:
     text = "before\n<!-- a -->\n\nold\n\n<!-- /a -->\nafter\n"
     assert replaced(text, "a", "new") == text.replace("old", "new")
     assert replaced(replaced(text, "a", "new"), "a", "old") == text
@@ -21,7 +21,7 @@ def test_a_missing_marker_is_an_error() -> None:
         replaced("<!-- b -->", "b", "new")
 
 
-def test_the_document_has_a_place_for_everything() -> None:
+def test_the_document_has_markers_for_every_table() -> None:
     text = DOCUMENT.read_text()
     for name in ("transfers", "cpu", "coordination", "past", "statements"):
         assert replaced(text, name, "x") != text

@@ -19,16 +19,16 @@ def test_the_result_line_gives_speed_and_latencies() -> None:
     assert result.requests == 11_002
     assert result.per_second == 5_501
     assert (result.p50_us, result.p99_us) == (5_100, 9_300)
-    assert (result.faults, result.first_rejection) == (0, "")
+    assert (result.failures, result.first_rejection) == (0, "")
     assert result.wrk_cpu_us == 44_008
 
 
 @pytest.mark.parametrize("counts", [(3, 0, 0), (0, 3, 0), (0, 0, 3), (1, 1, 1)])
 def test_every_kind_of_failure_counts(counts: tuple[int, int, int]) -> None:
-    assert parse_wrk(OUTPUT.format(*counts), 0).faults == 3
+    assert parse_wrk(OUTPUT.format(*counts), 0).failures == 3
 
 
-def test_the_first_refusal_is_kept() -> None:
+def test_the_first_rejection_is_kept() -> None:
     output = OUTPUT.format(1, 0, 0) + 'REJECTION 422 {"code":"insufficient_funds"}\n'
     assert parse_wrk(output, 0).first_rejection == '422 {"code":"insufficient_funds"}'
 

@@ -1,4 +1,4 @@
-"""The made-up past of a wallet."""
+"""The synthetic history of a wallet."""
 
 import pytest
 
@@ -6,5 +6,5 @@ from bench.past import random_records
 
 
 @pytest.mark.parametrize("count", [0, 3])
-def test_any_number_of_old_transfers_can_be_made_up(count: int) -> None:
+def test_any_number_of_synthetic_records_can_be_generated(count: int) -> None:
     assert len(random_records(count)) == count

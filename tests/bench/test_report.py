@@ -83,13 +83,13 @@ def test_the_speed_table_shows_medians_and_the_ratio() -> None:
     ]
 
 
-def test_single_requests_beside_lists_name_the_speed_of_the_lists_and_their_worst_p99() -> None:
+def test_a_mixed_load_shows_the_batch_throughput_and_the_worst_p99() -> None:
     rounds = [
-        replace(measured("beside lists", number, speed), beside_per_second=187_000)
+        replace(measured("beside batches", number, speed), beside_per_second=187_000)
         for number, speed in enumerate((900, 700, 800), 1)
     ]
     (row,) = map(speed_row, summarise(rounds, None))
-    assert row[0] == "beside lists (187,000/s)"
+    assert row[0] == "beside batches (187,000/s)"
     assert row[-3:-1] == ("8.00", "(9.00)")
 
 
@@ -98,8 +98,8 @@ def test_the_picture_compares_each_load_with_the_peers_load_of_that_kind() -> No
     wallet += [measured("wallet", 1, 40_000, BATCH_ITEMS), measured("wallet", 1, 1e6, ARROW_ITEMS)]
     peer = [measured(PEER, 1, 6_000), measured(PEER, 1, 20_000, BATCH_ITEMS)]
     drawn = speed_plot(summarise([*wallet, *peer], PEER))
-    for told in ("6,000", "9,000 a second, 1.5 times", "40,000 a second, 2 times", ", 50 times"):
-        assert told in drawn
+    for content in ("6,000", "9,000 a second, 1.5 times", "40,000 a second, 2 times", ", 50 times"):
+        assert content in drawn
     assert drawn.count(">20,000 a second<") == 2
     with pytest.raises(BenchError, match="PostgreSQL"):
         speed_plot(summarise(wallet, None))

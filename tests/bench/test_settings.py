@@ -47,6 +47,6 @@ def test_every_setting_can_be_set() -> None:
         ("BENCH_CONNECTIONS", ""),
     ],
 )
-def test_a_setting_that_makes_no_sense_is_named(name: str, text: str) -> None:
+def test_an_invalid_setting_is_named_in_the_error(name: str, text: str) -> None:
     with pytest.raises(BenchError, match=name):
         read_settings({name: text})

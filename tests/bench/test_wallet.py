@@ -16,6 +16,6 @@ def test_the_monitoring_address_is_found() -> None:
     assert monitor_url(ANNOUNCEMENT) == "http://127.0.0.1:8222"
 
 
-def test_its_absence_is_an_error_that_shows_what_was_said() -> None:
+def test_a_missing_address_is_an_error_that_shows_the_output() -> None:
     with pytest.raises(BenchError, match="ready"):
         monitor_url("ready: http://127.0.0.1:8080")

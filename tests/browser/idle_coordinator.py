@@ -7,7 +7,7 @@ import asyncio
 import sys
 
 from contracts.partitions import COORDINATOR
-from tests.connecting import connected
+from tests.connections import connected
 from writer.leadership.election import Election
 
 

@@ -1,4 +1,4 @@
-"""Accounts in the console: the list, live balances, the statement and the past."""
+"""Accounts in the console: the listing, live balances, statements and past balances."""
 
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
@@ -55,12 +55,12 @@ def test_an_account_is_opened_shown_and_frozen(visit: Visit, wallet: BrowsedWall
     dialog = page.get_by_role("dialog", name="Open an account")
     expect(dialog).to_contain_text("Money enters the wallet through an account that may go below")
     dialog.get_by_label("Account id").fill("opened-here")
-    dialog.get_by_label("May go below zero by").fill("50")
+    dialog.get_by_label("Overdraft limit").fill("50")
     dialog.get_by_role("button", name="Open").click()
     expect_balance(page, "0.00 USD")
     page.get_by_role("button", name="Change account").click()
     dialog = page.get_by_role("dialog", name="Change account")
-    dialog.get_by_label("May go below zero by").fill("99999")
+    dialog.get_by_label("Overdraft limit").fill("99999")
     dialog.get_by_role("button", name="Close").click()  # it was a mistake
     page.get_by_role("button", name="Change account").click()
     dialog.get_by_label("Status").select_option("frozen")
@@ -77,7 +77,7 @@ def test_an_id_that_is_taken_leads_to_its_account(visit: Visit, wallet: BrowsedW
     page.get_by_role("button", name="Open an account").click()
     dialog = page.get_by_role("dialog", name="Open an account")
     dialog.get_by_label("Account id").fill("taken")
-    dialog.get_by_label("May go below zero by").fill("50")
+    dialog.get_by_label("Overdraft limit").fill("50")
     dialog.get_by_role("button", name="Open").click()
     dialog.get_by_role("link", name="Look at taken").click()
     expect(page.get_by_role("button", name="Change account")).to_be_visible()
@@ -96,11 +96,12 @@ def test_a_balance_changes_without_a_reload(visit: Visit, wallet: BrowsedWallet)
 
 
 @pytest.mark.parametrize(
-    ("account_id", "told"), [("nobody", "No account has this id."), ("100%", "must be 1 to 64 of")]
+    ("account_id", "expected"),
+    [("nobody", "The account does not exist"), ("100%", "must be 1 to 64 of")],
 )
-def test_an_unknown_account_is_told(visit: Visit, account_id: str, told: str) -> None:
+def test_an_unknown_account_shows_an_error(visit: Visit, account_id: str, expected: str) -> None:
     page = visit.go(f"accounts/{account_id}")
-    expect(page.locator("main").get_by_role("status")).to_contain_text(told)
+    expect(page.locator("main").get_by_role("status")).to_contain_text(expected)
 
 
 def test_an_entry_of_another_day_is_shown_with_its_day(visit: Visit, wallet: BrowsedWallet) -> None:
@@ -115,16 +116,16 @@ def test_an_entry_of_another_day_is_shown_with_its_day(visit: Visit, wallet: Bro
     expect(statement(page).locator("time")).to_contain_text(day)
 
 
-def test_a_refund_after_a_refused_credit_says_why(visit: Visit, wallet: BrowsedWallet) -> None:
+def test_a_refund_after_a_rejected_credit_says_why(visit: Visit, wallet: BrowsedWallet) -> None:
     payer = wallet.open(wallet.id_in(0, "refund-payer"), "1000")
     payee = wallet.open(wallet.id_in(1, "refund-payee"))
     wallet.change(payee, status="closed")
     wallet.reject(payer, payee, "1.00", "refund-1")
     page = visit.go(f"accounts/{payer}")
-    expect(statement(page).nth(0)).to_contain_text("Returned: Payee closed")
-    expect(statement(page).nth(1)).to_contain_text("Rejected, see its return")
+    expect(statement(page).nth(0)).to_contain_text("Refunded: Payee closed")
+    expect(statement(page).nth(1)).to_contain_text("Rejected, see its refund")
     statement(page).nth(0).click()
-    expect(page.get_by_role("region", name="Receipt")).to_contain_text("takes no money")
+    expect(page.get_by_role("region", name="Receipt")).to_contain_text("can't receive money")
     expect(page.locator(".bars")).to_contain_text("Rejected: payee closed")
 
 
@@ -132,7 +133,7 @@ def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedW
     payer, payee = wallet.open("past-payer", "1000"), wallet.open("past-payee")
     first = wallet.pay(payer, payee, "1.00", "past-1")
     wallet.pay(payer, payee, "2.00", "past-2")
-    visit.expected = "status of 409"  # for a moment in the future
+    visit.expected = "status of 409"  # for a time in the future
     page = visit.go(f"accounts/{payee}")
     expect(statement(page)).to_have_count(2)
     slider = page.get_by_role("slider", name="Balance over time")
@@ -150,10 +151,10 @@ def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedW
         first["completed_at"],
     )
     past = page.get_by_role("region", name="Balance over time").locator("output")
-    for moment, told in ((local, "1.00 USD"), ("2999-01-01T00:00:00.000", "in the future")):
-        page.get_by_label("Balance exactly at").fill(moment)
+    for timestamp, expected in ((local, "1.00 USD"), ("2999-01-01T00:00:00.000", "in the future")):
+        page.get_by_label("Balance exactly at").fill(timestamp)
         page.get_by_label("Balance exactly at").dispatch_event("change")
-        expect(past).to_contain_text(told)
+        expect(past).to_contain_text(expected)
 
 
 def test_a_busy_account_shows_samples_of_its_balance(visit: Visit, wallet: BrowsedWallet) -> None:

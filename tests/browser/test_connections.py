@@ -15,9 +15,9 @@ pytestmark = [pytest.mark.browser, pytest.mark.server]
 
 expect.set_options(timeout=WAIT_MS)
 
-LOST = "Connection lost; trying again"
+LOST = "Connection lost; reconnecting"
 TABS_MAX = 6
-"""Requests, endless ones among them, that Chromium makes of a host at a time, of all its tabs."""
+"""Chromium's limit on concurrent requests per host across all tabs, including streams."""
 
 
 def expect_account(page: Page, balance: str, *, is_live: bool) -> None:
@@ -52,9 +52,7 @@ class Silenced:
         server.on_message(lambda message: None if self.is_silent else client.send(message))
 
 
-def test_a_proxy_that_stands_still_is_a_lost_connection(
-    visit: Visit, wallet: BrowsedWallet
-) -> None:
+def test_a_paused_proxy_is_shown_as_a_lost_connection(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("still-payer", "1000"), wallet.open("still-payee")
     visit.expected = "net::ERR_"
     page = visit.go(f"accounts/{payee}")
@@ -67,7 +65,7 @@ def test_a_proxy_that_stands_still_is_a_lost_connection(
     expect_account(page, "3.00 USD", is_live=True)
 
 
-def test_a_lost_connection_comes_back_with_what_was_missed(
+def test_a_lost_connection_reconnects_with_what_was_missed(
     browser: Browser, wallet: BrowsedWallet
 ) -> None:
     """The page may report errors about the killed proxy, and no others."""
@@ -79,7 +77,7 @@ def test_a_lost_connection_comes_back_with_what_was_missed(
     visit.context.set_offline(offline=True)
     wallet.stack.kill("proxy")
     expect(page.locator("#connection")).to_have_text(LOST)
-    pay_until_answered(wallet, payer, payee)
+    pay_with_retries(wallet, payer, payee)
     visit.context.set_offline(offline=False)
     expect(page.locator("#connection")).to_have_text("Connected")
     expect_account(page, "5.00 USD", is_live=True)
@@ -87,8 +85,8 @@ def test_a_lost_connection_comes_back_with_what_was_missed(
     visit.context.close()
 
 
-def pay_until_answered(wallet: BrowsedWallet, payer: str, payee: str) -> None:
-    """Make one transfer, and repeat it until the proxy is back."""
+def pay_with_retries(wallet: BrowsedWallet, payer: str, payee: str) -> None:
+    """Make one transfer, and retry it until the proxy is back."""
     while True:
         with suppress(OSError):
             wallet.pay(payer, payee, "5.00", "while-away")
@@ -132,7 +130,7 @@ def test_a_connection_on_which_nothing_changes_is_kept(visit: Visit, wallet: Bro
     expect_account(page, "0.00 USD", is_live=True)
 
 
-def test_a_hidden_tab_asks_for_nothing_and_is_right_when_it_is_shown(
+def test_a_hidden_tab_sends_no_requests_and_catches_up_when_shown(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("hidden-payer", "1000"), wallet.open("hidden-payee")
@@ -140,11 +138,11 @@ def test_a_hidden_tab_asks_for_nothing_and_is_right_when_it_is_shown(
     with page.expect_websocket() as opened:
         visit.go(f"accounts/{payee}")
     expect_account(page, "0.00 USD", is_live=True)
-    expect(page.get_by_role("region", name="Statement")).to_contain_text("No money has come")
+    expect(page.get_by_role("region", name="Statement")).to_contain_text("No entries yet")
     page.wait_for_load_state()
     with opened.value.expect_event("close"):
         look(page, "hidden")
-    with asks_for_nothing(page):
+    with makes_no_requests(page):
         wallet.pay(payer, payee, "1.00", "hidden-1")
         wallet.pay(payer, payee, "2.00", "hidden-2")
         expect(page.locator("#connection")).to_have_text("Paused while this tab is hidden")
@@ -156,7 +154,7 @@ def test_a_hidden_tab_asks_for_nothing_and_is_right_when_it_is_shown(
 
 
 @contextmanager
-def asks_for_nothing(page: Page) -> Iterator[None]:
+def makes_no_requests(page: Page) -> Iterator[None]:
     """Check that the page begins no request and no connection during the block."""
     begun: list[str] = []
     note = lambda each: begun.append(each.url)  # noqa: E731  # the same one is taken off again
@@ -189,7 +187,7 @@ def test_hidden_tabs_take_no_request_from_the_visible_one(
 
 
 def test_a_second_visit_fetches_no_file_again(browser: Browser, wallet: BrowsedWallet) -> None:
-    """On a slow line every file would cost a round trip at least."""
+    """On a slow link, every file would cost at least one round trip."""
     visit = Visit(browser, wallet.url)
     visit.go()
     page = visit.context.new_page()

@@ -46,11 +46,11 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
         "": "Partition 1",
         "accounts": payer,
         f"accounts/{payer}": "\N{MINUS SIGN}1.00",
-        "transfers": "Not enough money",
-        f"transfers/{payer}/long-transaction-{'x' * 47}": "Given to payee",
+        "transfers": "Insufficient funds",
+        f"transfers/{payer}/long-transaction-{'x' * 47}": "Payee credited",
         f"transfers/{payer}/rejected": "No money moved",
         f"new/{payer}": "available",
-        "system": "whole, at",
+        "system": "intact, at",
     }.items():
         page = visit.go(address)
         expect(page.locator("main")).to_contain_text(text)

@@ -1,4 +1,4 @@
-"""People read how to call the wallet at /docs, and try the calls there."""
+"""Users read the API reference at /docs, and try requests there."""
 
 import pytest
 from playwright.sync_api import Browser, Page, expect
@@ -17,7 +17,7 @@ def width(page: Page) -> int:
     return found
 
 
-def test_a_call_is_read_in_python_and_tried_on_a_phone(
+def test_an_endpoint_is_shown_in_python_and_tried_on_a_phone(
     browser: Browser, wallet: BrowsedWallet
 ) -> None:
     visit = Visit(browser, wallet.url, viewport={"width": 390, "height": 844})

@@ -44,7 +44,7 @@ def figure(page: Page, name: str) -> Any:
     return page.locator(".figure", has_text=name).locator("strong")
 
 
-def test_health_is_told_in_words_and_since_when_it_is_bad(
+def test_health_is_shown_in_words_with_the_start_of_an_outage(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     wallet.pay(
@@ -63,19 +63,19 @@ def test_health_is_told_in_words_and_since_when_it_is_bad(
         expect(tiles.first).to_contain_text("No writer")
     expect(health).to_contain_text("Working normally")
     with wallet.no_proxy():
-        expect(health).to_contain_text("The wallet does not answer This is the last known state.")
+        expect(health).to_contain_text("The wallet is not responding This is the last known state.")
     expect(health).to_contain_text("Working normally")
 
 
-def test_the_pace_is_shown_and_outlives_a_reload(visit: Visit, wallet: BrowsedWallet) -> None:
+def test_metrics_are_shown_and_survive_a_reload(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("metrics-payer", "1000000"), wallet.open("metrics-payee")
     page = visit.go()
     with load(wallet, payer, payee):
-        expect(figure(page, "Transfers a second")).to_have_text(re.compile("^[1-9]"))
+        expect(figure(page, "Transfers per second")).to_have_text(re.compile("^[1-9]"))
         expect(figure(page, "99 % within")).to_have_text(re.compile("[1-9].* ms"))
-    expect(figure(page, "Transfers a second")).to_have_text("0")
+    expect(figure(page, "Transfers per second")).to_have_text("0")
     page.reload()
-    slider = page.get_by_role("slider", name="Transfers a second")
+    slider = page.get_by_role("slider", name="Transfers per second")
     slider.focus()
     page.keyboard.press("Home")
     readouts = [page.locator(".readout").first.inner_text()]
@@ -96,7 +96,7 @@ def test_charts_of_an_hour_are_not_drawn_every_second(visit: Visit, wallet: Brow
     wallet.pay(payer, payee, "1.00", "hour-1")
     visit.page.add_init_script(
         """const times = Array.from({ length: 3500 }, (_, i) => Date.now() / 1000 - 3500 + i);
-        sessionStorage.setItem("paces", JSON.stringify(Array(5).fill(times)));
+        sessionStorage.setItem("samples", JSON.stringify(Array(5).fill(times)));
         const clear = CanvasRenderingContext2D.prototype.clearRect;
         window.drawn = 0;
         CanvasRenderingContext2D.prototype.clearRect = function (...place) {
@@ -110,8 +110,8 @@ def test_charts_of_an_hour_are_not_drawn_every_second(visit: Visit, wallet: Brow
     for number in (2, 3):  # the second time counts
         before = page.evaluate("window.drawn")
         wallet.pay(payer, payee, "1.00", f"hour-{number}")
-        expect(figure(page, "Transfers a second")).to_have_text(re.compile("^[1-9]"))
-        expect(figure(page, "Transfers a second")).to_have_text("0")
+        expect(figure(page, "Transfers per second")).to_have_text(re.compile("^[1-9]"))
+        expect(figure(page, "Transfers per second")).to_have_text("0")
     assert page.evaluate("window.drawn") <= before + 2  # each of both charts once
 
 
@@ -155,11 +155,11 @@ def test_a_spike_does_not_flatten_a_chart_and_gaps_stay_gaps(visit: Visit) -> No
     assert drawn == [[3700, 3701, 3702, 3761], [3, 4, None, 5]]
 
 
-def test_partitions_have_leaders_and_whole_chains(visit: Visit, wallet: BrowsedWallet) -> None:
+def test_partitions_have_leaders_and_intact_chains(visit: Visit, wallet: BrowsedWallet) -> None:
     wallet.open("seen-in-system")
     page = visit.go("system")
     rows = page.get_by_role("region", name="Partitions", exact=True).locator("tbody tr")
-    expect(rows.locator("td:last-child")).to_have_text([re.compile("whole, at [0-9a-f]{8}")] * 2)
+    expect(rows.locator("td:last-child")).to_have_text([re.compile("intact, at [0-9a-f]{8}")] * 2)
     partition, leader, _, epoch, tip, reader, read_to, lag, *_ = rows.first.locator(
         "td"
     ).all_inner_texts()
@@ -186,24 +186,24 @@ def test_unfinished_transfers_are_not_called_none_without_a_reader(
 def test_nothing_moves_while_transfers_are_made(
     visit: Visit, wallet: BrowsedWallet, address: str, width: int
 ) -> None:
-    """Controls, cards, columns and rows keep their places and sizes."""
+    """Controls, cards, columns and rows keep their positions and sizes."""
     payer = wallet.open(wallet.id_in(0, f"place-payer-{address}{width}"), "1000000")
     payee = wallet.open(wallet.id_in(0, f"place-payee-{address}{width}"))
-    for place in range(8):
-        wallet.pay(payer, payee, "1.00", f"place-{place}")
+    for index in range(8):
+        wallet.pay(payer, payee, "1.00", f"place-{index}")
     rows, number = CHANGING[address]
     visit.page.set_viewport_size({"width": width, "height": 800})
     page = visit.go(address)
     expect(page.locator("tbody tr")).to_have_count(rows)
     changing = page.locator(number).first
     expect(changing).to_have_text(re.compile(r"\d"))
-    expect(page.get_by_text("Not shown")).to_be_hidden()  # a reader answers by now
-    places = """() => [...document.querySelectorAll("header *, h1, .card, th, tbody tr, footer")]
+    expect(page.get_by_text("Not shown")).to_be_hidden()  # a reader responds by now
+    positions = """() => [...document.querySelectorAll("header *, h1, .card, th, tbody tr, footer")]
         .map(each => { const { x, y, width, height } = each.getBoundingClientRect();
             return [each.className, x, y, width, height].join(" ") })"""
-    before = page.evaluate(places)
+    before = page.evaluate(positions)
     with load(wallet, payer, payee, pause_s=0.005):
         for _ in range(5):
             shown = changing.inner_text()
             expect(changing).not_to_have_text(shown)
-            assert page.evaluate(places) == before
+            assert page.evaluate(positions) == before

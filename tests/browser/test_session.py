@@ -1,4 +1,4 @@
-"""People sign in to the console with an API key."""
+"""Users sign in to the console with an API key."""
 
 import os
 import subprocess
@@ -40,7 +40,7 @@ def sign_in(page: Page, key: str) -> None:
     page.get_by_label("API key").press("Enter")
 
 
-def test_a_person_signs_in_makes_the_first_transfer_and_signs_out(
+def test_a_user_signs_in_makes_the_first_transfer_and_signs_out(
     browser: Browser, guarded: Stack
 ) -> None:
     """It works whatever the person has tried before, and moves the money once."""
@@ -67,29 +67,31 @@ def test_a_person_signs_in_makes_the_first_transfer_and_signs_out(
     page.get_by_role("dialog").get_by_role("button", name="Open").click()
     expect(page.get_by_role("region", name="Balance now")).to_contain_text("0.00 EUR")
 
-    def ask(method: str, path: str, **fields: str) -> dict[str, Any]:
+    def call_api(method: str, path: str, **fields: str) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {key}"}
         response = page.request.fetch(path, method=method, data=fields or None, headers=headers)
         found: dict[str, Any] = response.json()
         return found
 
-    ask("PUT", "/wallet/accounts/bank", currency="USD", overdraft_limit="1000")
-    ask("PATCH", "/wallet/accounts/bank", status="frozen")
+    call_api("PUT", "/wallet/accounts/bank", currency="USD", overdraft_limit="1000")
+    call_api("PATCH", "/wallet/accounts/bank", status="frozen")
     for number in range(9):  # more than the overview shows
         form = {"from_account_id": "alice", "to_account_id": "bob", "amount": "1"}
-        ask("POST", "/wallet/transfer", **form, currency="EUR", transaction_id=f"poor-{number}")
+        call_api(
+            "POST", "/wallet/transfer", **form, currency="EUR", transaction_id=f"poor-{number}"
+        )
     receipt = page.get_by_role("region", name="Receipt")
     page.get_by_role("link", name="Overview").click()
     button = first.get_by_role("button", name="Try it: create bank, alice and bob, and send 10 USD")
     button.click()
     expect(receipt).to_contain_text("bank can't pay. An operator can open it again.")
-    ask("PATCH", "/wallet/accounts/bank", status="open")
+    call_api("PATCH", "/wallet/accounts/bank", status="open")
     page.get_by_role("link", name="Overview").click()
     button.dblclick()
     expect(receipt).to_contain_text("bank → alice-2")
     page.reload()
     expect(receipt).to_contain_text("Completed")
-    assert ask("GET", "/wallet/accounts/alice-2")["balance"] == "10.00"
+    assert call_api("GET", "/wallet/accounts/alice-2")["balance"] == "10.00"
     page.get_by_role("button", name="Sign out maria").click()
     expect(dialog).to_be_visible()
     visit.check()
@@ -98,7 +100,7 @@ def test_a_person_signs_in_makes_the_first_transfer_and_signs_out(
 def test_a_session_that_ends_while_money_is_sent_does_not_pay_twice(
     browser: Browser, guarded: Stack
 ) -> None:
-    """The first answer gets lost. Then another person signs in, and at last the first one again."""
+    """The first response is lost. Another user signs in, and then the first one again."""
     key = make_key(guarded, "eve", "read", "monitor", "issue", "open", "transfer")
     visit = Visit(browser, guarded.url)
     visit.expected = "Failed to load"
@@ -169,7 +171,7 @@ def test_a_key_for_some_accounts_is_told_why_unfinished_transfers_are_not_shown(
     visit.check()
 
 
-def test_a_call_is_tried_with_a_key(browser: Browser, guarded: Stack) -> None:
+def test_an_endpoint_is_tried_with_a_key(browser: Browser, guarded: Stack) -> None:
     key = make_key(guarded, "sam", "read")
     visit = Visit(browser, guarded.url)
     page = visit.page

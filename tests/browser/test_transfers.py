@@ -30,8 +30,8 @@ def send(page: Page, payer: str, payee: str, amount: str, protocol: str = "") ->
     """Fill in the form and send it."""
     fill(page, payer, payee, amount)
     if protocol:
-        form(page).get_by_text("More choices").click()
-        form(page).get_by_label("keep them in step").select_option(protocol)
+        form(page).get_by_text("More options").click()
+        form(page).get_by_label("Commit protocol").select_option(protocol)
     form(page).get_by_role("button", name="Send").click()
 
 
@@ -74,7 +74,7 @@ def test_one_click_sends_one_transfer_and_shows_its_receipt(
     assert balance(wallet, payer) == "0.00"
 
 
-def test_enter_held_down_sends_once_even_if_that_is_refused(
+def test_enter_held_down_sends_once_even_if_that_is_rejected(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("held-payer"), wallet.open("held-payee")
@@ -103,7 +103,7 @@ def test_accounts_are_suggested_while_their_id_is_typed(
     assert values == ["suggested-ann", "suggested-bob"]
 
 
-def test_a_refusal_says_what_to_do_and_a_second_try_can_work(
+def test_a_rejection_says_what_to_do_and_a_second_try_can_work(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("poor-payer"), wallet.open("poor-payee")
@@ -111,7 +111,7 @@ def test_a_refusal_says_what_to_do_and_a_second_try_can_work(
     page = visit.go()
     send(page, payer, payee, "1.00")
     says = form(page).get_by_role("status")
-    expect(says).to_contain_text("Not enough money. No money moved.")
+    expect(says).to_contain_text("Insufficient funds. No money moved.")
     expect(says).to_contain_text(f"send money to {payer} first")
     wallet.pay(wallet.open("rich", "1000"), payer, "5.00", "help")
     form(page).get_by_label("Amount").fill("1.001")
@@ -122,7 +122,7 @@ def test_a_refusal_says_what_to_do_and_a_second_try_can_work(
     expect_paid(page, "1.00 USD")
 
 
-def test_the_list_tells_outcomes_and_leads_to_receipts(visit: Visit, wallet: BrowsedWallet) -> None:
+def test_the_list_shows_outcomes_and_links_to_receipts(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("list-payer", "10"), wallet.open("list-payee")
     wallet.pay(payer, payee, "1.00", "list-1")
     wallet.reject(payer, payee, "1234.00", "list-2")
@@ -130,7 +130,7 @@ def test_the_list_tells_outcomes_and_leads_to_receipts(visit: Visit, wallet: Bro
     page = visit.go("transfers")
     rows = page.get_by_role("table", name="All transfers").locator("tbody tr")
     expect(rows.nth(0)).to_contain_text("1,234.00 USD")
-    expect(rows.nth(0)).to_contain_text("Not enough money")
+    expect(rows.nth(0)).to_contain_text("Insufficient funds")
     expect(rows.nth(1)).to_contain_text("Completed")
     rows.nth(0).click()
     expect(receipt(page)).to_contain_text("No money moved. Send less")
@@ -170,11 +170,11 @@ def test_new_transfers_appear_and_stand_still_under_the_pointer(
 @pytest.mark.parametrize(
     ("protocol", "steps"),
     [
-        ("choreography", ["Taken from payer", "Given to payee", "Completed"]),
-        ("tcc", ["Started", "Held for payee", "Payee can take it", "Taken from payer"]),
+        ("choreography", ["Payer debited", "Payee credited", "Completed"]),
+        ("tcc", ["Started", "Held for payee", "Payee can accept", "Payer debited"]),
     ],
 )
-def test_the_journey_shows_the_steps_of_both_sides(
+def test_the_timeline_shows_the_steps_of_both_legs(
     visit: Visit, wallet: BrowsedWallet, protocol: str, steps: list[str]
 ) -> None:
     payer = wallet.open(wallet.id_in(0, f"steps-payer-{protocol}"), "1000")
@@ -200,19 +200,19 @@ def test_a_receipt_shows_the_stages_of_the_request(visit: Visit, wallet: Browsed
 
 
 @pytest.mark.parametrize("width", [1280, 390])
-def test_any_transfer_in_the_list_shows_both_sides_and_how_long_each_step_took(
+def test_any_transfer_in_the_list_shows_both_legs_and_how_long_each_step_took(
     visit: Visit, wallet: BrowsedWallet, width: int
 ) -> None:
     payer = wallet.open(wallet.id_in(0, f"any-payer-{width}"), "1000")
     visit.page.set_viewport_size({"width": width, "height": 800})
-    for place in (0, 1):
-        payee = wallet.open(wallet.id_in(place, f"any-payee-{width}"))
-        wallet.pay(payer, payee, "1.00", f"any-{width}-{place}")
+    for partition in (0, 1):
+        payee = wallet.open(wallet.id_in(partition, f"any-payee-{width}"))
+        wallet.pay(payer, payee, "1.00", f"any-{width}-{partition}")
         page = visit.go("transfers")
-        page.get_by_role("link", name=f"Receipt of any-{width}-{place}").click()
-        protocol = page.get_by_role("region", name="Its way")
-        expect(protocol).to_contain_text(f"Payer {payer}, partition 0\N{MINUS SIGN}1.00 USD")
-        expect(protocol).to_contain_text(f"Payee {payee}, partition {place}+1.00 USD")
+        page.get_by_role("link", name=f"Receipt of any-{width}-{partition}").click()
+        timeline = page.get_by_role("region", name="Timeline")
+        expect(timeline).to_contain_text(f"Payer {payer}, partition 0\N{MINUS SIGN}1.00 USD")
+        expect(timeline).to_contain_text(f"Payee {payee}, partition {partition}+1.00 USD")
     expect(page.locator(".bars li")).to_contain_text(["start", "ms", "ms"])
     ends = """bars => bars.map(each => {
         const [bar, track] = [each, each.parentNode].map(node => node.getBoundingClientRect());
@@ -221,7 +221,7 @@ def test_any_transfer_in_the_list_shows_both_sides_and_how_long_each_step_took(
     assert page.locator(".bar i").evaluate_all(ends) == [True, True]
 
 
-def test_a_transfer_that_got_no_answer_is_sent_again_with_its_id(
+def test_a_transfer_whose_response_was_lost_is_retried_with_its_id(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("unanswered-payer", "1000"), wallet.open("unanswered-payee")
@@ -285,7 +285,7 @@ def test_no_second_payment_begins_before_the_outcome_of_the_first_is_seen(
     expect(form(page).get_by_label("From")).to_have_value("")
 
 
-def test_a_transfer_that_never_reached_the_wallet_can_be_sent_again_after_a_reload(
+def test_a_transfer_that_never_reached_the_wallet_can_be_retried_after_a_reload(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("lost-form-payer", "1000"), wallet.open("lost-form-payee")
@@ -302,7 +302,7 @@ def test_a_transfer_that_never_reached_the_wallet_can_be_sent_again_after_a_relo
     assert balance(wallet, payee) == "4.00"
 
 
-def test_a_transfer_without_an_answer_is_given_up_and_sent_again(
+def test_a_transfer_without_a_response_times_out_and_is_retried(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     """The proxy keeps the connection open and silent. Deadlines are ten times shorter here."""
@@ -319,7 +319,7 @@ def test_a_transfer_without_an_answer_is_given_up_and_sent_again(
     assert balance(wallet, payee) == "4.00"
 
 
-def test_a_refusal_without_a_record_is_shown_to_a_person_who_has_left_the_form(
+def test_a_rejection_without_a_record_is_shown_to_a_user_who_has_left_the_form(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
     payer, payee = wallet.open("left-payer", "1000"), wallet.open("left-payee")
@@ -337,7 +337,7 @@ def test_a_refusal_without_a_record_is_shown_to_a_person_who_has_left_the_form(
     expect(form(page)).to_be_visible()
 
 
-def test_the_page_shows_why_the_wallet_has_no_room(visit: Visit, wallet: BrowsedWallet) -> None:
+def test_the_page_shows_why_the_wallet_is_overloaded(visit: Visit, wallet: BrowsedWallet) -> None:
     payer, payee = wallet.open("no-room-payer", "1000"), wallet.open("no-room-payee")
     visit.expected = "status of 503"
     page = visit.go()
@@ -372,5 +372,5 @@ def test_an_unfinished_transfer_is_listed_and_its_receipt_waits_for_the_outcome(
         )
         expect(row).to_contain_text([re.compile(f"{payer}.*{payee}.*7.00 USD.*Started", re.DOTALL)])
         row.get_by_role("link").click()
-        expect(receipt(page)).to_contain_text("On its way")
+        expect(receipt(page)).to_contain_text("Pending")
     expect(receipt(page)).to_contain_text("Completed")

@@ -1,4 +1,4 @@
-"""The wallet that the browser looks at, and a client beside the browser."""
+"""The wallet under test, with an API client alongside the browser."""
 
 import json
 import os
@@ -65,7 +65,7 @@ class BrowsedWallet:
             self.pay(payer, payee, amount, transaction_id)
 
     def account(self, account_id: str) -> dict[str, Any]:
-        """Return the present state of an account."""
+        """Return the current state of an account."""
         return self._send("GET", f"/wallet/accounts/{account_id}")
 
     def change(self, account_id: str, **settings: str) -> None:
@@ -80,7 +80,7 @@ class BrowsedWallet:
 
     @contextmanager
     def no_reader(self) -> Iterator[None]:
-        """Pause the reader, so that no list is answered."""
+        """Pause the reader, so that no query is served."""
         (pid,) = self.stack.pids("reader")
         with _standing_still(pid):
             yield

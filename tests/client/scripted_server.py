@@ -1,4 +1,4 @@
-"""A WebSocket server that answers each connection of a subscription from a script."""
+"""A WebSocket server that handles each connection of a subscription from a script."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ewallet_client import AsyncSubscription, AsyncWalletClient
 
 DEADLINE_S = 60.0
 
-Talk = Callable[["Socket"], Awaitable[None]]
+Handler = Callable[["Socket"], Awaitable[None]]
 
 
 class Socket:
@@ -23,7 +23,7 @@ class Socket:
     def __init__(self, websocket: web.WebSocketResponse) -> None:
         self.websocket = websocket
 
-    async def asked(self) -> dict[str, Any]:
+    async def receive_request(self) -> dict[str, Any]:
         message: dict[str, Any] = json.loads(await self.websocket.receive_str())
         return message
 
@@ -46,22 +46,22 @@ class Socket:
 
 
 class Server:
-    """Each connection gets the next talk or HTTP status of the script. The last one repeats."""
+    """Each connection gets the next handler or HTTP status of the script. The last one repeats."""
 
     def __init__(self) -> None:
         self.url = ""
-        self.script: list[Talk | int] = []
+        self.script: list[Handler | int] = []
         self.connections = 0
         self.losses: list[str] = []
 
     async def respond(self, request: web.Request) -> web.StreamResponse:
         self.connections += 1
-        talk = self.script.pop(0) if len(self.script) > 1 else self.script[0]
-        if isinstance(talk, int):
-            return web.Response(status=talk)
+        handler = self.script.pop(0) if len(self.script) > 1 else self.script[0]
+        if isinstance(handler, int):
+            return web.Response(status=handler)
         websocket = web.WebSocketResponse()
         await websocket.prepare(request)
-        await talk(Socket(websocket))
+        await handler(Socket(websocket))
         await websocket.close()
         return websocket
 

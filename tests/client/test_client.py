@@ -1,4 +1,4 @@
-"""The client against a real HTTP server that answers from a script."""
+"""The client against a real HTTP server that responds from a script."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -34,14 +34,14 @@ POOR = {
 }
 
 
-UNKNOWN_CLIENT = {"detail": "The wallet does not know who you are.", "code": "unauthenticated"}
+UNKNOWN_CLIENT = {"detail": "Authentication is required.", "code": "unauthenticated"}
 
 CUT = 0
 
 
 @dataclass
 class Wallet:
-    """Answers each request with the next (status, document) of the script. The last one repeats.
+    """Responds to each request with the script's next (status, document). The last one repeats.
 
     With CUT the connection is lost after the request.
     """
@@ -94,7 +94,7 @@ async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
     assert wallet.requests[0][2]["transaction_id"] == "t1"
 
 
-async def test_choice_of_coordination_goes_with_every_repeat(wallet: Wallet) -> None:
+async def test_every_retry_carries_the_chosen_protocol(wallet: Wallet) -> None:
     wallet.script = [(503, {}), (201, DONE)]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.transfer("a", "b", "1.00", "USD", "t1", coordination="2pc")
@@ -102,7 +102,7 @@ async def test_choice_of_coordination_goes_with_every_repeat(wallet: Wallet) -> 
     assert wallet.choices == ["2pc", "2pc", None]
 
 
-async def test_change_says_only_what_was_given(wallet: Wallet) -> None:
+async def test_a_change_sends_only_the_given_settings(wallet: Wallet) -> None:
     wallet.script = [(200, {"account_id": "a"})]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.change_account("a", status="frozen")
@@ -115,7 +115,7 @@ async def test_change_says_only_what_was_given(wallet: Wallet) -> None:
     ]
 
 
-async def test_refusal_is_final_and_told_in_one_sentence(wallet: Wallet) -> None:
+async def test_a_rejection_is_final_and_has_a_one_line_message(wallet: Wallet) -> None:
     wallet.script = [(422, POOR)]
     with pytest.raises(RejectedError) as rejected:
         await transfer(wallet)
@@ -123,15 +123,17 @@ async def test_refusal_is_final_and_told_in_one_sentence(wallet: Wallet) -> None
     assert len(wallet.requests) == 1
 
 
-async def test_time_that_runs_out_leaves_the_outcome_unknown(wallet: Wallet) -> None:
+async def test_a_timeout_leaves_the_outcome_unknown(wallet: Wallet) -> None:
     wallet.script = [(202, {"status": "pending"})]
     with pytest.raises(UnknownOutcomeError, match=r"not known after 0\.3 s"):
         await transfer(wallet, timeout_s=0.3)
     assert len(wallet.requests) > 1
 
 
-async def test_a_key_that_ends_between_two_tries_leaves_the_outcome_unknown(wallet: Wallet) -> None:
-    """The first try may have moved the money."""
+async def test_an_api_key_that_lapses_between_attempts_leaves_the_outcome_unknown(
+    wallet: Wallet,
+) -> None:
+    """The first attempt may have moved the money."""
     wallet.script = [(401, UNKNOWN_CLIENT)]
     with pytest.raises(RejectedError, match="unauthenticated"):
         await transfer(wallet)
@@ -140,8 +142,8 @@ async def test_a_key_that_ends_between_two_tries_leaves_the_outcome_unknown(wall
         await transfer(wallet)
 
 
-async def test_a_strange_answer_does_not_complete_a_transfer(wallet: Wallet) -> None:
-    """The transfer may have happened, so the request is repeated."""
+async def test_an_unexpected_response_does_not_complete_a_transfer(wallet: Wallet) -> None:
+    """The transfer may have happened, so the request is retried."""
     wallet.script = [(200, {"hello": "world"}), (201, DONE)]
     assert (await transfer(wallet))["sequence"] == 7
     wallet.script = [(200, {"hello": "world"})]
@@ -170,7 +172,7 @@ async def test_reads_go_on_while_the_wallet_holds_transfers() -> None:
             assert (await client.account("a"))["account_id"] == "a"
 
 
-async def test_question_is_not_repeated(wallet: Wallet) -> None:
+async def test_a_query_is_not_retried(wallet: Wallet) -> None:
     wallet.script = [(503, {"detail": "No reader answers.", "code": "unavailable"})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         with pytest.raises(UnavailableError, match="No reader answers"):
@@ -178,14 +180,14 @@ async def test_question_is_not_repeated(wallet: Wallet) -> None:
     assert len(wallet.requests) == 1
 
 
-async def test_a_strange_answer_to_a_question_is_refused(wallet: Wallet) -> None:
+async def test_an_unexpected_response_to_a_query_is_an_error(wallet: Wallet) -> None:
     wallet.script = [(200, {"hello": "world"})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         with pytest.raises(UnavailableError, match="does not come from a wallet"):
             await client.account("a")
 
 
-async def test_question_carries_only_what_was_given(wallet: Wallet) -> None:
+async def test_a_query_sends_only_the_given_parameters(wallet: Wallet) -> None:
     wallet.script = [(200, {})]
     async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
         for ask in (
@@ -222,17 +224,19 @@ async def test_without_a_wallet_the_client_says_where_it_looked(unused_tcp_port:
             await client.status()
 
 
-def test_only_an_answer_about_the_change_settles_it() -> None:
+def test_only_a_response_about_the_change_settles_it() -> None:
     assert [status for status in (200, 201, 400, 404, 409, 422) if is_retryable(status)] == []
     assert all(is_retryable(status) for status in (202, 408, 429, 500, 503, 599))
 
 
 @pytest.mark.parametrize(("timeout_s", "wait"), [(0.2, 1), (5.0, 4), (30.0, 29), (600.0, 60)])
-def test_wallet_is_asked_to_wait_less_than_we_do(timeout_s: float, wait: int) -> None:
+def test_the_requested_server_wait_is_shorter_than_the_clients_timeout(
+    timeout_s: float, wait: int
+) -> None:
     assert wait_s(timeout_s) == wait
 
 
-async def test_a_client_that_asks_too_often_waits_and_asks_again(wallet: Wallet) -> None:
+async def test_a_rate_limited_client_waits_and_retries(wallet: Wallet) -> None:
     busy = (429, {"detail": "Retry in a second.", "code": "too_many_requests"})
     wallet.script = [busy, busy, (200, {"account_id": "a"})]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:

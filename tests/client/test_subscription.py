@@ -74,8 +74,8 @@ async def take(live: AsyncSubscription, count: int) -> list[AccountUpdate]:
     return [await anext(live) for _ in range(count)]
 
 
-def sequences(news: Iterable[AccountUpdate]) -> list[int]:
-    return [each["sequence"] for each in news if each["type"] == "change"]
+def sequences(updates: Iterable[AccountUpdate]) -> list[int]:
+    return [each["sequence"] for each in updates if each["type"] == "change"]
 
 
 async def test_a_state_comes_first_and_then_every_change(wallet: LiveWallet) -> None:
@@ -111,13 +111,13 @@ async def test_from_cursor_brings_later_changes_and_then_the_state(wallet: LiveW
         AsyncWalletClient(wallet.url, timeout_s=30) as client,
         client.subscribe("ann", "bob", from_cursor={"ann": cursor}) as live,
     ):
-        news = [each for each in await take(live, 4) if each["account_id"] == "ann"]
-    assert sequences(news) == paid
-    assert news[-1]["type"] == "state"
+        updates = [each for each in await take(live, 4) if each["account_id"] == "ann"]
+    assert sequences(updates) == paid
+    assert updates[-1]["type"] == "state"
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_cuts_at_any_byte_lose_and_double_nothing(
+async def test_a_disconnect_at_any_byte_loses_and_duplicates_nothing(
     wallet: LiveWallet, relay: Relay, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cuts are also inside handshakes, messages and replays."""
@@ -125,19 +125,19 @@ async def test_cuts_at_any_byte_lose_and_double_nothing(
     rng, rounds, losses = random.Random(seed), 20, Losses()
     paid: list[int] = []
     async with watching(relay.url, "ann", "issuer", losses=losses) as live:
-        told = await take(live, 2)
+        received = await take(live, 2)
         for number in range(rounds):
             relay.cut_after = rng.randrange(4_000)
             paying = asyncio.create_task(pay_often(wallet, 10, f"r{number}"))
             if rng.random() < 0.5:
                 await paying
             relay.cut()
-            while len(sequences(told)) < 2 * 10 * (number + 1):
-                told.append(await anext(live))
+            while len(sequences(received)) < 2 * 10 * (number + 1):
+                received.append(await anext(live))
             paid += await paying
     assert len(losses.reasons) > rounds
     for account_id in ("ann", "issuer"):
-        of_account = [each for each in told if each["account_id"] == account_id]
+        of_account = [each for each in received if each["account_id"] == account_id]
         assert of_account[0]["type"] == "state"
         assert sequences(of_account) == paid
         for before, after in pairwise(of_account):
@@ -179,7 +179,7 @@ async def test_after_a_proxy_is_stopped_its_successor_continues(
             relay.target = successor.url
             sequence = await successor.pay("ann", "t1")
             assert (await waiting)["sequence"] == sequence
-    assert "come back with from_cursor (1001)" in losses.reasons[0]
+    assert "reconnect with from_cursor (1001)" in losses.reasons[0]
 
 
 async def test_a_silent_connection_is_replaced(
@@ -199,7 +199,7 @@ async def test_a_silent_connection_is_replaced(
     assert "was silent for 0.2 s" in losses.reasons[0]
 
 
-async def test_an_unknown_account_is_refused_and_the_others_go_on(wallet: LiveWallet) -> None:
+async def test_an_unknown_account_is_rejected_and_the_others_continue(wallet: LiveWallet) -> None:
     async with watching(wallet.url, "ann", "nobody") as live:
         with pytest.raises(RejectedError) as rejected:
             await take(live, 2)
@@ -210,7 +210,7 @@ async def test_an_unknown_account_is_refused_and_the_others_go_on(wallet: LiveWa
             pass
 
 
-async def test_one_account_too_many_is_refused(
+async def test_one_account_too_many_is_rejected(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "CONNECTION_ACCOUNTS_MAX", 1)
@@ -219,11 +219,11 @@ async def test_one_account_too_many_is_refused(
             await take(live, 2)
 
 
-async def test_a_place_in_the_future_is_refused(
+async def test_a_cursor_in_the_future_is_rejected(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This happens after a restore from an old backup."""
-    monkeypatch.setattr("proxy.live.watches.LISTEN_EVERY_MS", 50)
+    monkeypatch.setattr("proxy.live.watches.LISTEN_INTERVAL_MS", 50)
     async with (
         AsyncWalletClient(wallet.url, timeout_s=30) as client,
         client.subscribe("ann", from_cursor={"ann": "1000000-1"}) as live,
@@ -232,13 +232,13 @@ async def test_a_place_in_the_future_is_refused(
             await anext(live)
 
 
-async def test_an_invalid_id_is_refused_before_it_is_sent() -> None:
+async def test_an_invalid_id_is_rejected_before_it_is_sent() -> None:
     async with AsyncWalletClient("http://127.0.0.1:1", timeout_s=5) as client:
         with pytest.raises(RejectedError, match="'a b' is not the id of an account"):
             client.subscribe("ann", "a b")
 
 
-async def test_a_full_proxy_is_asked_again(
+async def test_a_subscription_retries_a_full_proxy(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     losses = Losses()
@@ -257,21 +257,21 @@ async def test_more_accounts_than_a_message_may_name_are_watched(wallet: LiveWal
     for at in range(0, 450, 50):
         await asyncio.gather(*(wallet.open(each) for each in many[at : at + 50]))
     async with watching(wallet.url, *many) as live:
-        news = await take(live, 450)
-    assert sorted(each["account_id"] for each in news) == sorted(many)
+        updates = await take(live, 450)
+    assert sorted(each["account_id"] for each in updates) == sorted(many)
 
 
 async def test_waiting_that_is_cancelled_loses_nothing(wallet: LiveWallet) -> None:
     async with watching(wallet.url, "ann") as live:
-        told = [await anext(live)]
+        received = [await anext(live)]
         paying = asyncio.create_task(pay_often(wallet, 300))
-        while len(sequences(told)) < 300:
+        while len(sequences(received)) < 300:
             try:
                 async with asyncio.timeout(0.002):
-                    told.append(await anext(live))
+                    received.append(await anext(live))
             except TimeoutError:
                 pass
-        assert sequences(told) == await paying
+        assert sequences(received) == await paying
 
 
 async def test_a_slow_reader_gets_conflated_states(
@@ -290,20 +290,20 @@ async def test_a_slow_reader_gets_conflated_states(
     monkeypatch.setattr(outbox.ClientOutbox, "pause", pause)
     wallet.use_small_buffers()
     async with watching(wallet.url, "ann") as live:
-        told = [await anext(live)]
+        received = [await anext(live)]
         number, more = 0, 2
         while more:
             more -= paused.is_set()
             await asyncio.gather(*(wallet.pay("ann", f"t{number}-{n}", "0.01") for n in range(200)))
             number += 200
-        while told[-1]["balance"] != f"{number / 100:.2f}":
-            told.append(await anext(live))
-    assert sequences(told) == sorted(set(sequences(told)))
-    assert len(told) < number
-    assert any(each["conflated"] for each in told)
+        while received[-1]["balance"] != f"{number / 100:.2f}":
+            received.append(await anext(live))
+    assert sequences(received) == sorted(set(sequences(received)))
+    assert len(received) < number
+    assert any(each["conflated"] for each in received)
 
 
-async def test_a_missing_wallet_is_reported_in_the_end(unused_tcp_port: int) -> None:
+async def test_a_missing_wallet_is_eventually_reported(unused_tcp_port: int) -> None:
     async with watching(f"http://127.0.0.1:{unused_tcp_port}", "ann", timeout_s=0.1) as live:
         with pytest.raises(UnavailableError, match="No wallet responds at"):
             await anext(live)

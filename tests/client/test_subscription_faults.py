@@ -15,13 +15,13 @@ pytestmark = pytest.mark.server
 
 
 async def begin(socket: Socket) -> None:
-    await socket.asked()
+    await socket.receive_request()
     await socket.state(1)
     await socket.stay()
 
 
 @pytest.mark.parametrize("status", [429, 500, 503])
-async def test_a_proxy_that_has_no_room_is_asked_again(
+async def test_an_overloaded_proxy_is_retried(
     server: Server, client: AsyncWalletClient, status: int
 ) -> None:
     server.script = [status, status, begin]
@@ -45,16 +45,16 @@ async def test_a_refused_connection_is_reported_at_once(
 async def test_after_a_close_with_a_reason_the_subscription_continues(
     server: Server, client: AsyncWalletClient
 ) -> None:
-    asked = []
+    requests = []
 
     async def cut_off(socket: Socket) -> None:
-        asked.append(await socket.asked())
+        requests.append(await socket.receive_request())
         await socket.state(4)
         await socket.change(7, "1.00")
         await socket.websocket.close(code=4_008, message=b"too slow")
 
     async def go_on(socket: Socket) -> None:
-        asked.append(await socket.asked())
+        requests.append(await socket.receive_request())
         await socket.change(9, "2.00")
         await socket.state(10, "2.00")
         await socket.change(11, "3.00")
@@ -62,40 +62,40 @@ async def test_after_a_close_with_a_reason_the_subscription_continues(
 
     server.script = [cut_off, go_on]
     async with watch(server, client) as live:
-        told = [(await anext(live))["sequence"] for _ in range(5)]
-    assert told == [4, 7, 9, 10, 11]
-    assert asked == [
+        received = [(await anext(live))["sequence"] for _ in range(5)]
+    assert received == [4, 7, 9, 10, 11]
+    assert requests == [
         {"op": "subscribe", "accounts": ["ann"], "from_cursor": {}},
         {"op": "subscribe", "accounts": ["ann"], "from_cursor": {"ann": "7-1"}},
     ]
     assert server.losses == [f"{server.url.rstrip('/')} closed the connection: too slow (4008)"]
 
 
-async def test_a_pong_is_no_news(server: Server, client: AsyncWalletClient) -> None:
-    async def talk(socket: Socket) -> None:
-        await socket.asked()
+async def test_a_pong_is_not_an_update(server: Server, client: AsyncWalletClient) -> None:
+    async def handler(socket: Socket) -> None:
+        await socket.receive_request()
         await socket.state(1)
         await socket.say(type="pong")
         await socket.change(2, "1.00")
         await socket.stay()
 
-    server.script = [talk]
+    server.script = [handler]
     async with watch(server, client) as live:
         assert [(await anext(live))["sequence"] for _ in range(2)] == [1, 2]
 
 
-async def test_a_lagging_reader_is_asked_again(server: Server, client: AsyncWalletClient) -> None:
+async def test_a_lagging_reader_is_retried(server: Server, client: AsyncWalletClient) -> None:
     async def lag(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
         await socket.reject("sequence_not_reached")
         await socket.stay()
 
     async def leave(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
         await socket.state(5)
 
     async def catch_up(socket: Socket) -> None:
-        assert (await socket.asked())["from_cursor"] == {"ann": "5-1"}
+        assert (await socket.receive_request())["from_cursor"] == {"ann": "5-1"}
         await socket.change(6, "1.00")
         await socket.stay()
 
@@ -104,16 +104,18 @@ async def test_a_lagging_reader_is_asked_again(server: Server, client: AsyncWall
         assert [(await anext(live))["sequence"] for _ in range(2)] == [5, 6]
 
 
-async def test_it_ends_with_its_block(server: Server, client: AsyncWalletClient) -> None:
+async def test_a_subscription_ends_with_its_block(
+    server: Server, client: AsyncWalletClient
+) -> None:
     ended = asyncio.Event()
 
-    async def talk(socket: Socket) -> None:
-        await socket.asked()
+    async def handler(socket: Socket) -> None:
+        await socket.receive_request()
         await socket.state(1)
         assert (await socket.websocket.receive()).type is aiohttp.WSMsgType.CLOSE
         ended.set()
 
-    server.script = [talk]
+    server.script = [handler]
     async with asyncio.timeout(DEADLINE_S):
         async with watch(server, client) as live:
             await anext(live)

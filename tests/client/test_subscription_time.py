@@ -14,16 +14,18 @@ from tests.client.scripted_server import DEADLINE_S, Server, Socket, watch
 pytestmark = pytest.mark.server
 
 
-async def test_a_wallet_that_lost_its_newest_changes_is_given_up_in_the_end(server: Server) -> None:
+async def test_a_subscription_gives_up_on_a_wallet_that_lost_its_newest_changes(
+    server: Server,
+) -> None:
     """A wallet that was restored from a backup never reaches the old sequence."""
 
     async def back(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
         await socket.reject("sequence_not_reached")
         await socket.stay()
 
     async def leave(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
         await socket.state(5)
 
     server.script = [leave, back]
@@ -36,11 +38,11 @@ async def test_a_wallet_that_lost_its_newest_changes_is_given_up_in_the_end(serv
             await anext(live)
 
 
-async def test_a_wallet_that_accepts_connections_and_sends_nothing_is_given_up(
+async def test_a_subscription_gives_up_on_a_wallet_that_connects_but_sends_nothing(
     server: Server,
 ) -> None:
     async def leave(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
 
     server.script = [leave]
     async with (
@@ -52,17 +54,17 @@ async def test_a_wallet_that_accepts_connections_and_sends_nothing_is_given_up(
     assert server.connections > 1
 
 
-async def test_iterating_again_later_gets_the_whole_time(server: Server) -> None:
-    """The iteration had stopped between two tries."""
+async def test_iterating_again_later_gets_the_full_timeout(server: Server) -> None:
+    """The iteration had stopped between two attempts."""
     timeout_s = 1.0
     is_lost, is_later = asyncio.Event(), asyncio.Event()
 
     async def leave(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
         await socket.state(1)
 
     async def go_on(socket: Socket) -> None:
-        await socket.asked()
+        await socket.receive_request()
         await socket.change(2, "1.00")
         await socket.stay()
 
@@ -94,18 +96,18 @@ async def test_pings_keep_a_quiet_connection(
     monkeypatch.setattr(subscription, "SILENCE_S", 2.0)
     clock = asyncio.get_running_loop().time
 
-    async def talk(socket: Socket) -> None:
-        await socket.asked()
+    async def handler(socket: Socket) -> None:
+        await socket.receive_request()
         await socket.state(1)
         end_s = clock() + 2.5
         while clock() < end_s:
             await socket.websocket.ping()
-            with pytest.raises(TimeoutError):  # the answer is aiohttp's to take
+            with pytest.raises(TimeoutError):  # aiohttp consumes the response
                 await socket.websocket.receive(0.1)
         await socket.change(2, "1.00")
         await socket.stay()
 
-    server.script = [talk]
+    server.script = [handler]
     async with asyncio.timeout(DEADLINE_S), watch(server, client) as live:
         assert [(await anext(live))["sequence"] for _ in range(2)] == [1, 2]
     assert server.losses == []

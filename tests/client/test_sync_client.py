@@ -150,8 +150,8 @@ async def test_closing_from_another_thread_ends_a_subscription(url: str, closed:
 
 
 async def test_lost_connections_are_reported_on_the_callers_thread(server: Server) -> None:
-    async def talk(socket: Socket) -> None:
-        await socket.asked()
+    async def handler(socket: Socket) -> None:
+        await socket.receive_request()
         await socket.state(1)
         await socket.stay()
 
@@ -166,7 +166,7 @@ async def test_lost_connections_are_reported_on_the_callers_thread(server: Serve
             assert next(live)["sequence"] == 1
         assert threads == [threading.get_ident()] * 2
 
-    server.script = [503, 503, talk]
+    server.script = [503, 503, handler]
     await asyncio.to_thread(use)
 
 

@@ -73,7 +73,7 @@ ORDINARY = {
 }
 
 
-async def test_every_ordinary_form_of_a_table_is_the_same_transfers(
+async def test_every_common_table_encoding_yields_the_same_transfers(
     wallet: AsyncWalletClient,
 ) -> None:
     paid = [{"transaction_id": each, "status": "completed"} for each in "12"]
@@ -132,7 +132,7 @@ async def test_an_unusable_table_is_rejected_before_anything_is_sent(reason: str
 
 async def test_a_float_amount_in_a_dict_is_rejected(wallet: AsyncWalletClient) -> None:
     outcomes = await send(wallet, table(amount_minor=None, amount=[10.5, 1.0]).to_pylist())
-    assert [each["errors"][0]["code"] for each in outcomes] == ["wrong_type"] * 2
+    assert [each["errors"][0]["code"] for each in outcomes] == ["invalid_type"] * 2
 
 
 async def test_invalid_rows_name_their_wrong_fields_and_are_not_paid(

@@ -1,4 +1,4 @@
-"""Only frames that follow the tip count, even if the stream holds others."""
+"""Fencing: only frames that extend the tip are valid, even if the stream holds others."""
 
 import operator
 from collections.abc import Callable
@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec import structs
 
-from contracts.chain import Chained, Tip, Unchained, UnsupportedFormatError, follow, genesis
+from contracts.chain import Chained, Tip, Unchained, UnsupportedFormatError, genesis, verify_frame
 from contracts.messages.commands import Caller
 from contracts.messages.events import EpochOpened, Event, TransferDeduplicated
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source, frame_hash
@@ -30,20 +30,20 @@ FRAME = EventFrame(
 
 
 def test_a_frame_names_the_caller_of_each_event() -> None:
-    frame = structs.replace(FRAME, callers=(ANN, BEN), asked_by=(2, 1))
-    assert isinstance(follow(TIP, EVENT_FRAME.encode(frame)), Chained)
+    frame = structs.replace(FRAME, callers=(ANN, BEN), caller_indexes=(2, 1))
+    assert isinstance(verify_frame(TIP, EVENT_FRAME.encode(frame)), Chained)
     assert list(frame.callers_of_events()) == [BEN, ANN]
     assert list(FRAME.callers_of_events()) == [None, None]
 
 
 def test_the_next_frame_moves_the_tip() -> None:
     data = EVENT_FRAME.encode(FRAME)
-    link = follow(TIP, data)
+    link = verify_frame(TIP, data)
     assert link == Chained(Tip(9, frame_hash(data), 3, 1_001), FRAME)
 
 
 @pytest.mark.parametrize(
-    ("change", "why"),
+    ("change", "reason"),
     [
         ({"prev_hash": b"x" * 32}, "follows"),
         ({"first_sequence": 7}, "starts at sequence 7"),
@@ -53,34 +53,36 @@ def test_the_next_frame_moves_the_tip() -> None:
         ({"events": EVENTS[:1]}, "sources"),
         ({"events": [], "sources": []}, "sources"),
         ({"callers": (ANN,)}, "callers"),
-        ({"asked_by": (0, 0)}, "callers"),
-        ({"callers": (ANN,), "asked_by": (1,)}, "callers"),
-        ({"callers": (ANN,), "asked_by": (1, 2)}, "callers"),
-        ({"callers": (ANN, BEN), "asked_by": (1, 0)}, "callers"),
+        ({"caller_indexes": (0, 0)}, "callers"),
+        ({"callers": (ANN,), "caller_indexes": (1,)}, "callers"),
+        ({"callers": (ANN,), "caller_indexes": (1, 2)}, "callers"),
+        ({"callers": (ANN, BEN), "caller_indexes": (1, 0)}, "callers"),
         ({"sources": [Source("proxy", 1, 999, 2)]}, "backwards"),
         ({"sources": [Source("p", 1, 2_000, 1), Source("p", 2, 1_500, 1)]}, "backwards"),
         ({"events": [EpochOpened("w", b"k"), EVENTS[0]]}, "epoch"),
     ],
 )
-def test_a_frame_that_does_not_follow_does_not_count(change: dict[str, object], why: str) -> None:
-    link = follow(TIP, EVENT_FRAME.encode(structs.replace(FRAME, **change)))
+def test_a_frame_that_does_not_extend_the_tip_is_fenced(
+    change: dict[str, object], reason: str
+) -> None:
+    link = verify_frame(TIP, EVENT_FRAME.encode(structs.replace(FRAME, **change)))
     assert isinstance(link, Unchained)
-    assert why in link.why
+    assert reason in link.reason
 
 
 def test_a_new_epoch_is_opened_by_its_own_event() -> None:
     opened = structs.replace(FRAME, epoch=4, events=[EpochOpened("w", b"k"), EVENTS[0]])
-    assert isinstance(follow(TIP, EVENT_FRAME.encode(opened)), Chained)
+    assert isinstance(verify_frame(TIP, EVENT_FRAME.encode(opened)), Chained)
 
 
 @pytest.mark.parametrize(
     "data", [b"", b"\x01", b"\x02", b"garbage", EVENT_FRAME.encode(FRAME)[:-1]]
 )
-def test_garbage_does_not_count(data: bytes) -> None:
-    assert isinstance(follow(TIP, data), Unchained)
+def test_garbage_is_not_part_of_the_chain(data: bytes) -> None:
+    assert isinstance(verify_frame(TIP, data), Unchained)
 
 
-def test_journals_of_two_partitions_can_not_be_swapped() -> None:
+def test_journals_of_two_partitions_cannot_be_swapped() -> None:
     assert genesis(0).hash != genesis(1).hash
 
 
@@ -93,14 +95,14 @@ UNKNOWN: dict[str, Callable[[list[Any]], None]] = {
 
 
 @pytest.mark.parametrize("change", UNKNOWN.values(), ids=UNKNOWN)
-def test_a_frame_that_follows_but_holds_unknown_things_is_never_dropped(
+def test_a_chained_frame_with_unknown_content_is_never_skipped(
     change: Callable[[list[Any]], None],
 ) -> None:
-    """Events of other versions count. Skipping or misreading one would lose money."""
+    """Events from other versions are valid. Skipping or misreading one would lose money."""
     body = msgspec.msgpack.decode(EVENT_FRAME.encode(FRAME)[1:])
     change(body)
     data = b"\x01" + msgspec.msgpack.encode(body)
     with pytest.raises(UnsupportedFormatError, match="after sequence 7"):
-        follow(TIP, data)
+        verify_frame(TIP, data)
     body[2] = b"x" * 32
-    assert isinstance(follow(TIP, b"\x01" + msgspec.msgpack.encode(body)), Unchained)
+    assert isinstance(verify_frame(TIP, b"\x01" + msgspec.msgpack.encode(body)), Unchained)

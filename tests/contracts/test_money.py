@@ -28,36 +28,36 @@ from contracts.money import (
         ("92233720368547758.08", "USD", AmountProblem.RANGE),
         ("9223372036854775807", "JPY", AMOUNT_MINOR_MAX),
         ("9223372036854775808", "JPY", AmountProblem.RANGE),
-        ("9" * 33, "JPY", AmountProblem.FORM),
+        ("9" * 33, "JPY", AmountProblem.FORMAT),
         ("10.505", "USD", AmountProblem.DECIMALS),
         ("10.500", "USD", AmountProblem.DECIMALS),
         ("1.0", "KRW", AmountProblem.DECIMALS),
-        ("", "USD", AmountProblem.FORM),
-        ("-1", "USD", AmountProblem.FORM),
-        ("+1", "USD", AmountProblem.FORM),
-        ("1e3", "USD", AmountProblem.FORM),
-        ("1_000", "USD", AmountProblem.FORM),
-        ("1,000", "USD", AmountProblem.FORM),
-        ("\uff11\uff12\uff13", "USD", AmountProblem.FORM),
-        ("\u0661", "USD", AmountProblem.FORM),
-        (" 1", "USD", AmountProblem.FORM),
-        ("1\n", "USD", AmountProblem.FORM),
-        ("1.", "USD", AmountProblem.FORM),
-        (".5", "USD", AmountProblem.FORM),
-        ("007", "USD", AmountProblem.FORM),
-        ("NaN", "USD", AmountProblem.FORM),
-        ("Infinity", "USD", AmountProblem.FORM),
-        ("0x10", "USD", AmountProblem.FORM),
+        ("", "USD", AmountProblem.FORMAT),
+        ("-1", "USD", AmountProblem.FORMAT),
+        ("+1", "USD", AmountProblem.FORMAT),
+        ("1e3", "USD", AmountProblem.FORMAT),
+        ("1_000", "USD", AmountProblem.FORMAT),
+        ("1,000", "USD", AmountProblem.FORMAT),
+        ("\uff11\uff12\uff13", "USD", AmountProblem.FORMAT),
+        ("\u0661", "USD", AmountProblem.FORMAT),
+        (" 1", "USD", AmountProblem.FORMAT),
+        ("1\n", "USD", AmountProblem.FORMAT),
+        ("1.", "USD", AmountProblem.FORMAT),
+        (".5", "USD", AmountProblem.FORMAT),
+        ("007", "USD", AmountProblem.FORMAT),
+        ("NaN", "USD", AmountProblem.FORMAT),
+        ("Infinity", "USD", AmountProblem.FORMAT),
+        ("0x10", "USD", AmountProblem.FORMAT),
     ],
 )
-def test_a_text_is_an_amount_or_says_why_not(
+def test_an_amount_parses_or_reports_its_problem(
     text: str, currency: str, expected: int | AmountProblem
 ) -> None:
     assert parse_amount(text, currency) == expected
 
 
 @given(st.integers(min_value=0, max_value=AMOUNT_MINOR_MAX), st.sampled_from(sorted(DECIMALS)))
-def test_what_is_written_reads_as_the_same_amount(minor: int, currency: str) -> None:
+def test_formatting_and_parsing_round_trip(minor: int, currency: str) -> None:
     assert parse_amount(format_amount(minor, currency), currency) == minor
 
 
@@ -68,9 +68,11 @@ written = st.one_of(
 
 
 @given(st.lists(st.tuples(written, st.sampled_from(["USD", "USD", "EUR", "JPY", "BHD", "XXX"]))))
-def test_many_amounts_are_the_same_as_each_alone(amounts: list[tuple[str, str]]) -> None:
+def test_parsing_many_amounts_equals_parsing_them_one_by_one(
+    amounts: list[tuple[str, str]],
+) -> None:
     alone = [
-        parse_amount(text, currency) if currency in DECIMALS else AmountProblem.FORM
+        parse_amount(text, currency) if currency in DECIMALS else AmountProblem.FORMAT
         for text, currency in amounts
     ]
     is_valid = all(isinstance(minor, int) for minor in alone)

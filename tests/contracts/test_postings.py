@@ -35,7 +35,7 @@ from contracts.postings import (
 )
 from contracts.protocols import MOVES
 from contracts.rejections import Rejection
-from tests.journals.story import told
+from tests.journals.scenario import play_scenario
 
 CONTENT: Final = ("ann", "ben", 7, "USD", "t")
 WHY: Final = Rejection.TO_ACCOUNT_CLOSED
@@ -137,8 +137,8 @@ def test_the_books_balance_after_every_event_however_legs_interleave(
 ) -> None:
     accounts, states = opened("ann", "ben"), dict[int, OpenLeg | None]()
     events = [iter(steps) for _, steps in legs]
-    turns = [number for number, (_, steps) in enumerate(legs) for _ in steps]
-    for number in data.draw(st.permutations(turns)):
+    order = [number for number, (_, steps) in enumerate(legs) for _ in steps]
+    for number in data.draw(st.permutations(order)):
         event, _ = next(events[number])
         accounts.post(leg_postings(event, states.get(number)))
         states[number] = leg_after(event, states.get(number))
@@ -200,6 +200,6 @@ def test_the_table_for_sql_has_each_event_in_the_shape_that_writers_record() -> 
     def shape(event: Event) -> tuple[type, Step | None, bool]:
         return type(event), getattr(event, "step", None), getattr(event, "reason", None) is None
 
-    world = told()
+    world = play_scenario()
     recorded = {shape(event) for partition in (0, 1) for event in world.events(partition)}
     assert {shape(event) for event, postings in unit_postings("USD") if postings} <= recorded

@@ -1,11 +1,10 @@
-"""`make chaos`: fault after fault on a cluster under load, and what each cost its clients.
+"""`make chaos`: inject one fault after another into a loaded cluster, and report their cost.
 
-The run kills, pauses, splits off and restarts each service, alone and in random pairs. It does the
+The run kills, pauses, isolates and restarts each service, alone and in random pairs. It does the
 same to the NATS server that leads most journals, fills one server's disk, and replaces everything.
-
-After each fault it compares the record of every transfer with the answers to its client. In the end
-all answers must fit one order, and the servers' journals must be whole and equal. A new read model
-must show the same. A loss or a contradiction ends the run with an error.
+After each fault it compares every transfer's record with the responses to its client. At the end,
+all responses must fit one order, the servers' journals must be complete and identical, and a
+rebuilt read model must agree. Any loss or contradiction fails the run.
 """
 
 import argparse
@@ -29,7 +28,7 @@ from tests.e2e.cluster import ROLLING_RESTART, SERVICES, SMALL_DISK, Cluster, mi
 from tests.e2e.faults import (
     KINDS,
     LEADING,
-    TransientError,
+    Fault,
     cost_of,
     cost_of_full_disk,
     cost_of_replacing,
@@ -47,13 +46,13 @@ PAUSE_S = 0.15
 HEALED_S_USUAL = 90.0
 """Fault and recovery usually take less. The logs of a longer one are kept."""
 
-Planned = tuple[TransientError, ...]
+Planned = tuple[Fault, ...]
 
 
 def plan(rng: Random) -> list[Planned]:
     """Return every fault of every service in random order, with random pairs between them."""
-    leading = [(TransientError(kind, LEADER),) for kind in KINDS]
-    alone = [(TransientError(kind, service),) for kind in KINDS for service in SERVICES]
+    leading = [(Fault(kind, LEADER),) for kind in KINDS]
+    alone = [(Fault(kind, service),) for kind in KINDS for service in SERVICES]
     rng.shuffle(alone)
     pairs = [random_pair(rng) for _ in alone[::3]]
     # One pair after every three: a run that is cut short has had some of both.
@@ -75,7 +74,7 @@ class Run:
         self.books = PacedBank(cluster.url, pause_s=PAUSE_S)
 
     async def go(self) -> None:
-        """Cause faults until the time is up. Raise AssertionError if anything is lost or wrong."""
+        """Inject faults until the time is up. Raise AssertionError if anything is lost or wrong."""
         start = (self._cluster, self._session, self.books)
         for services in ROLLING_RESTART:
             replace = partial(cost_of_replacing, services, *start)
@@ -93,7 +92,7 @@ class Run:
 
     def _named(self, faults: Planned) -> Planned:
         return tuple(
-            TransientError(fault.kind + LEADING, self._cluster.nats_leader())
+            Fault(fault.kind + LEADING, self._cluster.nats_leader())
             if fault.service == LEADER
             else fault
             for fault in faults
@@ -113,15 +112,15 @@ class Run:
 
     def _keep_logs(self, fault: str) -> None:
         path = keep_logs(self._cluster, self.books, fault, self._report)
-        print(f"What was said meanwhile is in {path}.", flush=True)
+        print(f"The logs are in {path}.", flush=True)
 
     async def _check_all(self) -> None:
         await check_order(self._session, self.books)
         await asyncio.to_thread(assert_all_whole_and_equal, self._cluster)
-        told = dict(self.books.history.statements)
+        before = dict(self.books.history.statements)
         await asyncio.to_thread(self._cluster.read_journals_again, "reader-1")
         await check_order(self._session, self.books)
-        assert self.books.history.statements == told, "the journals hold what was shown"
+        assert self.books.history.statements == before, "the journals hold what was shown"
 
 
 async def main(arguments: argparse.Namespace) -> int:
@@ -146,7 +145,7 @@ def _tell(run: Run, arguments: argparse.Namespace) -> None:
     history = run.books.history
     print(f"{len(history.transfers)} transfers, {len(history.reads)} reads, seed {arguments.seed}")
     plain = sum(read.demanded is None for read in history.reads)
-    print(f"{len(stale_reads(history))} of {plain} plain reads were older than what was told")
+    print(f"{len(stale_reads(history))} of {plain} plain reads were older than an earlier response")
     arguments.report.write_text(markdown(run.books.costs) + "\n")
     print(f"The table is in {arguments.report}.")
 
@@ -160,8 +159,8 @@ def _arguments() -> argparse.Namespace:
 
 
 if __name__ == "__main__":
-    asked = _arguments()
+    arguments = _arguments()
     if lack := missing_for_docker():
         sys.exit(f"This runs on docker compose, and {lack}.")
-    print(f"seed {asked.seed}, {asked.minutes} minutes", flush=True)
-    sys.exit(asyncio.run(main(asked)))
+    print(f"seed {arguments.seed}, {arguments.minutes} minutes", flush=True)
+    sys.exit(asyncio.run(main(arguments)))

@@ -24,7 +24,7 @@ FILES: Final = ("docker-compose.yml", "tests/e2e/small-disk.yml")
 
 NATS: Final = ("nats-1", "nats-2", "nats-3")
 SMALL_DISK: Final = "nats-3"
-"""The server whose disk is so small that a test can fill it, and in memory."""
+"""The server whose disk is in memory and small enough for a test to fill."""
 ROLLING_RESTART: Final = (
     NATS,
     ("reader-1", "reader-2"),
@@ -52,16 +52,16 @@ import json
 import time
 from urllib.request import ProxyHandler, build_opener
 
-def ask(url):
-    with build_opener(ProxyHandler({})).open(url, timeout=2) as answer:
-        return json.load(answer)
+def get(url):
+    with build_opener(ProxyHandler({})).open(url, timeout=2) as response:
+        return json.load(response)
 
 def is_ready():
     for server in ("nats-1", "nats-2", "nats-3"):
-        ask(f"http://{server}:8222/healthz")
+        get(f"http://{server}:8222/healthz")
     for each in ("proxy-1", "proxy-2", "entry"):
-        ask(f"http://{each}:8080/readyz")
-    status = ask("http://127.0.0.1:8080/wallet/status")
+        get(f"http://{each}:8080/readyz")
+    status = get("http://127.0.0.1:8080/wallet/status")
     led = [*status["partitions"], *status["coordinators"]]
     return len(led) == 5 and all(
         each["writer"] and each["standbys"] and len(each.get("readers", "ab")) == 2 for each in led
@@ -133,13 +133,13 @@ class Cluster:
             self._helper = ""
 
     def await_ready(self) -> None:
-        """Return when every service works, even if it was just killed.
+        """Wait until every service is ready, even one that was just killed.
 
-        This asks the services themselves, because docker checks them only every few seconds.
+        Polls the services directly, because Docker checks them only every few seconds.
         """
         deadline_s = time.monotonic() + START_S_MAX
         for proxy in cycle(("proxy-1", "proxy-2")):
-            with suppress(AssertionError):  # it is away itself, or something else still is
+            with suppress(AssertionError):  # this service or another one is still down
                 self._docker("exec", self._name(proxy), "python", "-IS", "-c", _READY)
                 return
             if time.monotonic() > deadline_s:
@@ -219,7 +219,7 @@ class Cluster:
             )
 
     def stop_hard(self, *services: str) -> None:
-        """Kill containers with their machine: they stay away until `start`."""
+        """Kill containers as if their machine had failed. They stay down until `start`."""
         self._docker("kill", "--signal", "KILL", *map(self._name, services))
 
     def start(self, *services: str) -> None:
@@ -230,7 +230,7 @@ class Cluster:
         pid = self._docker("inspect", "--format", "{{.State.Pid}}", self._name(service))
         self._docker("exec", "--user=0:0", self._helper, "sh", "-c", f"kill -9 {pid}")
 
-    # --- who is who, and what is inside ---
+    # --- inspection ---
 
     def nats_leader(self) -> str:
         """Return the NATS server that leads most journals."""
@@ -257,12 +257,12 @@ class Cluster:
         raise AssertionError(f"no service is connected as {connection}")
 
     def _monitored(self, path: str, *servers: str) -> Iterator[dict[str, Any]]:
-        """Yield the monitoring documents of the servers that answer, by default of all."""
+        """Yield the monitoring documents of the servers that respond, by default of all servers."""
         for server in servers or NATS:
-            ask = ("sh", "-c", f'wget -Y off -q -O - "http://127.0.0.1:8222{path}"')
+            command = ("sh", "-c", f'wget -Y off -q -O - "http://127.0.0.1:8222{path}"')
             try:
-                yield json.loads(self._docker("exec", self._name(server), *ask))
-            except AssertionError:  # it is away, or not ready to tell
+                yield json.loads(self._docker("exec", self._name(server), *command))
+            except AssertionError:  # it is down, or not ready yet
                 continue
 
     def run_in(self, service: str, *command: str) -> str:
@@ -297,9 +297,9 @@ class Cluster:
         """Return the newest log lines of some services, by default of all."""
         return self._compose("logs", "--no-color", "--tail", str(lines), *services)
 
-    def logs_since(self, moment_s: float) -> str:
+    def logs_since(self, unix_s: float) -> str:
         """Return all log lines since a Unix time, with their times."""
-        return self._compose("logs", "--no-color", "--timestamps", "--since", f"{moment_s:.3f}")
+        return self._compose("logs", "--no-color", "--timestamps", "--since", f"{unix_s:.3f}")
 
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""
@@ -387,7 +387,7 @@ def _missing_image() -> str | None:
 
 def _missing_engine() -> str | None:
     for command, lack in (
-        (["docker", "version"], "no Docker engine answers: install and start one"),
+        (["docker", "version"], "no Docker engine is reachable: install and start one"),
         (["docker", "compose", "version"], "docker has no `compose` v2: install that plugin"),
     ):
         try:

@@ -20,11 +20,11 @@ _COSTS = pytest.StashKey[list[tuple[str, Cost]]]()
 
 @dataclass
 class Ground:
-    """The cluster of all tests until one of them fails."""
+    """The cluster that all tests share until one of them fails."""
 
     cluster: Cluster
     books: PacedBank
-    """Everything that its clients were ever told."""
+    """Every outcome that its clients have received."""
     failures: int = 0
     """Failed tests before it was started."""
 

@@ -1,4 +1,4 @@
-"""Faults of a cluster's services, and their cost to clients."""
+"""Injects faults into a cluster's services and measures their cost to clients."""
 
 import asyncio
 import time
@@ -18,11 +18,11 @@ from tests.e2e.cluster import SERVICES, SMALL_DISK, Cluster
 T = TypeVar("T")
 
 LASTING_S: Final = (3.0, 8.0)
-"""How long a pause or a split lasts, drawn between these."""
+"""The range from which the duration of a pause or a network split is drawn."""
 LEADING: Final = " leading"
 """Added to the name of a fault if the service was chosen because it leads."""
 RUN_S_MAX: Final = 300.0
-"""Ends a run that hangs."""
+"""Hang guard."""
 
 _FILL: Final = """
 import sys
@@ -61,7 +61,7 @@ KINDS: Final[dict[str, Callable[[Cluster, str, float], None]]] = {
 
 
 @dataclass(frozen=True)
-class TransientError:
+class Fault:
     """A fault of a service. KINDS has all kinds."""
 
     kind: str
@@ -71,19 +71,19 @@ class TransientError:
         return f"{self.kind} {self.service}"
 
 
-def random_pair(rng: Random) -> tuple[TransientError, ...]:
+def random_pair(rng: Random) -> tuple[Fault, ...]:
     """Return two random faults of different services."""
     services, kinds = rng.sample(SERVICES, 2), list(KINDS)
-    return tuple(TransientError(rng.choice(kinds), service) for service in services)
+    return tuple(Fault(rng.choice(kinds), service) for service in services)
 
 
-def together(faults: Sequence[TransientError]) -> str:
+def together(faults: Sequence[Fault]) -> str:
     """Return the title of faults that happen at the same time."""
     return " + ".join(map(str, faults))
 
 
-async def inflict(faults: Sequence[TransientError], cluster: Cluster, rng: Random) -> None:
-    """Cause some faults at the same time."""
+async def inflict(faults: Sequence[Fault], cluster: Cluster, rng: Random) -> None:
+    """Inject some faults at the same time."""
     works = [
         (KINDS[fault.kind.removesuffix(LEADING)], fault.service, rng.uniform(*LASTING_S))
         for fault in faults
@@ -94,13 +94,13 @@ async def inflict(faults: Sequence[TransientError], cluster: Cluster, rng: Rando
 
 
 async def cost_of(
-    faults: Sequence[TransientError],
+    faults: Sequence[Fault],
     cluster: Cluster,
     session: aiohttp.ClientSession,
     books: PacedBank,
     rng: Random,
 ) -> Cost:
-    """Cause some faults under load, wait until the cluster is healthy, and audit it."""
+    """Inject some faults under load, wait until the cluster is healthy, and audit it."""
     async with asyncio.timeout(RUN_S_MAX), loaded(books, session, together(faults)) as load:
         await inflict(faults, cluster, rng)
         await load.settle()
@@ -125,7 +125,7 @@ async def cost_of_replacing(
 async def cost_of_full_disk(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> Cost:
-    """Fill the disk of a NATS server, then make room and restart it."""
+    """Fill the disk of a NATS server, then free the space and restart the server."""
     fault = f"full disk under {SMALL_DISK}"
     async with asyncio.timeout(2 * RUN_S_MAX), loaded(books, session, fault) as load:
         await fill_disk(cluster, session, load)
@@ -134,14 +134,16 @@ async def cost_of_full_disk(
 
 
 async def fill_disk(cluster: Cluster, session: aiohttp.ClientSession, load: Load) -> None:
-    """Fill the disk of a NATS server. It stores nothing until it is restarted with room."""
+    """Fill a NATS server's disk. It stores nothing until it is restarted with free space."""
     victim = SMALL_DISK
     await asyncio.to_thread(cluster.python_on_volumes, _FILL, victim)
     await named(cluster, session, victim)
     await load.settle()
     await asyncio.to_thread(cluster.python_on_volumes, _MAKE_ROOM, victim)
     await load.settle()
-    assert not cluster.is_healthy(victim), "room alone would do, and the documents say otherwise"
+    assert not cluster.is_healthy(victim), (
+        "free space alone would do, and the documents say otherwise"
+    )
     await asyncio.to_thread(cluster.restart, victim)
     await asyncio.to_thread(cluster.await_ready)
     await load.settle()
@@ -181,27 +183,27 @@ async def leaders(cluster: Cluster, session: aiohttp.ClientSession) -> list[str 
     return [each["writer"] and each["writer"]["id"] for each in status["partitions"]]
 
 
-async def until(ask: Callable[[], Awaitable[T]]) -> T:
-    """Ask until the answer is true, and return it. Faults show in the status after some seconds."""
+async def until(poll: Callable[[], Awaitable[T]]) -> T:
+    """Poll until the result is truthy, and return it. The status lags faults by some seconds."""
     async with asyncio.timeout(RUN_S_MAX):
-        while not (response := await ask()):  # noqa: ASYNC110  # nothing tells it
+        while not (response := await poll()):  # noqa: ASYNC110  # there is no notification
             await asyncio.sleep(0.2)
     return response
 
 
 async def named(cluster: Cluster, session: aiohttp.ClientSession, *servers: str) -> None:
-    """Return when the wallet's status names these NATS servers as missing."""
+    """Wait until the wallet's status names these NATS servers as missing."""
 
     async def are_named() -> bool:
         status = await get(session, f"{cluster.url}/wallet/status")
-        told = [each["detail"] for each in status["missing"] if each["field"] == "nats"]
-        return all(any(server in each for each in told) for server in servers)
+        messages = [each["detail"] for each in status["missing"] if each["field"] == "nats"]
+        return all(any(server in each for each in messages) for server in servers)
 
     await until(are_named)
 
 
 async def deposed(writer: str, cluster: Cluster, session: aiohttp.ClientSession) -> None:
-    """Return when other writers lead every partition."""
+    """Wait until other writers lead every partition."""
 
     async def is_deposed() -> bool:
         return not any(leader in (writer, None) for leader in await leaders(cluster, session))
@@ -210,9 +212,9 @@ async def deposed(writer: str, cluster: Cluster, session: aiohttp.ClientSession)
 
 
 async def closed(cluster: Cluster, session: aiohttp.ClientSession) -> None:
-    """Return when no writer says that it leads, and the wallet says that it is not ready.
+    """Wait until no writer says that it leads, and the wallet says that it is not ready.
 
-    While NATS stores nothing, writers wait for ABSENCE_MS_MAX, because it may be an election.
+    While NATS stores nothing, writers wait for QUEUE_OUTAGE_MS_MAX, because it may be an election.
     Until then, transfers end without an outcome.
     """
 

@@ -14,7 +14,7 @@ _READ: Final = (
     + """
 import json
 import sys
-from contracts.chain import Chained, follow, genesis
+from contracts.chain import Chained, verify_frame, genesis
 from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream
 
@@ -25,7 +25,7 @@ def read(store, partition):
             for record in records_of(path.read_bytes()):
                 lost += record.stream_sequence - reached - 1
                 reached = record.stream_sequence
-                step = follow(tip, record.payload)
+                step = verify_frame(tip, record.payload)
                 if isinstance(step, Chained):
                     tip = step.tip
                 else:
@@ -33,7 +33,9 @@ def read(store, partition):
     return {"sequence": tip.sequence, "hash": tip.hash.hex(), "lost": lost, "unchained": unchained}
 
 print(json.dumps({
-    store.name: {journal_stream(partition): read(store, partition) for partition in [*range(4), COORDINATOR]}
+    store.name: {
+        journal_stream(partition): read(store, partition) for partition in [*range(4), COORDINATOR]
+    }
     for store in map(Path, sys.argv[1:])
 }))
 """

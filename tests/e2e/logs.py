@@ -7,7 +7,7 @@ from tests.e2e.clients.load import PacedBank
 from tests.e2e.cluster import Cluster
 
 UNEXPLAINED_S = 11.0
-"""A longer stall is worth a look: a NATS cluster elects a leader sooner."""
+"""A longer stall needs investigation, because a NATS cluster elects a leader sooner."""
 
 
 def is_unexplained(cost: Cost) -> bool:
@@ -16,18 +16,18 @@ def is_unexplained(cost: Cost) -> bool:
 
 
 def keep_logs(cluster: Cluster, bank: PacedBank, fault: str, stem: Path) -> Path:
-    """Write the waiting times of the present load, and the logs of all services, into a file.
+    """Write the waiting times of the current load, and the logs of all services, into a file.
 
     The name of the file is `stem`, the Unix time when the load began, and `.log`.
     """
     began = bank.began
     path = stem.with_suffix(f".{began.unix_s:.0f}.log")
     waited = [
-        f"{each.name} to {each.payee}: asked {each.at.asked_s - began.monotonic_s:.1f} s after the"
-        f" load began, told {each.at.length_s:.1f} s later: {each.told}"
+        f"{each.name} to {each.payee}: sent {each.at.requested_s - began.monotonic_s:.1f} s"
+        f" after the load began, response {each.at.length_s:.1f} s later: {each.reported}"
         for each in bank.history.transfers.values()
-        if each.at.asked_s >= began.monotonic_s and each.at.length_s > 1
+        if each.at.requested_s >= began.monotonic_s and each.at.length_s > 1
     ]
-    said = cluster.logs_since(began.unix_s)
-    path.write_text("\n".join([f"{fault}; load begun at {began.unix_s:.3f}", *waited, said]))
+    output = cluster.logs_since(began.unix_s)
+    path.write_text("\n".join([f"{fault}; load begun at {began.unix_s:.3f}", *waited, output]))
     return path

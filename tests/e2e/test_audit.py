@@ -1,4 +1,4 @@
-"""The audit finds out what became of every transfer, or fails. No cluster is started."""
+"""The audit either resolves the outcome of every transfer or fails. No cluster is started."""
 
 from collections.abc import AsyncIterator, Collection
 from contextlib import nullcontext
@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from tests.e2e.clients.audit import check_load, check_repeat
+from tests.e2e.clients.audit import check_load, check_retry
 from tests.e2e.clients.history import Interval, Transfer
 from tests.e2e.clients.load import PacedBank, connected
 
@@ -74,7 +74,7 @@ def bank_at(url: str) -> PacedBank:
     return bank
 
 
-async def test_what_a_client_left_is_sent_again_and_resolved(
+async def test_an_abandoned_transfer_is_retried_and_resolved(
     session: aiohttp.ClientSession,
 ) -> None:
     runner, url = await LittleWallet().start()
@@ -83,8 +83,8 @@ async def test_what_a_client_left_is_sent_again_and_resolved(
     bank.left.append(left)
     await check_load(session, bank)
     assert (bank.cost.resolved, bank.cost.lost) == (1, 0)
-    assert left.told is not None
-    assert left.told.is_accepted
+    assert left.reported is not None
+    assert left.reported.is_accepted
     await runner.cleanup()
 
 
@@ -113,14 +113,14 @@ async def test_a_transfer_that_no_client_came_back_for_is_not_resolved(
 
 
 @pytest.mark.parametrize(("changed", "is_same"), [("to_sequence", True), ("sequence", False)])
-async def test_a_repeat_may_only_lack_what_a_late_reader_had_to_tell(
+async def test_a_replayed_response_may_lack_only_the_payees_sequence(
     session: aiohttp.ClientSession, changed: str, *, is_same: bool
 ) -> None:
     runner, url = await LittleWallet().start()
     bank = bank_at(url)
     sent(bank, "t")
     body, protocol = bank.sent["ann", "t"]
-    bank.told["ann", "t"] = await bank.repeat(session, body, protocol) | {changed: 7}
+    bank.reported["ann", "t"] = await bank.retry(session, body, protocol) | {changed: 7}
     with nullcontext() if is_same else pytest.raises(AssertionError):
-        await check_repeat(session, bank, ("ann", "t"))
+        await check_retry(session, bank, ("ann", "t"))
     await runner.cleanup()

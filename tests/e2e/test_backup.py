@@ -12,7 +12,7 @@ from tests.e2e.cluster import NATS, Cluster
 pytestmark = [pytest.mark.e2e, pytest.mark.server, pytest.mark.faults]
 
 
-async def test_a_new_cluster_made_from_a_backup_knows_all_that_clients_were_told(
+async def test_a_cluster_restored_from_a_backup_has_every_acknowledged_outcome(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank, tmp_path: Path
 ) -> None:
     async with loaded(books, session) as load:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.clients.audit import check, get
 from tests.e2e.clients.load import BROKEN, LATENCY, UNDONE, UNREACHABLE, PacedBank, loaded
-from tests.e2e.clients.watching import check_told, watched
+from tests.e2e.clients.watcher import check_reported, watched
 from tests.e2e.cluster import NATS, SERVICES, Cluster
 from tests.e2e.faults import away, closed, leading, named
 from tests.system.bank import ACCOUNTS
@@ -17,9 +17,9 @@ from tests.system.bank import ACCOUNTS
 pytestmark = [pytest.mark.e2e, pytest.mark.server, pytest.mark.faults]
 
 SOON: Final = {"Prefer": "wait=2"}
-"""Asks for a 202 after two seconds if the outcome is not known."""
+"""Requests a 202 after two seconds if the outcome is not known."""
 HANG_S: Final = 300.0
-"""Ends a test that hangs. The time that clients waited is printed at the end."""
+"""Hang guard. The time that clients waited is printed at the end."""
 DEATHS: Final = {
     "NATS server": LATENCY,
     "writer": LATENCY,
@@ -31,7 +31,7 @@ DEATHS: Final = {
 """The errors that clients may see when one of these dies."""
 
 
-async def test_each_part_dies_in_turn_and_nothing_is_lost_doubled_or_missed(
+async def test_each_service_dies_in_turn_and_nothing_is_lost_duplicated_or_missed(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
     """If one of the processes leads, that one dies."""
@@ -46,7 +46,7 @@ async def test_each_part_dies_in_turn_and_nothing_is_lost_doubled_or_missed(
                 assert cost.seen <= expected, victim
                 await asyncio.to_thread(cluster.await_ready)
         await check(session, books)
-        await check_told(watcher, books.history.statements)
+        await check_reported(watcher, books.history.statements)
     assert watcher.losses, "the proxy that told it was killed"
 
 
@@ -78,7 +78,7 @@ async def test_nothing_is_lost_when_everything_dies_at_once_and_gets_new_contain
     await check(session, books)
 
 
-async def test_without_a_majority_writes_are_refused_and_reads_go_on(
+async def test_without_a_quorum_writes_are_rejected_and_reads_continue(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
     fault = "without two NATS servers"
@@ -92,7 +92,7 @@ async def test_without_a_majority_writes_are_refused_and_reads_go_on(
             for account in ACCOUNTS:
                 await get(session, f"{cluster.url}/wallet/accounts/{account}")
         await load.settle()
-    # A reader that lacks what the other one told can't get it now.
+    # A reader that lags behind the other one cannot catch up now.
     assert set(books.errors) <= {"202", "503", "GET 409", *UNDONE}
     cluster.await_ready()
     await check(session, books)

@@ -1,4 +1,4 @@
-"""Clients of the cluster don't get into each other's way. No cluster is started."""
+"""The cluster's clients don't block each other. No cluster is started."""
 
 import asyncio
 
@@ -25,10 +25,10 @@ async def test_however_many_requests_are_held_the_next_one_is_sent() -> None:
     await site.start()
     host, port = runner.addresses[0][:2]
 
-    async def ask() -> int:
+    async def fetch() -> int:
         async with session.get(f"http://{host}:{port}") as response:
             return response.status
 
     async with connected() as session:
-        assert await asyncio.gather(*(ask() for _ in range(count))) == [200] * count
+        assert await asyncio.gather(*(fetch() for _ in range(count))) == [200] * count
     await runner.cleanup()

@@ -1,4 +1,4 @@
-"""The check of histories finds answers that fit no order, and no others. No server is started."""
+"""The linearizability checker flags exactly the invalid histories. No server is started."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -13,9 +13,9 @@ from tests.e2e.clients.history import (
     History,
     Interval,
     Line,
+    Outcome,
     Read,
     Statement,
-    Told,
     Transfer,
 )
 from tests.e2e.clients.order import stale_reads, violations
@@ -25,7 +25,7 @@ PARTITIONS = {"ann": 0, "ben": 0, "cat": 1, "dan": 1}
 
 
 class Wallet:
-    """Makes transfers one after the other at given times, and records the answers."""
+    """Makes transfers one after the other at given times, and records the responses."""
 
     def __init__(self) -> None:
         self.history = History(
@@ -34,7 +34,7 @@ class Wallet:
         self.sequences = dict.fromkeys(PARTITIONS.values(), 0)
 
     def transfer(
-        self, payer: str, payee: str, amount: int, at: Interval, *, is_told: bool = True
+        self, payer: str, payee: str, amount: int, at: Interval, *, has_response: bool = True
     ) -> Transfer:
         number = len(self.history.transfers)
         transfer = Transfer(payer, payee, f"t{number}", amount, at)
@@ -48,13 +48,13 @@ class Wallet:
                 self.sequences[PARTITIONS[payee]] += 1
                 sequence = self.sequences[PARTITIONS[payee]]
             self.post(payee, transfer, amount, sequence)
-        if is_told:
+        if has_response:
             reason = "" if is_accepted else "insufficient_funds"
-            transfer.told = Told(
+            transfer.reported = Outcome(
                 is_accepted, partition, self.sequences[partition], self.balance(payer), reason
             )
         else:
-            transfer.at = Interval(at.asked_s, NEVER)
+            transfer.at = Interval(at.requested_s, NEVER)
         return transfer
 
     def post(self, account: str, transfer: Transfer, amount: int, sequence: int) -> None:
@@ -77,11 +77,11 @@ class Wallet:
 
 
 def history_of(seed: int, count: int = 60) -> History:
-    """Return a random history that fits an order. Answers come some time after their events."""
+    """Return a random valid history. Each response arrives some time after its event."""
     rng, wallet = Random(seed), Wallet()
-    for moment in range(1, count):
+    for time_s in range(1, count):
         early, late = (rng.choice([0.2, 0.4, 3.0, 9.0]) for _ in "ab")
-        at = Interval(moment - early, moment + late)
+        at = Interval(time_s - early, time_s + late)
         if rng.random() < 0.3:
             is_demanding = rng.random() < 0.5
             behind = 0 if is_demanding else rng.randint(0, 3)
@@ -89,13 +89,13 @@ def history_of(seed: int, count: int = 60) -> History:
             wallet.read(account, at, behind=behind, is_demanding=is_demanding)
         else:
             payer, payee = rng.sample(list(PARTITIONS), 2)
-            is_told = rng.random() < 0.9
-            wallet.transfer(payer, payee, rng.randint(1, 900), at, is_told=is_told)
+            has_response = rng.random() < 0.9
+            wallet.transfer(payer, payee, rng.randint(1, 900), at, has_response=has_response)
     return wallet.history
 
 
 @given(st.integers(min_value=0))
-def test_whatever_was_done_one_by_one_fits_an_order(seed: int) -> None:
+def test_any_sequential_history_fits_an_order(seed: int) -> None:
     assert violations(history_of(seed)) == []
 
 
@@ -111,15 +111,15 @@ def quiet() -> Wallet:
     return wallet
 
 
-def retold(history: History, number: int, **changes: object) -> None:
-    """Change the answer to the client of the nth transfer."""
+def alter_response(history: History, number: int, **changes: object) -> None:
+    """Change the response to the client of the nth transfer."""
     transfer = list(history.transfers.values())[number]
-    assert transfer.told is not None
-    transfer.told = replace(transfer.told, **changes)  # type: ignore[arg-type]
+    assert transfer.reported is not None
+    transfer.reported = replace(transfer.reported, **changes)  # type: ignore[arg-type]
 
 
 def moved_to(history: History, number: int, at: Interval) -> None:
-    """Change the times of the nth transfer's request and answer."""
+    """Change the times of the nth transfer's request and response."""
     list(history.transfers.values())[number].at = at
 
 
@@ -144,30 +144,42 @@ def rejected_with_money(history: History) -> None:
 
 Damage = Callable[[History], None]
 CASES: dict[str, tuple[Damage, str]] = {
-    "two answers with one sequence": (
-        lambda h: retold(h, 1, sequence=1, balance_minor=100),
+    "two responses with one sequence": (
+        lambda h: alter_response(h, 1, sequence=1, balance_minor=100),
         "both at 1",
     ),
-    "a later request with a lower sequence than an earlier answer": (
+    "a later request with a lower sequence than an earlier response": (
         lambda h: moved_to(h, 0, Interval(4.5, 4.9)),
-        "told before",
+        "returned before",
     ),
-    "a balance that no entry explains": (lambda h: retold(h, 0, balance_minor=-99), "told -99"),
-    "a balance of another sequence": (lambda h: retold(h, 1, balance_minor=0), "told 0 at 2"),
-    "an answer of another partition": (lambda h: retold(h, 0, partition=1), "told partition 1"),
+    "a balance that no entry explains": (
+        lambda h: alter_response(h, 0, balance_minor=-99),
+        "reported -99",
+    ),
+    "a balance of another sequence": (
+        lambda h: alter_response(h, 1, balance_minor=0),
+        "reported 0 at 2",
+    ),
+    "a response of another partition": (
+        lambda h: alter_response(h, 0, partition=1),
+        "reported partition 1",
+    ),
     "an acceptance that moved nothing": (
-        lambda h: retold(h, 3, is_accepted=True, balance_minor=0),
+        lambda h: alter_response(h, 3, is_accepted=True, balance_minor=0),
         "moved [] and []",
     ),
-    "a rejection that moved something": (lambda h: retold(h, 0, is_accepted=False), "but moved"),
+    "a rejection that moved something": (
+        lambda h: alter_response(h, 0, is_accepted=False),
+        "but moved",
+    ),
     "a debit twice": (paid_twice, "moved as [-50, -50]"),
     "a credit that is not there": (
         lambda h: h.statements["cat"].lines.clear(),
         "moved as [-50] and []",
     ),
-    "a transfer that no client asked for": (
+    "a transfer that no client requested": (
         lambda h: h.statements["dan"].lines.append(Line(7, "stranger", 5, 5)),
-        "no client asked for it",
+        "no client requested it",
     ),
     "entries out of order": (lambda h: relined(h, "ann", 1, sequence=1), "comes after"),
     "a sum that is wrong": (lambda h: relined(h, "ben", 1, balance_minor=71), "not 70"),
@@ -177,13 +189,13 @@ CASES: dict[str, tuple[Damage, str]] = {
     ),
     "a read of another balance": (lambda h: reread(h, 0, balance_minor=-119), "is -120"),
     "a read older than demanded": (lambda h: reread(h, 0, demanded=4), "older than was demanded"),
-    "a demanding read that misses what was told": (
+    "a demanding read that misses an earlier response": (
         lambda h: reread(h, 0, sequence=2, demanded=2, balance_minor=-70),
-        "was told sequence 3",
+        "had seen sequence 3",
     ),
     "a read of the future": (
         lambda h: reread(h, 0, at=Interval(0.1, 0.5)),
-        "had not been asked for",
+        "had not been requested",
     ),
     "a rejection with money there": (
         rejected_with_money,
@@ -192,19 +204,19 @@ CASES: dict[str, tuple[Damage, str]] = {
 }
 
 
-def test_the_story_of_the_cases_fits_an_order() -> None:
+def test_the_base_history_of_the_cases_fits_an_order() -> None:
     assert violations(quiet().history) == []
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_what_fits_no_order_is_refused(case: str) -> None:
-    damage, said = CASES[case]
+def test_a_history_that_fits_no_order_is_rejected(case: str) -> None:
+    damage, message = CASES[case]
     history = quiet().history
     damage(history)
-    assert any(said in text for text in violations(history)), violations(history)
+    assert any(message in text for text in violations(history)), violations(history)
 
 
-def test_a_plain_read_may_be_old() -> None:
+def test_a_plain_read_may_be_stale() -> None:
     wallet = quiet()
     assert stale_reads(wallet.history) == []
     old = wallet.read("ann", Interval(11.0, 12.0), behind=3, is_demanding=False)
@@ -212,8 +224,8 @@ def test_a_plain_read_may_be_old() -> None:
     assert stale_reads(wallet.history) == [old]
 
 
-def test_no_client_can_demand_the_sequence_of_a_refusal() -> None:
-    """The answer to a rejected transfer names no sequence."""
+def test_no_client_can_demand_the_sequence_of_a_rejection() -> None:
+    """The response to a rejected transfer names no sequence."""
     wallet = quiet()
     wallet.transfer("ben", "ann", 5_000, Interval(11.0, 12.0))
     read = wallet.read("ann", Interval(13.0, 14.0), is_demanding=True)
@@ -221,14 +233,14 @@ def test_no_client_can_demand_the_sequence_of_a_refusal() -> None:
     assert violations(wallet.history) == []
 
 
-def test_what_was_never_told_may_have_been_done_at_any_later_time() -> None:
+def test_a_transfer_without_a_response_may_take_effect_at_any_later_time() -> None:
     wallet = Wallet()
-    left = wallet.transfer("ann", "ben", 5, Interval(1.0), is_told=False)
+    left = wallet.transfer("ann", "ben", 5, Interval(1.0), has_response=False)
     assert violations(wallet.history) == []
     for account in ("ann", "ben"):
         wallet.history.statements[account].lines.clear()
     assert violations(wallet.history) == [], "nor need it have been done"
-    assert left.told is None
+    assert left.reported is None
 
 
 def test_money_that_is_refunded_moved_nothing() -> None:
@@ -240,47 +252,51 @@ def test_money_that_is_refunded_moved_nothing() -> None:
         Line(3, transfer.transaction_id, 500, 0),
     ]
     transfer.amount_minor = 500
-    transfer.told = Told(is_accepted=False, partition=0, sequence=4, reason="hold_expired")
+    transfer.reported = Outcome(is_accepted=False, partition=0, sequence=4, reason="hold_expired")
     assert violations(wallet.history) == []
 
 
-def test_what_another_transfer_may_hold_is_not_there() -> None:
+def test_funds_that_another_transfer_may_hold_are_not_available() -> None:
     wallet = Wallet()
     wallet.transfer("ann", "cat", 600, Interval(1.0, 9.0))
     rejected = wallet.transfer("ann", "ben", 500, Interval(2.0, 3.0))
-    assert rejected.told is not None
-    rejected.told = replace(rejected.told, sequence=0)
+    assert rejected.reported is not None
+    rejected.reported = replace(rejected.reported, sequence=0)
     assert violations(wallet.history) == []
     moved_to(wallet.history, 0, Interval(4.0, 9.0))
-    assert any("where 1000 was there" in text for text in violations(wallet.history))
+    assert any("but had 1000" in text for text in violations(wallet.history))
 
 
 @given(st.integers(min_value=0), st.data())
-def test_an_answer_that_is_moved_in_time_past_another_is_refused(
+def test_a_response_that_violates_real_time_order_is_rejected(
     seed: int, data: st.DataObject
 ) -> None:
-    """An answer that came before another question may not have the higher sequence."""
+    """A response that preceded another request must not have the higher sequence."""
     history = history_of(seed)
-    told = [each for each in history.transfers.values() if each.told is not None]
-    first, second = data.draw(st.permutations(told).map(lambda found: found[:2]))
-    assert first.told is not None
-    assert second.told is not None
-    if first.told.partition != second.told.partition:
+    reported = [each for each in history.transfers.values() if each.reported is not None]
+    first, second = data.draw(st.permutations(reported).map(lambda found: found[:2]))
+    assert first.reported is not None
+    assert second.reported is not None
+    if first.reported.partition != second.reported.partition:
         return
-    if first.told.sequence > second.told.sequence:
+    if first.reported.sequence > second.reported.sequence:
         first, second = second, first
     first.at, second.at = Interval(1_000.0, 1_001.0), Interval(0.0, 0.1)
     assert violations(history)
 
 
 @given(st.integers(min_value=0), st.data())
-def test_any_balance_that_is_changed_is_refused(seed: int, data: st.DataObject) -> None:
+def test_any_altered_balance_is_rejected(seed: int, data: st.DataObject) -> None:
     history = history_of(seed)
-    told = [each for each in history.transfers.values() if each.told and each.told.is_accepted]
-    transfer = data.draw(st.sampled_from(told))
-    assert transfer.told is not None
+    reported = [
+        each for each in history.transfers.values() if each.reported and each.reported.is_accepted
+    ]
+    transfer = data.draw(st.sampled_from(reported))
+    assert transfer.reported is not None
     change = data.draw(st.integers(min_value=-5, max_value=5).filter(bool))
-    transfer.told = replace(transfer.told, balance_minor=transfer.told.balance_minor + change)
+    transfer.reported = replace(
+        transfer.reported, balance_minor=transfer.reported.balance_minor + change
+    )
     assert violations(history)
 
 
@@ -294,12 +310,12 @@ def test_any_entry_that_is_lost_is_noticed(seed: int, data: st.DataObject) -> No
 
 
 @given(st.integers(min_value=0), st.data())
-def test_any_sequence_that_is_told_twice_is_refused(seed: int, data: st.DataObject) -> None:
+def test_any_duplicate_sequence_is_rejected(seed: int, data: st.DataObject) -> None:
     history = history_of(seed)
-    told = [each for each in history.transfers.values() if each.told is not None]
-    one, other = data.draw(st.permutations(told).map(lambda found: found[:2]))
-    assert one.told is not None
-    assert other.told is not None
-    if one.told.partition == other.told.partition:
-        one.told = replace(one.told, sequence=other.told.sequence)
+    reported = [each for each in history.transfers.values() if each.reported is not None]
+    one, other = data.draw(st.permutations(reported).map(lambda found: found[:2]))
+    assert one.reported is not None
+    assert other.reported is not None
+    if one.reported.partition == other.reported.partition:
+        one.reported = replace(one.reported, sequence=other.reported.sequence)
         assert violations(history)

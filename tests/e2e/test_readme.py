@@ -1,4 +1,4 @@
-"""The README's calls, on the cluster that runs."""
+"""Runs the README's requests against the cluster."""
 
 import json
 import re
@@ -13,11 +13,11 @@ pytestmark = [pytest.mark.e2e, pytest.mark.server, pytest.mark.faults]
 
 SHOWN_AT: Final = "127.0.0.1:8080"
 CALL: Final = re.compile(r"^\$ (curl .*(?:\n +.*)*)\n(\{.*\})?", re.MULTILINE)
-"""A command, and below it the answer if one is shown."""
+"""A command, and below it the response if one is shown."""
 
 
 def run(cluster: Cluster, command: str) -> dict[str, Any]:
-    """Run a command of the README against a cluster, and return the answer."""
+    """Run a command of the README against a cluster, and return the response."""
     assert SHOWN_AT in command
     there = command.replace(SHOWN_AT, f"127.0.0.1:{cluster.port}")
     done = subprocess.run(
@@ -28,7 +28,7 @@ def run(cluster: Cluster, command: str) -> dict[str, Any]:
     return response
 
 
-def test_the_first_transfer_is_answered_as_the_readme_shows_also_when_it_is_repeated(
+def test_the_first_transfer_and_its_retry_return_what_the_readme_shows(
     cluster: Cluster,
 ) -> None:
     chapter = (REPOSITORY / "README.md").read_text().split("## The first transfer")[1]

@@ -1,4 +1,4 @@
-"""Answers stay right when services are cut off, paused, or come back with damaged files."""
+"""Responses stay correct when services are isolated, paused or restarted with corrupt files."""
 
 import asyncio
 import time
@@ -12,7 +12,7 @@ from tests.e2e.clients.audit import check
 from tests.e2e.clients.load import PacedBank, loaded
 from tests.e2e.cluster import SMALL_DISK, Cluster
 from tests.e2e.faults import (
-    TransientError,
+    Fault,
     deposed,
     fill_disk,
     inflict,
@@ -26,15 +26,15 @@ from tests.e2e.journals import assert_all_whole_and_equal, damage, lacking
 pytestmark = [pytest.mark.e2e, pytest.mark.server, pytest.mark.faults]
 
 HANG_S: Final = 300.0
-"""Ends a test that hangs."""
+"""Hang guard."""
 SEED: Final = 7
 """Decides how long pauses and splits last."""
 TOGETHER: Final = (
-    (TransientError("pause", "NATS server"), TransientError("split", "writer")),
+    (Fault("pause", "NATS server"), Fault("split", "writer")),
     (
-        TransientError("split", "NATS server"),
-        TransientError("pause", "reader"),
-        TransientError("split", "proxy"),
+        Fault("split", "NATS server"),
+        Fault("pause", "reader"),
+        Fault("split", "proxy"),
     ),
 )
 """Faults that happen at the same time, each to the service of its kind that leads."""
@@ -47,8 +47,7 @@ async def test_several_faults_at_a_time_lose_nothing(
     async with asyncio.timeout(HANG_S), loaded(books, session) as load:
         for each in TOGETHER:
             faults = [
-                TransientError(fault.kind, await leading(fault.service, cluster, session))
-                for fault in each
+                Fault(fault.kind, await leading(fault.service, cluster, session)) for fault in each
             ]
             books.count(together(faults))
             await inflict(faults, cluster, rng)
@@ -57,7 +56,7 @@ async def test_several_faults_at_a_time_lose_nothing(
     await check(session, books)
 
 
-async def test_a_writer_that_stood_still_while_another_took_over_counts_for_nothing(
+async def test_a_writer_that_was_paused_during_a_failover_is_fenced(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
     writer, service = await leading_writer(cluster, session)
@@ -94,7 +93,7 @@ async def test_a_bad_disk_costs_latency_until_it_is_replaced(
         await asyncio.to_thread(cluster.await_ready)
         await load.settle()
     lost = await asyncio.to_thread(lacking, cluster, victim)
-    await asyncio.to_thread(told_to_lack, cluster, victim, lost)
+    await asyncio.to_thread(await_loss_logged, cluster, victim, lost)
     # Every journal is read once more from its beginning, whichever copy that comes from.
     await asyncio.to_thread(cluster.read_journals_again, "reader-1")
     await check(session, books)
@@ -108,13 +107,15 @@ async def test_a_bad_disk_costs_latency_until_it_is_replaced(
     await check(session, books)
 
 
-def told_to_lack(cluster: Cluster, server: str, streams: list[str]) -> None:
-    """Return when writers have logged that the server lost parts of these journals."""
+def await_loss_logged(cluster: Cluster, server: str, streams: list[str]) -> None:
+    """Wait until writers have logged that the server lost parts of these journals."""
     deadline_s = time.monotonic() + HANG_S
     while True:
         logs = cluster.logs("writer-1", "writer-2", lines=2_000)
-        told = [line for line in logs.splitlines() if f"//{server}:" in line and " lost " in line]
-        if all(any(f" {stream}," in line for line in told) for stream in streams):
+        messages = [
+            line for line in logs.splitlines() if f"//{server}:" in line and " lost " in line
+        ]
+        if all(any(f" {stream}," in line for line in messages) for stream in streams):
             return
         if time.monotonic() > deadline_s:
             raise TimeoutError(logs)

@@ -16,7 +16,7 @@ PROTOCOLS = ("choreography", "orchestration", "tcc", "2pc")
 PAYEES = [f"round-{number}" for number in range(8)]
 """Accounts in four partitions, some of them with the issuer."""
 ENTRY_S_MAX = 60.0
-"""Ends a test that hangs."""
+"""Hang guard."""
 
 
 async def put(session: aiohttp.ClientSession, url: str, body: dict[str, Any]) -> dict[str, Any]:
@@ -66,7 +66,7 @@ async def test_money_goes_round_within_and_across_partitions(
 async def first_entry(
     session: aiohttp.ClientSession, url: str, account: str, opened: int
 ) -> dict[str, Any]:
-    """Return an account's first entry. Ask again while a reader does not have it yet."""
+    """Return an account's first entry, polling until the reader has it."""
     async with asyncio.timeout(ENTRY_S_MAX):
         while True:
             lines = await statement(session, url, account, min_sequence=opened)

@@ -1,4 +1,4 @@
-"""Exit reasons. See also test_supervision."""
+"""Exit reasons. See also test_supervisor.py."""
 
 import pytest
 
@@ -13,5 +13,5 @@ from ewallet.embedded.child import exit_reason
         (-9, "was killed by SIGKILL"),
     ],
 )
-def test_exit_is_told_in_words(code: int, reason: str) -> None:
+def test_an_exit_is_described_by_its_code_or_signal(code: int, reason: str) -> None:
     assert exit_reason(code) == reason

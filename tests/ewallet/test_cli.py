@@ -1,4 +1,4 @@
-"""The command line rejects wrong usage, and reports a missing wallet."""
+"""The CLI rejects invalid usage and reports a missing wallet."""
 
 import re
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -44,14 +44,14 @@ _SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
         ("nonsense", "No such command"),
     ],
 )
-def test_wrong_usage_is_said_in_a_sentence(line: str, sentence: str) -> None:
+def test_a_usage_error_has_a_one_line_message(line: str, sentence: str) -> None:
     result = CliRunner().invoke(main, line.split())
     assert result.exit_code == 2
     assert sentence in result.output
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_explains_itself(command: str) -> None:
+def test_every_command_has_help(command: str) -> None:
     result = CliRunner().invoke(main, [command, "--help"])
     assert result.exit_code == 0
     assert f"{command} [OPTIONS]" in result.output
@@ -69,7 +69,7 @@ def test_settings_are_variables_of_the_same_name() -> None:
 
 
 @pytest.mark.parametrize("line", ["transfer a b 1.00 USD", "up"])
-def test_wrong_coordination_in_the_variable_is_said_with_its_name(line: str) -> None:
+def test_an_invalid_coordination_variable_is_named_in_the_error(line: str) -> None:
     result = CliRunner().invoke(main, line.split(), env={"EWALLET_COORDINATION": "none"})
     assert result.exit_code == 2
     assert "EWALLET_COORDINATION" in result.output
@@ -114,7 +114,7 @@ def test_transfer_takes_its_coordination_from_the_option_then_the_variable() -> 
     assert _Rejecting.choices == [None, "tcc", "2pc", "orchestration"]
 
 
-def test_a_question_without_a_wallet_exits_with_code_1(unused_tcp_port: int) -> None:
+def test_a_query_without_a_wallet_exits_with_code_1(unused_tcp_port: int) -> None:
     url = f"http://127.0.0.1:{unused_tcp_port}"
     result = CliRunner().invoke(main, ["balance", "a", "--url", url])
     assert result.exit_code == 1
@@ -131,7 +131,7 @@ def test_a_transfer_without_a_wallet_exits_with_code_75(unused_tcp_port: int) ->
     assert "The outcome is not known after 0.2 s" in result.output
 
 
-def test_options_count_more_than_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_options_override_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EWALLET_NATS_URL", "nats://h:1")
     monkeypatch.setenv("EWALLET_DATA_DIR", "/d")
     found = environment_of(Role.READER, {"data_dir": Path("/e"), "partitions": None})
@@ -139,7 +139,7 @@ def test_options_count_more_than_variables(monkeypatch: pytest.MonkeyPatch) -> N
     assert "EWALLET_PARTITIONS" not in found
 
 
-def test_a_role_without_a_server_asks_for_one(tmp_path: Path) -> None:
+def test_a_role_without_a_server_says_how_to_configure_one(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["reader"], env={"EWALLET_DATA_DIR": str(tmp_path)})
     assert result.exit_code == 2
     assert "EWALLET_NATS_URL" in result.output

@@ -21,7 +21,7 @@ def folder(tmp_path: Path) -> DataFolder:
     return open_data_folder(tmp_path / "data")
 
 
-async def test_second_wallet_on_a_folder_is_refused_until_the_first_is_gone(
+async def test_second_wallet_on_a_folder_is_rejected_until_the_first_is_gone(
     folder: DataFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ewallet.embedded.data_folder.PREDECESSOR_GRACE_S", 0.01)
@@ -38,7 +38,7 @@ async def test_only_chosen_children_inherit_the_lock(folder: DataFolder) -> None
     os.close(descriptor)
 
 
-def test_data_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
+def test_data_folder_that_cannot_be_made_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(FatalError, match="cannot be made"):
         open_data_folder(tmp_path / "file" / "data")
@@ -52,7 +52,7 @@ def test_secrets_are_readable_by_the_owner_alone(folder: DataFolder) -> None:
     assert folder.nats_configuration.read_text() == "another secret"
 
 
-def test_only_a_log_that_outgrew_its_bound_is_rotated(
+def test_only_a_log_over_its_size_limit_is_rotated(
     folder: DataFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ewallet.embedded.data_folder.LOG_BYTES_MAX", 4)

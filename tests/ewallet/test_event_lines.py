@@ -129,8 +129,8 @@ def lines(frame: EventFrame, after: int = 0) -> list[Any]:
 @pytest.mark.parametrize(("event", "fields"), TABLE, ids=lambda each: type(each).__name__)
 def test_an_event_has_its_line(event: Event, fields: dict[str, Any] | None) -> None:
     frame = EventFrame(1, 7, b"", 0, [Source("proxy", 1, 1_000, 1)], [event])
-    place = {"partition": 3, "sequence": 7, "hash": "ab", "at": "1970-01-01T00:00:01.000Z"}
-    assert lines(frame) == ([] if fields is None else [{**place, **fields, "caller": ""}])
+    position = {"partition": 3, "sequence": 7, "hash": "ab", "at": "1970-01-01T00:00:01.000Z"}
+    assert lines(frame) == ([] if fields is None else [{**position, **fields, "caller": ""}])
 
 
 def test_the_table_has_every_type_of_event() -> None:

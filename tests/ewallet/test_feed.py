@@ -1,4 +1,4 @@
-"""A journal is read from any place on: without a gap, a repeat, or a late frame."""
+"""The feed resumes from any position without gaps, duplicates or fenced frames."""
 
 import asyncio
 import json
@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 import pytest
 
-from contracts.chain import Chained, Tip, advanced, follow, genesis
+from contracts.chain import Chained, Tip, advance_tip, genesis, verify_frame
 from contracts.messages.events import AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
@@ -32,7 +32,7 @@ def next_frame(tip: Tip, *events: Event) -> tuple[Tip, bytes]:
     sources = [Source("", 0, tip.at_ms + 1, len(events))]
     frame = EventFrame(epoch, tip.sequence + 1, tip.hash, 0, sources, list(events))
     data = EVENT_FRAME.encode(frame)
-    return advanced(tip, frame, data), data
+    return advance_tip(tip, frame, data), data
 
 
 async def journal(broker: MemoryBroker) -> list[int]:
@@ -48,8 +48,8 @@ async def journal(broker: MemoryBroker) -> list[int]:
             late += [first, next_frame(fork, AccountOpened("late", "USD", 0))[1], b"garbage"]
             events.insert(0, EpochOpened("writer", b"key"))
         opened += [
-            tip.sequence + place
-            for place, event in enumerate(events, 1)
+            tip.sequence + position
+            for position, event in enumerate(events, 1)
             if isinstance(event, AccountOpened)
         ]
         tip, data = next_frame(tip, *events)
@@ -62,10 +62,10 @@ async def journal(broker: MemoryBroker) -> list[int]:
 async def tip_of(broker: MemoryBroker) -> Tip:
     """Return the tip at the journal's end."""
     tip = genesis(0)
-    for place in range(1, await broker.last_sequence(journal_stream(0)) + 1):
-        message = await broker.stored_message(journal_stream(0), place)
+    for position in range(1, await broker.last_sequence(journal_stream(0)) + 1):
+        message = await broker.stored_message(journal_stream(0), position)
         assert message is not None
-        link = follow(tip, message.data)
+        link = verify_frame(tip, message.data)
         tip = link.tip if isinstance(link, Chained) else tip
     return tip
 
@@ -77,7 +77,7 @@ async def test_new_events_can_be_read_without_the_archive(broker: MemoryBroker) 
     start = await find_start(broker, 0, inf, end)
     assert start.message is not None
     with pytest.raises(JournalTruncatedError):
-        await broker.follow(journal_stream(0), after=(await find_start(broker, 0, 5, end)).message)
+        await broker.consume(journal_stream(0), after=(await find_start(broker, 0, 5, end)).message)
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ async def test_only_the_newest_messages_are_read_again(broker: MemoryBroker) -> 
     assert end - start.message.sequence <= 2 * WINDOW
 
 
-async def test_a_journal_that_ends_before_the_known_place_is_refused(broker: MemoryBroker) -> None:
+async def test_a_journal_that_ends_before_the_cursor_is_rejected(broker: MemoryBroker) -> None:
     """It would otherwise seem that nothing happens."""
     with pytest.raises(FatalError, match="up to sequence 1, but its journal ends at 0"):
         await read(broker, 1)
@@ -148,7 +148,7 @@ class Output(list[bytes]):
 
 
 @pytest.mark.parametrize("restored", ["ab", "abxy", "abxyz", "abxd", "abxde" + 100 * "f"])
-async def test_a_cursor_from_before_a_restore_is_refused_before_any_line_is_written(
+async def test_a_cursor_from_before_a_restore_is_rejected_before_any_line_is_written(
     restored: str,
 ) -> None:
     before, after = Output(), Output()
@@ -161,13 +161,13 @@ async def test_a_cursor_from_before_a_restore_is_refused_before_any_line_is_writ
     assert len(after) == len("new" + restored) - 2, "a cursor within the backup stays valid"
 
 
-async def test_a_cursor_of_a_partition_that_the_wallet_lacks_is_refused() -> None:
+async def test_a_cursor_of_a_partition_that_the_wallet_lacks_is_rejected() -> None:
     with pytest.raises(HistoryReplacedError, match="no such partition"):
         await write_lines(wallet_with("a"), 1, [Cursor(1, 1, "")], Output().write, until_now=True)
 
 
 @pytest.mark.parametrize("journal", ["ab", "abx"])
-async def test_a_journal_that_misses_the_high_water_mark_is_refused(
+async def test_a_journal_that_misses_the_high_water_mark_is_rejected(
     journal: str, tmp_path: Path
 ) -> None:
     tip, output = await tip_of(wallet_with("abc")), Output()
@@ -180,41 +180,41 @@ async def test_a_journal_that_misses_the_high_water_mark_is_refused(
     assert not output
 
 
-async def test_without_a_place_only_new_events_are_told(broker: MemoryBroker) -> None:
+async def test_without_a_cursor_only_new_events_are_emitted(broker: MemoryBroker) -> None:
     await journal(broker)
-    tip, told = await tip_of(broker), asyncio.get_running_loop().create_future()
+    tip, emitted = await tip_of(broker), asyncio.get_running_loop().create_future()
 
     async def write(lines: bytes) -> None:
-        told.set_result(json.loads(lines.splitlines()[0])["account_id"])
+        emitted.set_result(json.loads(lines.splitlines()[0])["account_id"])
 
     reading = asyncio.create_task(write_lines(broker, 1, None, write, until_now=False))
-    while not told.done():  # the first ones may come before it has found the end
+    while not emitted.done():  # the first ones may come before it has found the end
         tip, data = next_frame(tip, AccountOpened("new", "USD", 0))
         await broker.publish(journal_subject(0), data)
         await asyncio.sleep(0)
-    assert await told == "new"
+    assert await emitted == "new"
     reading.cancel()
 
 
-async def test_nothing_is_told_before_all_partitions_are_followed(
+async def test_nothing_is_emitted_until_every_partition_has_a_consumer(
     broker: MemoryBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise a death of NATS could end a command that has already printed lines."""
+    """Otherwise a NATS crash could end a command that has already printed lines."""
     await journal(broker)
-    told, last_sequence = asyncio.Event(), broker.last_sequence
+    emitted, last_sequence = asyncio.Event(), broker.last_sequence
 
     async def slowly(stream: str) -> int:
         if stream == journal_stream(1):
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.2):
-                    await told.wait()
+                    await emitted.wait()
             raise NoResponseError(stream)
         return await last_sequence(stream)
 
     async def write(_: bytes) -> None:
-        told.set()
+        emitted.set()
 
     monkeypatch.setattr(broker, "last_sequence", slowly)
     with pytest.raises(NoResponseError):
         await write_lines(broker, 2, [], write, until_now=False)
-    assert not told.is_set()
+    assert not emitted.is_set()

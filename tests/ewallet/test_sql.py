@@ -19,7 +19,7 @@ from contracts.money import DECIMALS
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
-from ewallet.feed.database import MEMORY_MAX, DatabaseError, catch_up, respond
+from ewallet.feed.database import MEMORY_MAX, DatabaseError, catch_up, run_query
 from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.runtime.process import FatalError
 from tests.ewallet.test_feed import journal, next_frame
@@ -53,14 +53,14 @@ def until_filled(database: duckdb.DuckDBPyConnection) -> None:
 
 
 def sequences(file: Path) -> list[int]:
-    _, *rows = respond(file, COPIED)
+    _, *rows = run_query(file, COPIED)
     return [sequence for (sequence,) in rows]
 
 
-async def test_an_interrupted_copy_goes_on_without_a_gap_or_a_double(
+async def test_an_interrupted_copy_resumes_without_gaps_or_duplicates(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ewallet.feed.database.PIECE_BYTES", 1)
+    monkeypatch.setattr("ewallet.feed.database.CHUNK_BYTES", 1)
     broker, file = new_broker(), tmp_path / "copy"
     opened = await journal(broker)
     copying = asyncio.create_task(catch_up(file, broker, 1))
@@ -80,13 +80,13 @@ async def test_an_interrupted_copy_goes_on_without_a_gap_or_a_double(
 @pytest.mark.parametrize(
     "frames", [(1, 1, 1), (1, 1, 1, 1), (1, 1, 1, 2), (1, 1, 1, 2, 1), (2, 1, 1, 1)], ids=str
 )
-async def test_a_copy_of_another_or_a_later_wallet_is_refused(
+async def test_a_copy_of_another_or_a_later_wallet_is_rejected(
     frames: tuple[int, ...], tmp_path: Path
 ) -> None:
     file = tmp_path / "copy"
     await catch_up(file, await wallet(1, 1, 1, 1, 1), 1)
     with pytest.raises(
-        FatalError, match=r"restored from an older backup\. Delete .* to make it again"
+        FatalError, match=r"restored from an older backup\. Delete .* to rebuild it"
     ):
         await catch_up(file, await wallet(*frames), 1)
     await catch_up(file, await wallet(1, 1, 1, 1, 1, 2), 1)
@@ -101,12 +101,12 @@ async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> No
         for data in recording.journal(partition):
             await broker.publish(journal_subject(partition), data)
     await catch_up(tmp_path / "copy", broker, 2)
-    _, *rows = respond(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
+    _, *rows = run_query(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
     shown = {name: balance.scaleb(DECIMALS[currency]) for name, balance, currency in rows}
     assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
 
 
-async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_refused_too(
+async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_rejected_too(
     tmp_path: Path,
 ) -> None:
     await catch_up(tmp_path / "copy", await wallet(1, 2, 1), 1)
@@ -114,7 +114,7 @@ async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_refused
         await catch_up(tmp_path / "copy", await wallet(2, 1, 1), 1)
 
 
-async def test_questions_change_nothing(tmp_path: Path) -> None:
+async def test_queries_are_read_only(tmp_path: Path) -> None:
     await catch_up(tmp_path / "copy", await wallet(2), 1)
     for query in (
         "DROP VIEW accounts",
@@ -122,7 +122,7 @@ async def test_questions_change_nothing(tmp_path: Path) -> None:
         "INSERT INTO events (type) VALUES ('')",
     ):
         with pytest.raises(DatabaseError, match="read-only"):
-            list(respond(tmp_path / "copy", query))
+            list(run_query(tmp_path / "copy", query))
 
 
 def test_a_copy_that_is_in_use_says_so(tmp_path: Path) -> None:

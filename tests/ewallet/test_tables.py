@@ -1,4 +1,4 @@
-"""Texts and tables of the command line."""
+"""The CLI's text output and tables."""
 
 from datetime import UTC, datetime
 
@@ -24,7 +24,7 @@ from proxy.responses.recorded import TransferStep, Unfinished
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 
 
-def test_numbers_stand_right_and_texts_left() -> None:
+def test_numbers_are_right_aligned_and_text_is_left_aligned() -> None:
     table = render_table(("name", "count"), [("a", 1), ("long name", 1000)])
     assert table.splitlines() == [
         "name       count",
@@ -33,7 +33,7 @@ def test_numbers_stand_right_and_texts_left() -> None:
     ]
 
 
-def test_empty_table_is_its_header_and_nothing_is_a_dash() -> None:
+def test_an_empty_table_is_its_header_and_none_is_a_dash() -> None:
     assert render_table(("a", "b"), []) == "a  b"
     assert render_table(("a", "b"), [(None, "x")]).splitlines()[1] == "-  x"
 
@@ -156,7 +156,7 @@ def test_transfer_is_shown_with_its_steps() -> None:
     assert "pending: 1.00 USD" in transfer_text(recorded("pending", steps, started_at="T1"))
 
 
-def test_unfinished_transfers_are_shown_with_their_number() -> None:
+def test_unfinished_transfers_are_shown_with_their_count() -> None:
     one: Unfinished = {
         "transaction_id": "t1",
         "from_account_id": "ann",
@@ -182,7 +182,7 @@ def test_a_full_page_says_how_to_see_the_next_one() -> None:
     assert page_text(("a",), [{"a": 1}], None).splitlines() == ["a", "1"]
 
 
-def test_watched_changes_stand_under_their_header() -> None:
+def test_watched_changes_line_up_with_their_header() -> None:
     hold: ChangeMessage = {
         "type": "change",
         "account_id": "ann",

@@ -77,7 +77,9 @@ async def test_a_long_file_is_paid_exactly_once_and_reported_like_a_short_one(
         assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "4999.71"
 
 
-async def test_refused_transfers_are_named_by_their_lines(wallet: Wallet, tmp_path: Path) -> None:
+async def test_rejected_transfers_are_reported_with_their_line_numbers(
+    wallet: Wallet, tmp_path: Path
+) -> None:
     text = HEAD + "t1,firm,ann,1,USD,\n\nt2,firm,nobody,1,USD,\n"
     result = await pay(wallet, tmp_path / "may.csv", text)
     assert result.exit_code == 1
@@ -150,7 +152,7 @@ async def test_unknown_outcomes_have_an_exit_code_of_their_own(
         75,
         "0 completed, 0 rejected, 1 pending",
     )
-    wallet.world.proxy_connection.mend()
+    wallet.world.proxy_connection.reconnect()
     assert (await pay(wallet, tmp_path / "may.csv", text)).exit_code == 0
 
 
@@ -163,7 +165,7 @@ async def test_what_a_stopped_command_has_not_reported_is_pending(
     assert (result.exit_code, result.stdout) == (75, "0 completed, 0 rejected, 2 pending\n")
 
 
-async def test_the_client_takes_any_iterable_and_answers_in_its_order(wallet: Wallet) -> None:
+async def test_the_client_takes_any_iterable_and_yields_outcomes_in_order(wallet: Wallet) -> None:
     transfers = (
         payment(f"t{number}", "ann" if number % 100 else "nobody") for number in range(1_500)
     )

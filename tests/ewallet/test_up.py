@@ -131,7 +131,7 @@ def is_alive(process_id: int) -> bool:
     return state != "Z"
 
 
-def test_a_wallet_ends_completely_and_comes_back_with_its_data(
+def test_a_wallet_shuts_down_completely_and_restarts_with_its_data(
     start: Callable[..., Wallet],
 ) -> None:
     """It ends after Ctrl-C, SIGTERM, kill -9, or when its terminal closes."""

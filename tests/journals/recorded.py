@@ -1,7 +1,7 @@
-"""Recorded wallets: a file for each journal format, which must keep its meaning for ever.
+"""Golden files: one recorded wallet per journal format, whose meaning must never change.
 
-A line has a message in bytes and in words, or the last state of an account. The words name events,
-reasons and steps, so a test notices if their numbers change their meaning.
+Each line holds either a message, as bytes and as a description, or the final state of an account.
+Descriptions name events, reasons and steps, so a test notices if their numbers change meaning.
 """
 
 from enum import Enum
@@ -24,7 +24,7 @@ class Message(Struct, frozen=True, tag=True):
     partition: int
     data: bytes
     says: dict[str, Any]
-    """Its frame as `in_words` gives it."""
+    """Its frame as `describe` gives it."""
 
 
 class Account(Struct, frozen=True, tag=True):
@@ -53,7 +53,7 @@ class Recording(Struct, frozen=True):
         return [each.data for each in self.stored if each.partition == partition]
 
     def responses(self, partition: int) -> list[dict[str, Any]]:
-        """Return in words what a partition's reader answered, in order, without repeats."""
+        """Return the described results of a partition's reader, in order and without duplicates."""
         frames = [each.says for each in self._of("ResultFrame") if each.partition == partition]
         return [result for frame in frames for result in frame["results"]]
 
@@ -69,7 +69,7 @@ def read(path: Path) -> Recording:
     )
 
 
-def in_words(thing: Any) -> Any:
+def describe(thing: Any) -> Any:
     """Return a frame as plain values, with the names of structs, fields and enum members.
 
     Of byte strings, only the first bytes are returned.
@@ -80,9 +80,9 @@ def in_words(thing: Any) -> Any:
         case bytes():
             return thing.hex()[:8]
         case list() | tuple():
-            return [in_words(each) for each in thing]
+            return [describe(each) for each in thing]
         case Struct():
-            fields = {name: in_words(getattr(thing, name)) for name in thing.__struct_fields__}
+            fields = {name: describe(getattr(thing, name)) for name in thing.__struct_fields__}
             return {"is": type(thing).__name__, **fields}
         case _:
             return thing

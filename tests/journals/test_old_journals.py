@@ -1,7 +1,7 @@
-"""Journals of every format are understood: same events, balances and answers.
+"""Journals of every format replay to the same events, balances and results.
 
-A number once stored keeps its meaning. A change that these tests reject needs an event, a field
-or a number of its own; then `tests/journals/record.py` adds a recording of the new format.
+A stored number keeps its meaning. A change that fails these tests needs an event, a field or a
+number of its own; then `tests/journals/record.py` adds a recording of the new format.
 """
 
 from collections.abc import Iterator
@@ -25,9 +25,9 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import DECIDED_BATCH, FrameDecodeError
 from contracts.partitions import COORDINATOR
-from contracts.rejections import NOT_REMEMBERED, Rejection
-from tests.journals.record import answered
-from tests.journals.recorded import CODECS, FOLDER, Recording, in_words, read
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from tests.journals.record import results_of
+from tests.journals.recorded import CODECS, FOLDER, Recording, describe, read
 from tests.reader.desk import Desk
 from tests.writer.world import World
 
@@ -37,10 +37,10 @@ of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=
 
 
 @of_every_format
-def test_every_frame_still_says_what_it_said(recording: Recording) -> None:
+def test_every_recorded_frame_still_decodes_to_the_same_content(recording: Recording) -> None:
     for message in recording.stored:
         frame = CODECS[message.says["is"]].decode(message.data)
-        assert _known_then(in_words(frame), message.says) == message.says
+        assert _without_new_fields(describe(frame), message.says) == message.says
 
 
 @of_every_format
@@ -55,14 +55,14 @@ def test_writers_replay_the_same_balances_and_finish_what_was_open(recording: Re
 
 
 @of_every_format
-def test_readers_tell_the_same_balances_and_answers(recording: Recording, tmp_path: Path) -> None:
+def test_readers_report_the_same_balances_and_results(recording: Recording, tmp_path: Path) -> None:
     for partition in (0, 1):
         desk = Desk(tmp_path / str(partition), partition)
         results, expected = (
-            answered(desk, recording.journal(partition)),
+            results_of(desk, recording.journal(partition)),
             recording.responses(partition),
         )
-        assert _known_then(in_words(results), expected) == expected
+        assert _without_new_fields(describe(results), expected) == expected
         for recorded in recording.accounts:
             if recorded.partition == partition:
                 account = desk.projection.directory.account(recorded.account_id)
@@ -72,7 +72,7 @@ def test_readers_tell_the_same_balances_and_answers(recording: Recording, tmp_pa
 
 
 @of_every_format
-def test_a_transfer_that_comes_again_gets_its_first_answer(recording: Recording) -> None:
+def test_a_retry_of_a_recorded_transfer_gets_its_original_outcome(recording: Recording) -> None:
     world = _replayed(recording)
     world.settle()
     for partition in (0, 1):
@@ -83,16 +83,16 @@ def test_a_transfer_that_comes_again_gets_its_first_answer(recording: Recording)
                     started[event.from_account_id, event.transaction_id] = event
                 case TransferFinished():
                     content = started[event.from_account_id, event.transaction_id]
-                    assert _sent_again(world, content) == sequence
+                    assert _retry(world, content) == sequence
                 case TransferCompleted():
-                    assert _sent_again(world, event) == sequence
-                case TransferRejected() if event.reason not in NOT_REMEMBERED:
-                    assert _sent_again(world, event) == sequence
+                    assert _retry(world, event) == sequence
+                case TransferRejected() if event.reason not in KEY_NOT_CONSUMED:
+                    assert _retry(world, event) == sequence
                 case _:
                     pass
 
 
-def test_the_newest_recording_is_of_what_is_stored_now() -> None:
+def test_the_newest_recording_matches_the_current_format() -> None:
     """If this fails, record the new format. Otherwise no test would notice a later change of it."""
     *_, newest = RECORDINGS.values()
     frames = []
@@ -116,7 +116,7 @@ def test_a_malformed_batch_is_not_taken_for_a_legacy_one(fields: object) -> None
 
 
 def _replayed(recording: Recording) -> World:
-    """Let the present writers go on after a recording."""
+    """Recover the current writers from a recording."""
     world = World(2, now_ms=1_000_000, _numbers=1_000_000)  # a proxy uses each number once
     for partition in (0, 1, COORDINATOR):
         world.journals[partition] = recording.journal(partition)
@@ -124,8 +124,8 @@ def _replayed(recording: Recording) -> World:
     return world
 
 
-def _sent_again(world: World, of: TransferStarted | TransferCompleted | TransferRejected) -> int:
-    """Repeat a transfer, and return the sequence of its first answer."""
+def _retry(world: World, of: TransferStarted | TransferCompleted | TransferRejected) -> int:
+    """Retry a transfer, and return the sequence of its original outcome."""
     payer, payee = of.from_account_id, of.to_account_id
     again = Transfer(payer, payee, of.amount_minor, of.currency, of.transaction_id)
     (event,) = world.command(replace(again, reference=of.reference))
@@ -133,14 +133,14 @@ def _sent_again(world: World, of: TransferStarted | TransferCompleted | Transfer
     return event.first_sequence
 
 
-def _known_then(now: Any, then: Any) -> Any:
+def _without_new_fields(now: Any, then: Any) -> Any:
     """Leave out the fields that were appended since."""
     if isinstance(then, dict):
-        return {name: _known_then(now[name], value) for name, value in then.items()}
+        return {name: _without_new_fields(now[name], value) for name, value in then.items()}
     if isinstance(then, list) and isinstance(now, str):  # the account ids of a batch
         return now.split()
     if isinstance(then, list):
-        return [_known_then(*each) for each in zip(now, then, strict=True)]
+        return [_without_new_fields(*each) for each in zip(now, then, strict=True)]
     return now
 
 

@@ -1,4 +1,4 @@
-"""A wallet behind real HTTP. Its broker is in memory, and all other parts are real."""
+"""A wallet behind real HTTP, with an in-memory broker and otherwise real components."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.proxy.world import DEADLINE_S, World
 
 @dataclass
 class StoppedTime:
-    """A stopwatch that runs only when a test says so."""
+    """A stopwatch that only the test advances."""
 
     passed_ms: int = 0
 
@@ -57,7 +57,7 @@ class Wallet:
             assert response.status == 201, await response.text()
 
     async def transfer(self, transaction_id: str, amount: str, **other: Any) -> dict[str, Any]:
-        """Transfer from issuer to ann unless told otherwise. Return status, body, headers."""
+        """Transfer, by default from issuer to ann. Return status, body and headers."""
         self.time.passed_ms += 1_000
         headers = other.pop("headers", {})
         form = {
@@ -105,7 +105,7 @@ async def run_wallet(
             world.reader(),
             world.writer(*absent),
         ):
-            watches = Watches(world.proxy_connection, world.slots, gateway.ask_partition)
+            watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
             app = App(gateway, watches, Coordination.CHOREOGRAPHY, now_ms=world.now_ms, **options)
             open_port = await listen(
                 HttpServer(app), host="127.0.0.1", port=0, certificate=certificate
@@ -136,6 +136,6 @@ async def wallet() -> AsyncIterator[Wallet]:
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[World]:
-    """Return a broker in memory with connections of each role, for one partition."""
+    """Return an in-memory broker with a connection for each role, for one partition."""
     async with asyncio.timeout(DEADLINE_S):
         yield World(tmp_path)

@@ -1,4 +1,4 @@
-"""A real gateway whose commands and questions a test can hold back or let fail."""
+"""A real gateway whose commands and queries a test can delay or fail."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from proxy.responses.timing import Timing
 
 
 class TappedGateway(Gateway):
-    """Counts the commands. `raises` is raised by every command and question."""
+    """Counts the commands. `raises` is raised by every command and query."""
 
     def __init__(self, *parts: Any) -> None:
         super().__init__(*parts)
@@ -54,20 +54,20 @@ class TappedGateway(Gateway):
         return await super().submit(command, wait_ms=wait_ms, timing=timing)
 
     async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
-        """Send the transfers of a bulk request."""
+        """Send the transfers of a batch."""
         self.submitted += 1
         return await super().submit_all(transfers, wait_ms=wait_ms)
 
     def stop_waiting(self) -> None:
-        """End also the waits of the commands that the test holds back."""
+        """Also time out the commands that the test holds back."""
         for limit in self._waits:
             limit.reschedule(0)
         super().stop_waiting()
 
-    async def ask_partition(self, partition: int, query: Query) -> Response:
-        """Ask a reader, unless it is missing."""
+    async def query_partition(self, partition: int, query: Query) -> Response:
+        """Query a reader, unless it is missing."""
         if self.raises is not None:
             raise self.raises
         if partition in self.missing_readers:
             raise Problem(QUERY_TIMEOUT)
-        return await super().ask_partition(partition, query)
+        return await super().query_partition(partition, query)

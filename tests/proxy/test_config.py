@@ -1,4 +1,4 @@
-"""The settings of a proxy."""
+"""Proxy settings."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def test_a_proxy_works_without_settings() -> None:
         ("a" * 63, ("a" * 63,)),
     ],
 )
-def test_hosts_are_listed_with_commas(text: str, hosts: tuple[str, ...]) -> None:
+def test_hosts_are_comma_separated(text: str, hosts: tuple[str, ...]) -> None:
     settings = read_proxy_settings({"EWALLET_HTTP_HOSTS": text})
     assert settings.hosts == hosts
 
@@ -46,22 +46,22 @@ def test_hosts_are_listed_with_commas(text: str, hosts: tuple[str, ...]) -> None
         "-a.example",
     ],
 )
-def test_what_is_no_name_of_a_host_is_refused(text: str) -> None:
-    """It would never match the host in a request. One sentence says what to write."""
+def test_an_invalid_host_name_is_rejected(text: str) -> None:
+    """It could never match a request's Host header. The error says what is expected."""
     with pytest.raises(
         FatalError, match=r"^EWALLET_HTTP_HOSTS must .* such as [^ ]+, .*, not '.*'\.$"
     ):
         read_proxy_settings({"EWALLET_HTTP_HOSTS": text})
 
 
-def test_idle_connections_outlive_those_of_load_balancers_unless_told_otherwise() -> None:
-    """Load balancers commonly use a connection again for 60 s."""
+def test_the_default_idle_timeout_exceeds_that_of_load_balancers() -> None:
+    """Load balancers commonly keep idle connections for 60 s."""
     assert read_proxy_settings({}).idle_timeout_s == 75
     assert read_proxy_settings({"EWALLET_HTTP_IDLE_S": "5"}).idle_timeout_s == 5
 
 
 @pytest.mark.parametrize("text", ["0", "-1", "1.5", "86401", "long"])
-def test_an_impossible_idle_time_is_refused(text: str) -> None:
+def test_an_impossible_idle_time_is_rejected(text: str) -> None:
     with pytest.raises(FatalError, match="EWALLET_HTTP_IDLE_S"):
         read_proxy_settings({"EWALLET_HTTP_IDLE_S": text})
 
@@ -86,7 +86,7 @@ TOKENS = {
         ({"EWALLET_AUTH": "yes"}, "EWALLET_AUTH"),
     ],
 )
-def test_unsafe_or_incomplete_settings_of_tokens_are_refused(
+def test_unsafe_or_incomplete_settings_of_tokens_are_rejected(
     changed: dict[str, str], named: str
 ) -> None:
     with pytest.raises(FatalError, match=named):

@@ -9,7 +9,7 @@ import pytest
 from contracts.legacy_formats import RETIRED_REJECTIONS
 from contracts.messages.queries import Missing
 from contracts.money import AmountProblem
-from contracts.rejections import NOT_REMEMBERED, Rejection
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from proxy.problems import (
     ALL_KINDS,
     BY_MISSING,
@@ -18,7 +18,7 @@ from proxy.problems import (
     ProblemKind,
     document,
 )
-from proxy.requests.fields import FIELD_FAULTS
+from proxy.requests.fields import FIELD_ERRORS
 
 
 def test_every_rejection_has_a_problem_of_its_own_name() -> None:
@@ -54,8 +54,8 @@ def test_a_refusal_that_uses_up_its_transaction_id_says_so() -> None:
     of_transfers = set(BY_REJECTION) - of_accounts - {Rejection.CANCELLED}
     for reason in of_transfers:
         detail = BY_REJECTION[reason].detail
-        assert detail.endswith("use a new one to try again.") == (reason not in NOT_REMEMBERED)
-        assert reason in NOT_REMEMBERED or not re.search(r"\b(is|are|has|would exceed)\b", detail)
+        assert detail.endswith("use a new one to try again.") == (reason not in KEY_NOT_CONSUMED)
+        assert reason in KEY_NOT_CONSUMED or not re.search(r"\b(is|are|has|would exceed)\b", detail)
 
 
 def test_everything_that_can_be_missing_has_a_problem() -> None:
@@ -63,7 +63,7 @@ def test_everything_that_can_be_missing_has_a_problem() -> None:
 
 
 def test_every_amount_problem_has_a_code_of_a_field() -> None:
-    assert {problem.value for problem in AmountProblem} <= set(FIELD_FAULTS)
+    assert {problem.value for problem in AmountProblem} <= set(FIELD_ERRORS)
 
 
 def test_codes_are_unique_and_fit_an_address() -> None:

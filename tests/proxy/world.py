@@ -40,14 +40,14 @@ class World:
         self.settings = JournalSettings(
             nats_url="", partition_count=partition_count, data_dir=folder
         )
-        (folder / "witness").mkdir(exist_ok=True)
+        (folder / "high-water-marks").mkdir(exist_ok=True)
         self.proxy_connection = self.server.connect()
         self._passed_ns = passed_ns or _loop_ns
         self.clock_off_s = 0.0
-        """Error of the clock on the writer's machine."""
+        """Clock skew of the writer's machine."""
 
     def now_ms(self) -> int:
-        """Return the right time, Unix ms. It passes like the time of the event loop."""
+        """Return the true time in Unix ms, which advances with the event loop's clock."""
         return _START_MS + self._passed_ns() // 1_000_000
 
     @asynccontextmanager
@@ -58,7 +58,7 @@ class World:
 
     @asynccontextmanager
     async def serving(self, gateway: Gateway) -> AsyncIterator[None]:
-        await self.proxy_connection.provide_streams(self.slots.partition_count)
+        await self.proxy_connection.ensure_streams(self.slots.partition_count)
         async with running(gateway.run()):
             await asyncio.sleep(0)
             yield
@@ -81,7 +81,7 @@ class World:
             await serve_status(connection, writers)
             for work in writers.works():
                 await works.enter_async_context(running(work))
-            for leadership in writers.leading.leaderships.values():
+            for leadership in writers.election.leaderships.values():
                 await leadership.settled.wait()
             yield
 

@@ -1,6 +1,6 @@
-"""Naive books: answers about a journal, made by adding up its events.
+"""The books: a naive reference model that computes responses by summing a journal's events.
 
-They use the contracts alone and keep no balances. The reader must give the same answers.
+It depends only on the contracts and keeps no balances. The reader must give the same responses.
 """
 
 from collections.abc import Iterator, Sequence
@@ -46,7 +46,7 @@ from contracts.messages.queries import (
     UnfinishedTransfer,
 )
 from contracts.messages.results import Result, duplicate_transfer
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import KEY_NOT_CONSUMED
 
 START_MS: Final = 1_700_000_000_000
 
@@ -71,7 +71,7 @@ class Fact:
 
 
 class AccountSettings(NamedTuple):
-    """The attributes of an account that can be changed, and since which sequence they hold."""
+    """An account's mutable attributes, and the sequence from which they apply."""
 
     sequence: int
     owner: str
@@ -93,7 +93,7 @@ class Change:
 
 
 class Books:
-    """Answers about a list of facts, which may grow."""
+    """Computes responses from a list of facts, which may grow."""
 
     def __init__(self, partition: int, facts: Sequence[Fact]) -> None:
         self.partition = partition
@@ -106,7 +106,7 @@ class Books:
         self._changes_of: dict[str, list[Change]] = {}
 
     def _read_on(self) -> None:
-        """Sort the new facts by account and transfer."""
+        """Index the new facts by account and by transfer."""
         while self._read < len(self.facts):
             fact = self.facts[self._read]
             self._read += 1
@@ -140,7 +140,7 @@ class Books:
                     self._changes.append(change)
                     self._changes_of.setdefault(account_id, []).append(change)
 
-    # --- what happened ---
+    # --- facts ---
 
     def opening(self, account_id: str) -> Fact | None:
         self._read_on()
@@ -151,7 +151,7 @@ class Books:
         return fact.event if fact and isinstance(fact.event, AccountOpened) else None
 
     def settings(self, account_id: str, sequence: int) -> AccountSettings:
-        """Return an open account's terms after a sequence."""
+        """Return an open account's settings as of a sequence."""
         self._read_on()
         return [each for each in self._settings[account_id] if each.sequence <= sequence][-1]
 
@@ -169,7 +169,7 @@ class Books:
     def outcome(self, payer_id: str, transaction_id: str) -> Fact | None:
         for fact in self.named(payer_id, transaction_id):
             event = fact.event
-            if isinstance(event, TransferRejected) and event.reason in NOT_REMEMBERED:
+            if isinstance(event, TransferRejected) and event.reason in KEY_NOT_CONSUMED:
                 continue
             if isinstance(event, TransferCompleted | TransferRejected | TransferFinished):
                 return fact
@@ -182,7 +182,7 @@ class Books:
         return None
 
     def debit_steps(self, payer_id: str, transaction_id: str) -> list[Fact]:
-        """The payer's side of a transfer to another partition, oldest first."""
+        """The payer's leg of a cross-partition transfer, oldest step first."""
         return [
             fact
             for fact in self.named(payer_id, transaction_id)
@@ -217,7 +217,7 @@ class Books:
         ]
 
     def _effects(self, fact: Fact) -> Iterator[tuple[str, int, int, str]]:
-        """Return (account, change of posted, change of held, counterparty) for each side."""
+        """Return (account, change of posted, change of held, counterparty) for each leg."""
         event = fact.event
         match event:
             case TransferCompleted():
@@ -263,7 +263,7 @@ class Books:
             case _:
                 return event.from_account_id, 0, held, payee_id
 
-    # --- what a proxy is told ---
+    # --- results ---
 
     def result(self, number: int, sequence: int) -> Result:
         """Return the result that the event of a sequence has for its sender."""
@@ -297,10 +297,10 @@ class Books:
             coordination=coordination,
         )
 
-    # --- what a query is told ---
+    # --- query responses ---
 
     def account(self, account_id: str, sequence: int, *, tip: int) -> Response:
-        """Return an account's state at a sequence, as a reader at `tip` must answer it."""
+        """Return an account's state at a sequence, as a reader at `tip` must report it."""
         first = self.opening(account_id)
         if first is None or first.sequence > tip:
             return NotFound(self.partition, tip, Missing.ACCOUNT)
@@ -419,8 +419,8 @@ class Books:
         return TransfersResponse(listed[: query.limit])
 
     def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
-        """Return the transfers with these names that have an outcome."""
-        found = [(name, self.outcome(*name)) for name in query.names]
+        """Return the transfers with these idempotency keys that have an outcome."""
+        found = [(name, self.outcome(*name)) for name in query.keys]
         return TransfersResponse([self._listed(*name, fact) for name, fact in found if fact])
 
     def _listed(self, payer_id: str, transaction_id: str, outcome: Fact) -> TransferResponse:

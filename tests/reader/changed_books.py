@@ -1,4 +1,4 @@
-"""Changes of accounts, made by adding up the events of a journal."""
+"""Reference model of account changes, computed by summing a journal's events."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def all_changes(books: Books, tip: int) -> list[Change]:
 def changes_response(
     books: Books, query: ChangesQuery, *, tip: int, tip_ms: int
 ) -> ChangesResponse:
-    """Return the answer of a reader at the tip, if everything fits into one answer."""
+    """Return the response of a reader at the tip, assuming that everything fits in one."""
     accounts: list[AccountChanges | None] = []
     for gap in query.gaps:
         now = books.account(gap.account_id, tip, tip=tip)

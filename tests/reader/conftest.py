@@ -1,4 +1,4 @@
-"""Short lists of transfers, which tests draw, go through the columns that are for long ones."""
+"""Sends the small batches that tests generate through the columnar path meant for large ones."""
 
 from collections.abc import Iterator
 

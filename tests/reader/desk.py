@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from contracts.chain import Chained, follow
+from contracts.chain import Chained, verify_frame
 from contracts.messages.changes import Change
 from contracts.messages.results import Result
 from reader.core.memtable import Memtable
@@ -11,13 +11,13 @@ from reader.core.projection import Projection
 from reader.core.rows import AnyRow, Cursor, row_of
 from reader.core.snapshot import dump_state
 from reader.queries.history import History, store
-from reader.service.storing import opened
+from reader.service.flusher import opened
 
 
 class Desk:
-    """A projection and its files. The test says when rows are written.
+    """A projection and its store, flushed only when the test says so.
 
-    With `expands`, decided lists are applied as frames of single events.
+    With `expands`, decided batches are applied as frames of single events.
     """
 
     def __init__(self, folder: Path, partition: int = 0, *, expands: bool = False) -> None:
@@ -31,7 +31,7 @@ class Desk:
 
     def take(self, data: bytes, changes: list[Change] | None = None) -> dict[str, list[Result]]:
         self._stream_sequence += 1
-        step = follow(self.projection.cursor.tip, data)
+        step = verify_frame(self.projection.cursor.tip, data)
         assert isinstance(step, Chained), step
         content = step.frame if self._expands else step.content
         return self.projection.apply(content, Cursor(step.tip, self._stream_sequence), changes)
@@ -40,27 +40,27 @@ class Desk:
         for data in frames:
             self.take(data)
 
-    def begin_storing(self) -> None:
-        """Take the pending rows, unless others are being written."""
+    def begin_flush(self) -> None:
+        """Seal the pending rows for a flush, unless one is in progress."""
         if self._taken is None:
             self._taken = dump_state(self.projection)
-            self.memtable.begin_writing()
+            self.memtable.begin_flush()
 
-    def end_storing(self) -> None:
-        """Write the rows that were taken."""
+    def end_flush(self) -> None:
+        """Flush the sealed rows."""
         if self._taken is not None:
             taken, self._taken = self._taken, None
             try:
                 store(self.files, self.memtable.writing, taken)
             except OSError:
-                self.memtable.fail_writing()
+                self.memtable.abort_flush()
                 raise
-            self.memtable.end_writing()
+            self.memtable.finish_flush()
 
     def store_pending(self) -> None:
-        self.end_storing()
-        self.begin_storing()
-        self.end_storing()
+        self.end_flush()
+        self.begin_flush()
+        self.end_flush()
 
 
 def stored_rows(folder: Path, partition: int = 0) -> list[AnyRow | None]:

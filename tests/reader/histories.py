@@ -1,4 +1,4 @@
-"""Random and busy histories of one partition, whose few names often meet."""
+"""Random and busy histories of one partition, with few enough ids that they often collide."""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
@@ -14,8 +14,8 @@ from contracts.messages.commands import (
     OpenAccount,
     Transfer,
 )
-from tests.drawing import drawn_at_once
-from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Cause, GoOn, Incoming, Writer
+from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Advance, Cause, Incoming, Writer
+from tests.strategies import combinations_of
 
 ACCOUNT_IDS: Final = ("issuer", "anna", "bert", "carl")
 STRANGER_IDS: Final = ("nobody", "astray")
@@ -24,10 +24,10 @@ TRANSACTION_IDS: Final = tuple(f"t{number}" for number in range(12))
 PROTOCOLS: Final = tuple(protocol for protocol in Coordination if protocol)
 OWNERS: Final = ("", "shop", "rival")
 REFERENCES: Final = ("", "", "Miete für März")
-openings: Final = drawn_at_once(
+openings: Final = combinations_of(
     OpenAccount, ACCOUNT_IDS, ("USD", "USD", "EUR"), (0, 50, 1_000), OWNERS
 )
-changes: Final = drawn_at_once(
+changes: Final = combinations_of(
     ChangeAccount,
     (*ACCOUNT_IDS, "nobody"),
     (AS_KNOWN_NOW, AS_KNOWN_NOW, AS_KNOWN_NOW, 1),
@@ -35,7 +35,7 @@ changes: Final = drawn_at_once(
     (1_000, 50, 0),
     (AccountStatus.OPEN, AccountStatus.OPEN, AccountStatus.FROZEN, AccountStatus.CLOSED),
 )
-transfers: Final = drawn_at_once(
+transfers: Final = combinations_of(
     Transfer,
     (*ACCOUNT_IDS, "nobody"),
     (*ACCOUNT_IDS, *STRANGER_IDS, *FAR_IDS, *FAR_IDS),
@@ -46,11 +46,11 @@ transfers: Final = drawn_at_once(
     REFERENCES,
     (None, None, None, Caller("shop", may_debit_any=False)),
 )
-goings_on: Final = drawn_at_once(GoOn, range(3), range(12))
+goings_on: Final = combinations_of(Advance, range(3), range(12))
 steps: Final = st.one_of(
     goings_on,
     goings_on,
-    drawn_at_once(
+    combinations_of(
         Incoming,
         FAR_IDS[:1],
         (*ACCOUNT_IDS[:-1], *ACCOUNT_IDS[:-1], "nobody"),
@@ -73,15 +73,15 @@ sources: Final = st.one_of(
 )
 
 
-class Listed(NamedTuple):
-    """A decided list: its sender, ms since the last frame, and transfers within the partition."""
+class BatchSpec(NamedTuple):
+    """A decided batch: its sender, ms since the last frame, and transfers within the partition."""
 
     sender_id: str
     passed_ms: int
     transfers: list[Transfer]
 
 
-near_transfers: Final = drawn_at_once(
+near_transfers: Final = combinations_of(
     Transfer,
     (*ACCOUNT_IDS, "nobody"),
     (*ACCOUNT_IDS, *STRANGER_IDS),
@@ -92,7 +92,7 @@ near_transfers: Final = drawn_at_once(
     REFERENCES,
 )
 batches: Final = st.builds(
-    Listed,
+    BatchSpec,
     st.sampled_from(("p1", "p2")),
     st.integers(0, 2),
     st.lists(near_transfers, min_size=1, max_size=9),
@@ -108,14 +108,14 @@ OPENED: Final[list[Command]] = [
 
 
 def written(
-    frames: Sequence[Sequence[tuple[str, int, Sequence[Cause]]] | Listed], partition: int = 0
+    frames: Sequence[Sequence[tuple[str, int, Sequence[Cause]]] | BatchSpec], partition: int = 0
 ) -> Writer:
     """Return a writer that opened all accounts except for the last, and then wrote these frames."""
     writer = Writer(partition)
     writer.write([("p1", 1, OPENED[:-1])])
     for frame in frames:
-        if isinstance(frame, Listed):
-            writer.write_list(*frame)
+        if isinstance(frame, BatchSpec):
+            writer.write_batch(*frame)
         else:
             writer.write_if_any(frame)
     return writer
@@ -132,10 +132,10 @@ def transfer(
 
 
 def incoming(
-    payee: str, amount: int, transaction_id: str, coordination: Coordination, protocol: int = 0
+    payee: str, amount: int, transaction_id: str, coordination: Coordination, choice: int = 0
 ) -> Incoming:
-    """Return the next step of a transfer from another partition. With way 0 it succeeds."""
-    return Incoming("far-1", payee, amount, transaction_id, coordination, protocol)
+    """Return the next step of a transfer from another partition. Choice 0 succeeds."""
+    return Incoming("far-1", payee, amount, transaction_id, coordination, choice)
 
 
 def opened_writer() -> Writer:
@@ -146,10 +146,10 @@ def opened_writer() -> Writer:
 
 
 def busy_writer(transfer_count: int, *, per_frame: int = 7) -> Writer:
-    """Return a writer of many transfers among a few accounts, some rejected and some repeated.
+    """Return a writer with many transfers among a few accounts, some rejected or duplicated.
 
-    Every fourth frame moves money from and to other partitions too, and leaves some of it held or
-    in flight.
+    Every fourth frame also moves money to and from other partitions, and leaves some of it on hold
+    or in transit.
     """
     writer = opened_writer()
     for first in range(0, transfer_count, per_frame):
@@ -161,14 +161,14 @@ def busy_writer(transfer_count: int, *, per_frame: int = 7) -> Writer:
 
 
 def _far_sources(first: int) -> list[tuple[str, int, list[Cause]]]:
-    """Sources of steps between two of commands, some with results for others than their sender."""
+    """Step sources between two command sources; some yield results for other senders."""
     out = [
         transfer("issuer", "far-1", 2, f"out-{first}-{protocol}", protocol)
         for protocol in PROTOCOLS
     ]
     back = [incoming("anna", 3, f"in-{first}-{protocol}", protocol) for protocol in PROTOCOLS]
     again: list[Cause] = [*out[:1], transfer("issuer", "anna", 1, f"near-{first}")]
-    on: list[Cause] = [GoOn(first + number, first) for number in range(3)]
+    on: list[Cause] = [Advance(first + number, first) for number in range(3)]
     return [("p1", 1, [*out]), ("w", 0, [*back, *back, *on[:2]]), ("p2", 1, again), ("", 1, on)]
 
 

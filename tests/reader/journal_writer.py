@@ -1,13 +1,13 @@
-"""A small writer that makes one partition's journal by the plainest form of the rules.
+"""A minimal writer that generates one partition's journal from the simplest form of the rules.
 
-It locks no accounts, because a reader follows every recorded event.
+It does not lock accounts, because a reader applies whatever events were recorded.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from contracts.chain import Tip, advanced, genesis
+from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination, Step
 from contracts.messages.commands import (
     AccountStatus,
@@ -39,110 +39,110 @@ from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, DecidedBatch, 
 from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import Rejection
 from tests.reader.books import START_MS, Books, Fact
-from tests.transfer_lists import batch_frame_of, outcomes_of
+from tests.transfer_batches import batch_frame_of, outcomes_of
 
 FAR_IDS: Final = ("far-1", "far-2")
 """Accounts of other partitions."""
 
 AS_KNOWN_NOW: Final = 0
-"""In a ChangeAccount, stands for the sequence of the account's present terms."""
+"""In a ChangeAccount, a placeholder for the sequence of the account's current settings."""
 
 
-class GoOn(NamedTuple):
-    """Let one of the started transfers go on in one of the ways that it can."""
+class Advance(NamedTuple):
+    """Advance one of the started transfers along one of its possible transitions."""
 
     transfer: int
-    protocol: int
+    choice: int
 
 
 class Incoming(NamedTuple):
-    """Let a transfer from another partition begin here, or go on in one of the ways it can."""
+    """Start a transfer from another partition here, or advance it along a possible transition."""
 
     payer_id: str
     payee_id: str
     amount_minor: int
     transaction_id: str
     coordination: Coordination
-    protocol: int
+    choice: int
     reference: str = ""
 
 
-Cause = Command | GoOn | Incoming
+Cause = Command | Advance | Incoming
 
 
-class Protocol(NamedTuple):
-    """A possible next step of one side of a transfer."""
+class Transition(NamedTuple):
+    """A possible next step of one leg of a transfer."""
 
     step: Step
     reason: Rejection | None = None
     ends: bool = False
-    """The payer's side, with a TransferFinished."""
+    """Whether it ends the payer's leg, with a TransferFinished."""
 
 
 _SHORT: Final = Rejection.INSUFFICIENT_FUNDS
 _FULL: Final = Rejection.BALANCE_LIMIT_EXCEEDED
 _LATE: Final = Rejection.COORDINATION_TIMED_OUT
 
-DEBIT_PROTOCOLS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Protocol]]] = {
+DEBIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Transition]]] = {
     (Coordination.CHOREOGRAPHY, None): (
-        Protocol(Step.COMPLETE, ends=True),
-        Protocol(Step.REFUND, Rejection.TO_ACCOUNT_NOT_FOUND, ends=True),
+        Transition(Step.COMPLETE, ends=True),
+        Transition(Step.REFUND, Rejection.TO_ACCOUNT_NOT_FOUND, ends=True),
     ),
     (Coordination.ORCHESTRATION, None): (
-        Protocol(Step.DEBIT),
-        Protocol(Step.DEBIT, _SHORT, ends=True),
+        Transition(Step.DEBIT),
+        Transition(Step.DEBIT, _SHORT, ends=True),
     ),
     (Coordination.ORCHESTRATION, Step.DEBIT): (
-        Protocol(Step.COMPLETE, ends=True),
-        Protocol(Step.REFUND, _FULL, ends=True),
+        Transition(Step.COMPLETE, ends=True),
+        Transition(Step.REFUND, _FULL, ends=True),
     ),
     (Coordination.TCC, None): (
-        Protocol(Step.TRY_DEBIT),
-        Protocol(Step.TRY_DEBIT),
-        Protocol(Step.TRY_DEBIT, _SHORT, ends=True),
-        Protocol(Step.CANCEL_DEBIT, _LATE, ends=True),
+        Transition(Step.TRY_DEBIT),
+        Transition(Step.TRY_DEBIT),
+        Transition(Step.TRY_DEBIT, _SHORT, ends=True),
+        Transition(Step.CANCEL_DEBIT, _LATE, ends=True),
     ),
     (Coordination.TCC, Step.TRY_DEBIT): (
-        Protocol(Step.CONFIRM_DEBIT),
-        Protocol(Step.CANCEL_DEBIT, _FULL, ends=True),
-        Protocol(Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED, ends=True),
+        Transition(Step.CONFIRM_DEBIT),
+        Transition(Step.CANCEL_DEBIT, _FULL, ends=True),
+        Transition(Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED, ends=True),
     ),
-    (Coordination.TCC, Step.CONFIRM_DEBIT): (Protocol(Step.COMPLETE, ends=True),),
+    (Coordination.TCC, Step.CONFIRM_DEBIT): (Transition(Step.COMPLETE, ends=True),),
     (Coordination.TWO_PHASE_COMMIT, None): (
-        Protocol(Step.PREPARE_DEBIT),
-        Protocol(Step.PREPARE_DEBIT, _SHORT, ends=True),
-        Protocol(Step.ABORT_DEBIT, _LATE, ends=True),
+        Transition(Step.PREPARE_DEBIT),
+        Transition(Step.PREPARE_DEBIT, _SHORT, ends=True),
+        Transition(Step.ABORT_DEBIT, _LATE, ends=True),
     ),
     (Coordination.TWO_PHASE_COMMIT, Step.PREPARE_DEBIT): (
-        Protocol(Step.COMMIT_DEBIT, ends=True),
-        Protocol(Step.ABORT_DEBIT, _FULL, ends=True),
+        Transition(Step.COMMIT_DEBIT, ends=True),
+        Transition(Step.ABORT_DEBIT, _FULL, ends=True),
     ),
 }
-"""Last step of the payer's side → possible next steps."""
+"""Last step of the payer's leg → possible next steps."""
 
-CREDIT_PROTOCOLS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Protocol]]] = {
-    (Coordination.CHOREOGRAPHY, None): (Protocol(Step.CREDIT), Protocol(Step.CREDIT, _FULL)),
-    (Coordination.ORCHESTRATION, None): (Protocol(Step.CREDIT), Protocol(Step.CREDIT, _FULL)),
+CREDIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Transition]]] = {
+    (Coordination.CHOREOGRAPHY, None): (Transition(Step.CREDIT), Transition(Step.CREDIT, _FULL)),
+    (Coordination.ORCHESTRATION, None): (Transition(Step.CREDIT), Transition(Step.CREDIT, _FULL)),
     (Coordination.TCC, None): (
-        Protocol(Step.TRY_CREDIT),
-        Protocol(Step.TRY_CREDIT, _FULL),
-        Protocol(Step.CANCEL_CREDIT),
+        Transition(Step.TRY_CREDIT),
+        Transition(Step.TRY_CREDIT, _FULL),
+        Transition(Step.CANCEL_CREDIT),
     ),
     (Coordination.TCC, Step.TRY_CREDIT): (
-        Protocol(Step.CONFIRM_CREDIT),
-        Protocol(Step.CANCEL_CREDIT),
+        Transition(Step.CONFIRM_CREDIT),
+        Transition(Step.CANCEL_CREDIT),
     ),
     (Coordination.TWO_PHASE_COMMIT, None): (
-        Protocol(Step.PREPARE_CREDIT),
-        Protocol(Step.PREPARE_CREDIT, _FULL),
-        Protocol(Step.ABORT_CREDIT),
+        Transition(Step.PREPARE_CREDIT),
+        Transition(Step.PREPARE_CREDIT, _FULL),
+        Transition(Step.ABORT_CREDIT),
     ),
     (Coordination.TWO_PHASE_COMMIT, Step.PREPARE_CREDIT): (
-        Protocol(Step.COMMIT_CREDIT),
-        Protocol(Step.ABORT_CREDIT),
+        Transition(Step.COMMIT_CREDIT),
+        Transition(Step.ABORT_CREDIT),
     ),
 }
-"""Last step of the payee's side → possible next steps. A rejection is always the last one."""
+"""Last step of the payee's leg → possible next steps. A rejection is always final."""
 
 _ENDS: Final = {Step.CREDIT, Step.CANCEL_CREDIT, Step.CONFIRM_CREDIT}
 _NEEDS_ACCOUNT: Final = {Step.CREDIT, Step.TRY_CREDIT, Step.PREPARE_CREDIT}
@@ -150,7 +150,7 @@ _NEEDS_ACCOUNT: Final = {Step.CREDIT, Step.TRY_CREDIT, Step.PREPARE_CREDIT}
 
 @dataclass
 class Writer:
-    """Decides what causes ask for and frames the events."""
+    """Turns causes into events, and events into frames."""
 
     partition: int = 0
     tip: Tip = field(init=False)
@@ -160,11 +160,13 @@ class Writer:
     frames: list[bytes] = field(default_factory=list)
     requests: dict[str, int] = field(default_factory=dict)
     requesters: dict[tuple[str, str], list[tuple[str, int, bool]]] = field(default_factory=dict)
-    """Name of an unfinished transfer → requests that wait for it: (proxy, number, repeated)."""
-    incoming: dict[tuple[str, str], tuple[Incoming, Protocol | None]] = field(default_factory=dict)
-    """Name of a transfer from another partition → its content and last step."""
+    """Key of an unfinished transfer → requests awaiting it: (proxy, number, is duplicate)."""
+    incoming: dict[tuple[str, str], tuple[Incoming, Transition | None]] = field(
+        default_factory=dict
+    )
+    """Key of a transfer from another partition → its content and last step."""
     expected: list[dict[str, list[Result]]] = field(default_factory=list)
-    """The results of each frame, by proxy. A decided list has none, because it holds them."""
+    """The results of each frame, by proxy. A decided batch has none: it carries its own."""
 
     def __post_init__(self) -> None:
         self.tip = genesis(self.partition)
@@ -212,14 +214,14 @@ class Writer:
         )
         return self._append(frame, EVENT_FRAME.encode(frame), expected)
 
-    def write_list(self, sender_id: str, passed_ms: int, transfers: Sequence[Transfer]) -> bytes:
-        """Write a decided list of transfers of one currency and caller."""
+    def write_batch(self, sender_id: str, passed_ms: int, transfers: Sequence[Transfer]) -> bytes:
+        """Write a decided batch of transfers with one currency and one caller."""
         self.at_ms += passed_ms
         first, count = self.requests.get(sender_id, 1), len(transfers)
         self.requests[sender_id] = first + count
         for number, command in enumerate(transfers, first):
             self._take(sender_id, number, command, {})
-        events, asked = (
+        events, requested = (
             [fact.event for fact in self.facts],
             batch_frame_of(transfers, first, sender_id),
         )
@@ -229,15 +231,15 @@ class Writer:
             prev_hash=self.tip.hash,
             command_sequence=0,
             at_ms=self.at_ms,
-            transfers=asked,
-            outcomes=outcomes_of(asked, events[-count:], events),
+            transfers=requested,
+            outcomes=outcomes_of(requested, events[-count:], events),
         )
         return self._append(decided, DECIDED_BATCH.encode(decided), {})
 
     def _append(
         self, frame: EventFrame | DecidedBatch, data: bytes, expected: dict[str, list[Result]]
     ) -> bytes:
-        self.tip = advanced(self.tip, frame, data)
+        self.tip = advance_tip(self.tip, frame, data)
         self.frames.append(data)
         self.expected.append(expected)
         return data
@@ -250,21 +252,21 @@ class Writer:
             return
         sequence = len(self.facts) + 1
         self.facts.append(Fact(sequence, self.at_ms, event))
-        told: list[tuple[str, int, bool]] = []
+        waiting: list[tuple[str, int, bool]] = []
         match event:
             case TransferStarted():
                 self.requesters[_name(event)] = [(sender_id, number, False)]
             case TransferAwaited():
                 self.requesters[_name(event)].append((sender_id, number, True))
             case TransferFinished():
-                told = self.requesters.pop(_name(event))
+                waiting = self.requesters.pop(_name(event))
             case StepTaken() | StepRejected():
                 pass
             case _:
                 expected.setdefault(sender_id, []).append(self.books.result(number, sequence))
-        for proxy_id, asked_as, duplicate in told:
-            result = self.books.result(asked_as, sequence)
-            again = duplicate_transfer(asked_as, sequence)
+        for proxy_id, request_number, duplicate in waiting:
+            result = self.books.result(request_number, sequence)
+            again = duplicate_transfer(request_number, sequence)
             expected.setdefault(proxy_id, []).append(again if duplicate else result)
 
     def _decide(self, cause: Cause) -> Event | None:
@@ -277,7 +279,7 @@ class Writer:
                 return TimestampClosed()
             case ChangeAccount():
                 return self._decide_change(cause)
-            case GoOn():
+            case Advance():
                 return self._go_on(cause)
             case Incoming():
                 return self._credit(cause)
@@ -292,8 +294,8 @@ class Writer:
             )
         opened = first.event
         assert isinstance(opened, AccountOpened)
-        asked = (command.currency, command.overdraft_limit_minor, command.owner)
-        if (opened.currency, opened.overdraft_limit_minor, opened.owner) == asked:
+        requested = (command.currency, command.overdraft_limit_minor, command.owner)
+        if (opened.currency, opened.overdraft_limit_minor, opened.owner) == requested:
             return AccountOpenDeduplicated(command.account_id, first.sequence)
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
 
@@ -321,7 +323,7 @@ class Writer:
         )
         reference, tip = command.reference, len(self.facts)
         if command.caller and not self.books.shows(content[0], command.caller.name, tip):
-            return TransferRejected(*content, Rejection.NOT_YOUR_ACCOUNT, reference)
+            return TransferRejected(*content, Rejection.ACCOUNT_NOT_OWNED, reference)
         name = (command.from_account_id, command.transaction_id)
         first, start = self.books.outcome(*name), self.books.start(*name)
         event = start[1] if start else first and first.event
@@ -374,21 +376,21 @@ class Writer:
 
     # --- steps ---
 
-    def _go_on(self, cause: GoOn) -> Event | None:
+    def _go_on(self, cause: Advance) -> Event | None:
         unfinished = self.books.unfinished()
         if not unfinished:
             return None
         start = unfinished[cause.transfer % len(unfinished)].event
         assert isinstance(start, TransferStarted)
         last = self.books.debit_steps(*_name(start))[-1].event
-        protocols = DEBIT_PROTOCOLS[
+        transitions = DEBIT_TRANSITIONS[
             start.coordination, last.step if isinstance(last, StepTaken) else None
         ]
-        protocol = protocols[cause.protocol % len(protocols)]
-        if protocol.ends:
-            return TransferFinished(*_name(start), protocol.step, protocol.reason)
+        transition = transitions[cause.choice % len(transitions)]
+        if transition.ends:
+            return TransferFinished(*_name(start), transition.step, transition.reason)
         return StepTaken(
-            protocol.step,
+            transition.step,
             start.from_account_id,
             start.to_account_id,
             start.amount_minor,
@@ -402,18 +404,18 @@ class Writer:
         first, last = self.incoming.get(name, (cause, None))
         if last is not None and (last.reason or last.step in _ENDS):
             return None
-        protocols = CREDIT_PROTOCOLS.get((first.coordination, last and last.step))
-        if protocols is None:
+        transitions = CREDIT_TRANSITIONS.get((first.coordination, last and last.step))
+        if transitions is None:
             return None
-        protocol = protocols[cause.protocol % len(protocols)]
+        transition = transitions[cause.choice % len(transitions)]
         payee = self.books.opened(first.payee_id)
-        if protocol.step in _NEEDS_ACCOUNT and (payee is None or payee.currency != "USD"):
-            protocol = Protocol(protocol.step, Rejection.TO_ACCOUNT_NOT_FOUND)
-        self.incoming[name] = (first, protocol)
-        content = (protocol.step, *first[:3], "USD", first.transaction_id)
-        if protocol.reason is None:
+        if transition.step in _NEEDS_ACCOUNT and (payee is None or payee.currency != "USD"):
+            transition = Transition(transition.step, Rejection.TO_ACCOUNT_NOT_FOUND)
+        self.incoming[name] = (first, transition)
+        content = (transition.step, *first[:3], "USD", first.transaction_id)
+        if transition.reason is None:
             return StepTaken(*content, first.reference)
-        return StepRejected(*content, protocol.reason, first.reference)
+        return StepRejected(*content, transition.reason, first.reference)
 
 
 def _name(event: TransferStarted | TransferAwaited | TransferFinished) -> tuple[str, str]:

@@ -1,4 +1,4 @@
-"""A whole reader on the journals of a broker in memory."""
+"""Runs a complete reader against the journals of an in-memory broker."""
 
 import asyncio
 import functools
@@ -55,7 +55,7 @@ class Journals:
 
 
 class Running:
-    """A whole reader on the journals of a memory server, from ready to stopped."""
+    """A complete reader on an in-memory server, from readiness to shutdown."""
 
     def __init__(
         self, journals: Journals, folder: Path, partitions: int = 1, *, snapshot_events: int = 60
@@ -110,21 +110,21 @@ class Running:
         assert self._task is not None
         await self._task
 
-    async def ask(self, query: Query, partition: int = 0, *, timeout_s: float = 10.0) -> Response:
+    async def query(self, query: Query, partition: int = 0, *, timeout_s: float = 10.0) -> Response:
         data = await self.client.request(
             query_subject(partition), encode_query(query), timeout_s=timeout_s
         )
         return decode_response(data)
 
-    async def ask_with_others(self, query: Query, partition: int = 0) -> list[Response]:
-        """Ask all readers, and return the answers that come soon."""
+    async def query_all(self, query: Query, partition: int = 0) -> list[Response]:
+        """Query all readers, and return the responses that arrive promptly."""
         subject, request = query_all_subject(partition), encode_query(query)
         responses = await self.client.request_all(subject, request, timeout_s=0.5)
         return [decode_response(each) for each in responses]
 
     async def reach(self, sequence: int, partition: int = 0) -> None:
         """Return when the reader has reached a sequence."""
-        response = await self.ask(AccountQuery("nobody", min_sequence=sequence), partition)
+        response = await self.query(AccountQuery("nobody", min_sequence=sequence), partition)
         assert response == NotFound(partition, sequence, Missing.ACCOUNT)
 
     async def status(self) -> ReaderStatus:
@@ -135,7 +135,7 @@ class Running:
         return status
 
     async def stores(self, sequence: int) -> None:
-        """Return when the events up to a sequence are in files."""
+        """Wait until the events up to a sequence are flushed."""
         async with asyncio.timeout(60):
             while (await self.status()).partitions[0].stored_sequence < sequence:
                 pass
@@ -143,7 +143,7 @@ class Running:
     async def pushes(
         self, wanted: Mapping[str, Sequence[Result]], batches: Sequence[BatchResult] = ()
     ) -> None:
-        """Wait until as many results are pushed as are wanted, and compare them."""
+        """Wait for the expected number of results, and compare them."""
         async with asyncio.timeout(60):
             while _count(self.pushed) < _count(wanted) or len(self.pushed_batches) < len(batches):
                 self._was_pushed.clear()

@@ -1,4 +1,4 @@
-"""A reader pushes and answers the same changes as the naive books."""
+"""The changes that a reader pushes and serves match the reference model's."""
 
 from __future__ import annotations
 
@@ -27,7 +27,6 @@ from contracts.messages.queries import (
 )
 from contracts.subjects import change_subject, journal_stream, listen_subject
 from infra.broker.port import NoResponseError
-from tests.drawing import examples
 from tests.reader.changed_books import all_changes, changes
 from tests.reader.desk import Desk
 from tests.reader.histories import (
@@ -40,17 +39,18 @@ from tests.reader.histories import (
 )
 from tests.reader.journal_writer import AS_KNOWN_NOW, Writer
 from tests.reader.running import Journals, Running
+from tests.strategies import examples
 
 # --- out of rows ---
 
 
 @examples(80)
 @given(written_frames, st.data())
-def test_a_frames_changes_are_those_of_the_books(
+def test_a_frames_changes_match_the_model(
     frames: list,  # type: ignore[type-arg] # drawn
     data: st.DataObject,
 ) -> None:
-    """Also when the rows before a frame are stored already."""
+    """This also holds when the rows before the frame have already been flushed."""
     writer = written(frames)
     pushed: list[Change] = []
     with TemporaryDirectory() as folder:
@@ -115,7 +115,7 @@ async def test_a_reader_pushes_nothing_until_a_proxy_listens(tmp_path: Path) -> 
     ]
 
 
-async def test_many_changes_come_in_several_frames_that_follow_each_other(tmp_path: Path) -> None:
+async def test_many_changes_come_in_consecutive_frames(tmp_path: Path) -> None:
     journals, writer = Journals(), opened_writer()
     await journals.append(writer.frames)
     tip = writer.tip.sequence
@@ -124,7 +124,7 @@ async def test_many_changes_come_in_several_frames_that_follow_each_other(tmp_pa
         await heard.start()
         await heard.listen()
         await heard.reach(tip)
-        # The odd one lets the first full frame end between the two changes of a transfer.
+        # The odd one makes the first full frame end between a transfer's two changes.
         settings = ChangeAccount("bert", AS_KNOWN_NOW, "shop", 50, AccountStatus.OPEN)
         transfers = [transfer("issuer", "anna", 1, f"n{number}") for number in range(1_100)]
         await journals.append([writer.write([("p1", 1, [settings, *transfers])])])
@@ -139,14 +139,14 @@ async def test_many_changes_come_in_several_frames_that_follow_each_other(tmp_pa
         assert frame.changes[-1].sequence <= frame.tip_sequence
 
 
-async def test_accounts_that_do_not_fit_into_an_answer_are_left_out(tmp_path: Path) -> None:
-    """They are the last ones, and the proxy asks for them again."""
+async def test_accounts_that_do_not_fit_in_a_response_are_left_out(tmp_path: Path) -> None:
+    """The last ones are omitted, and the proxy queries them again."""
     journals, writer = Journals(), busy_writer(300)
     await journals.append(writer.frames)
     tip = writer.tip.sequence
     gaps = [Gap("anna", 0)] * 200
     async with Running(journals, tmp_path) as reader:
-        response = await reader.ask(ChangesQuery(gaps, 200))
+        response = await reader.query(ChangesQuery(gaps, 200))
     assert isinstance(response, ChangesResponse)
     assert 1 < len(response.accounts) < len(gaps)
     expected = changes(writer.books, "anna", 0, tip)
@@ -155,25 +155,25 @@ async def test_accounts_that_do_not_fit_into_an_answer_are_left_out(tmp_path: Pa
 
 @contextmanager
 def held_back(journals: Journals) -> Iterator[None]:
-    """Deliver nothing more of the journal until the end of this block."""
+    """Pause delivery of the journal for the duration of the block."""
     stream = journals.server.stream(journal_stream(0))
-    readings, stream.readings = stream.readings, []
+    readings, stream.consumers = stream.consumers, []
     yield
-    stream.readings = readings
+    stream.consumers = readings
     for reading in readings:
         reading.deliver()
 
 
 async def test_a_reader_that_lags_denies_no_account_that_its_journal_holds(tmp_path: Path) -> None:
-    """Its watcher may have seen it opened, because another reader is ahead."""
+    """The subscriber may have seen the account opened through a reader that is further ahead."""
     journals, writer = Journals(), Writer()
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
         with held_back(journals):
             await journals.append([writer.write([("p1", 1, OPENED)])])
-            asking = asyncio.create_task(reader.ask(ChangesQuery([Gap("anna", None)], 1)))
-            assert await reader.ask(AccountQuery("anna")) == NotFound(0, 1, Missing.ACCOUNT)
-        response = await asking
+            querying = asyncio.create_task(reader.query(ChangesQuery([Gap("anna", None)], 1)))
+            assert await reader.query(AccountQuery("anna")) == NotFound(0, 1, Missing.ACCOUNT)
+        response = await querying
     assert isinstance(response, ChangesResponse)
     assert response.sequence == writer.tip.sequence
     assert response.accounts != [None]
@@ -181,7 +181,7 @@ async def test_a_reader_that_lags_denies_no_account_that_its_journal_holds(tmp_p
 
 
 @pytest.mark.parametrize("account_ids", [["anna", "nobody"], ["nobody", "anna"], ["nobody"]])
-async def test_a_reader_that_does_not_catch_up_denies_nothing_and_tells_what_it_knows(
+async def test_a_reader_that_does_not_catch_up_denies_nothing_and_reports_what_it_knows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, account_ids: list[str]
 ) -> None:
     """Otherwise one unknown account would delay the known ones in the same query."""
@@ -192,7 +192,9 @@ async def test_a_reader_that_does_not_catch_up_denies_nothing_and_tells_what_it_
     async with Running(journals, tmp_path) as reader:
         with held_back(journals):
             await journals.append([writer.write([("p1", 9, [transfer("issuer", "anna", 7, "n")])])])
-            response = await reader.ask(ChangesQuery([Gap(each, None) for each in account_ids], 1))
+            response = await reader.query(
+                ChangesQuery([Gap(each, None) for each in account_ids], 1)
+            )
     assert isinstance(response, ChangesResponse)
     assert (response.sequence, response.is_up_to_date) == (tip, False)
     assert [each is None for each in response.accounts] == [
@@ -200,7 +202,7 @@ async def test_a_reader_that_does_not_catch_up_denies_nothing_and_tells_what_it_
     ]
 
 
-async def test_known_accounts_are_answered_while_the_end_of_the_journal_is_unknown(
+async def test_known_accounts_are_served_while_the_end_of_the_journal_is_unknown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise one unknown account would delay the known ones in the same query."""
@@ -212,7 +214,7 @@ async def test_known_accounts_are_answered_while_the_end_of_the_journal_is_unkno
 
     async with Running(journals, tmp_path) as reader:
         monkeypatch.setattr(reader.connection, "last_sequence", silent)
-        response = await reader.ask(ChangesQuery([Gap("nobody", None), Gap("anna", None)], 1))
+        response = await reader.query(ChangesQuery([Gap("nobody", None), Gap("anna", None)], 1))
     assert isinstance(response, ChangesResponse)
     assert [each is None for each in response.accounts] == [True, False]
     assert response.is_up_to_date

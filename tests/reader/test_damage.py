@@ -1,4 +1,4 @@
-"""A reader with damaged files goes on, and builds them again from the journal."""
+"""A reader with damaged files keeps running and rebuilds them from the journal."""
 
 import asyncio
 import logging
@@ -21,7 +21,7 @@ from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running, expected_results
 
 DEADLINE_S = 60.0
-"""Only to end a test that hangs."""
+"""Only reached if a test hangs."""
 
 
 def _overwrite(path: Path) -> None:
@@ -38,7 +38,7 @@ def _files(folder: Path, kind: str) -> list[Path]:
 
 @pytest.mark.parametrize("kind", ["snapshot", "segment", "ids"])
 @pytest.mark.parametrize("damage", [_overwrite, _cut, Path.unlink])
-async def test_a_reader_that_finds_its_files_damaged_builds_them_again(
+async def test_a_reader_that_finds_its_files_damaged_rebuilds_them(
     tmp_path: Path, kind: str, damage: Callable[[Path], None]
 ) -> None:
     journals, writer = Journals(), busy_writer(300)
@@ -58,17 +58,20 @@ async def test_a_reader_that_finds_its_files_damaged_builds_them_again(
     assert found[:count] == whole[:count]
 
 
-async def test_files_that_are_damaged_under_a_running_reader_are_built_again_meanwhile(
+async def test_files_that_are_damaged_under_a_running_reader_are_rebuilt_online(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Results are pushed and present balances answered all the time."""
+    """Results are pushed and current balances are served throughout."""
     journals, writer = Journals(), busy_writer(400)
     async with Running(journals, tmp_path) as reader:
         half = len(writer.frames) // 2
         await journals.append(writer.frames[:half])
         await reader.stores(1)
         for path in _files(tmp_path, ""):
-            with suppress(FileNotFoundError), path.open("r+b") as file:  # it may be merged now
+            with (
+                suppress(FileNotFoundError),
+                path.open("r+b") as file,
+            ):  # compaction may have removed it
                 file.write(os.urandom(path.stat().st_size))
         for frame in writer.frames[half:]:
             await journals.append([frame])
@@ -80,7 +83,7 @@ async def test_files_that_are_damaged_under_a_running_reader_are_built_again_mea
         await _check(reader, writer)
 
 
-async def test_a_reader_that_can_not_use_its_folder_says_so(tmp_path: Path) -> None:
+async def test_a_reader_that_cannot_use_its_folder_says_so(tmp_path: Path) -> None:
     obstacle = history_folder(tmp_path, 0, "reader")
     obstacle.parent.mkdir()
     obstacle.touch()
@@ -103,16 +106,16 @@ async def test_a_partition_with_a_damaged_journal_leaves_the_others_alone(
         async with Running(journals, tmp_path, partitions=2) as reader:
             await _check(reader, writers[0])
             assert [each.partition for each in (await reader.status()).partitions] == [0]
-    assert "Partition 1 is rejected, the others go on" in caplog.text
+    assert "Partition 1 is quarantined" in caplog.text
 
 
 async def _check(reader: Running, writer: Writer) -> None:
-    """Ask for every account's statement until the reader answers."""
+    """Query every account's statement until the reader responds."""
     tip = writer.tip.sequence
     async with asyncio.timeout(DEADLINE_S):
         for account_id in ACCOUNT_IDS:
             page = None
             while page is None:
                 with suppress(NoResponseError):
-                    page = await reader.ask(EntriesQuery(account_id, 500), timeout_s=0.1)
+                    page = await reader.query(EntriesQuery(account_id, 500), timeout_s=0.1)
             assert page == writer.books.entries(account_id, 500, None, tip=tip)

@@ -1,4 +1,4 @@
-"""The reader as a process of its own against a real nats-server: starts, stops, deaths."""
+"""The reader as a separate process against a real nats-server: startup, shutdown and crashes."""
 
 import asyncio
 import os
@@ -23,7 +23,7 @@ from contracts.subjects import journal_subject, query_subject
 from ewallet.embedded.ports import free_loopback_ports
 from infra.broker.nats.broker import NatsBroker
 from infra.storage.partition_store import history_folder
-from tests.connecting import connected
+from tests.connections import connected
 from tests.reader.desk import stored_rows
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.journal_writer import Writer
@@ -31,7 +31,7 @@ from tests.reader.journal_writer import Writer
 pytestmark = pytest.mark.server
 
 DEADLINE_S: Final = 60.0
-"""Only to end a test that hangs."""
+"""Only reached if a test hangs."""
 STOP_S: Final = 60.0
 PARTITIONS: Final = 2
 
@@ -72,14 +72,14 @@ class Wallet:
         return reader
 
     async def end(self) -> None:
-        """End the readers that a failed test left."""
+        """Stop the readers that a failed test left running."""
         for reader in self._readers:
             if reader.returncode is None:
                 reader.kill()
                 await reader.communicate()
 
     async def check(self, writer: Writer) -> None:
-        """Ask for every account and every entry."""
+        """Query every account and every entry."""
         tip = writer.tip.sequence
         for account_id in ACCOUNT_IDS:
             response = await self._ask(AccountQuery(account_id, min_sequence=tip))
@@ -97,7 +97,7 @@ class Wallet:
 @pytest.fixture
 async def wallet(tmp_path: Path) -> AsyncIterator[Wallet]:
     async with wallet_without_journals(tmp_path) as wallet:
-        await wallet.broker.provide_streams(PARTITIONS)
+        await wallet.broker.ensure_streams(PARTITIONS)
         yield wallet
 
 
@@ -126,7 +126,7 @@ async def _nats_server(folder: Path) -> AsyncIterator[str]:
         await asyncio.wait_for(server.wait(), DEADLINE_S)
 
 
-async def test_a_reader_says_ready_and_stops_cleanly(wallet: Wallet) -> None:
+async def test_a_reader_signals_readiness_and_stops_cleanly(wallet: Wallet) -> None:
     writer = busy_writer(200)
     await wallet.append(writer.frames)
     reader = await wallet.start()
@@ -138,7 +138,7 @@ async def test_a_reader_says_ready_and_stops_cleanly(wallet: Wallet) -> None:
 
 
 async def test_a_reader_that_is_killed_comes_back_with_everything(wallet: Wallet) -> None:
-    """Killed five times, at once after a group of frames; its files equal those of another one."""
+    """It is killed five times, right after a group of frames. Its files match another reader's."""
     writer = busy_writer(350)
     for first in range(0, len(writer.frames), 11):
         reader = await wallet.start()
@@ -160,18 +160,18 @@ async def test_a_reader_that_is_killed_comes_back_with_everything(wallet: Wallet
 
 
 async def test_a_reader_waits_for_its_journals(tmp_path: Path) -> None:
-    """The writer makes them and may start later."""
+    """The writer creates them, and may start later."""
     async with wallet_without_journals(tmp_path) as wallet, asyncio.timeout(DEADLINE_S):
         reader = await wallet.start()
         assert reader.stderr is not None
         while b"waiting for the journal" not in (line := await reader.stderr.readline()):
             assert line, "it ended"
-        await wallet.broker.provide_streams(PARTITIONS)
+        await wallet.broker.ensure_streams(PARTITIONS)
         await _ready(reader)
         assert await _stopped(reader, signal.SIGTERM) == 0
 
 
-async def test_what_a_restart_does_not_cure_is_said_in_one_sentence(wallet: Wallet) -> None:
+async def test_a_fatal_error_is_reported_in_one_sentence(wallet: Wallet) -> None:
     await _rejects(await wallet.start(EWALLET_PARTITIONS="zero"), "EWALLET_PARTITIONS")
     await _rejects(await wallet.start(python=["-O"]), "python -O")
     running = await wallet.start()

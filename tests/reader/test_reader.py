@@ -1,4 +1,4 @@
-"""A whole reader on a memory broker: pushes, restarts and rejections."""
+"""A complete reader on an in-memory broker: pushed results, restarts and untrusted journals."""
 
 import asyncio
 import shutil
@@ -40,25 +40,25 @@ async def test_every_result_is_pushed_to_its_proxy_in_order(tmp_path: Path) -> N
         await reader.pushes(expected_results(writer))
 
 
-async def test_the_outcomes_of_a_list_are_pushed_as_one_result(tmp_path: Path) -> None:
+async def test_the_outcomes_of_a_batch_are_pushed_as_one_result(tmp_path: Path) -> None:
     journals, writer = Journals(), opened_writer()
-    writer.write_list("p1", 3, [transfer("issuer", "anna", 30, "t1")])
+    writer.write_batch("p1", 3, [transfer("issuer", "anna", 30, "t1")])
     many = [transfer("anna", "bert", amount, f"t{amount}") for amount in (10, 200, 10, 20)]
-    writer.write_list("p1", 3, many)
+    writer.write_batch("p1", 3, many)
     async with Running(journals, tmp_path) as reader:
         await journals.append(writer.frames)
         await reader.reach(writer.tip.sequence)
         codes = bytes((COMPLETED, Rejection.INSUFFICIENT_FUNDS, COMPLETED, COMPLETED))
         batches = [BatchResult(5, b""), BatchResult(6, codes, replayed=bytes((0, 0, 1, 0)))]
         await reader.pushes({"p1": writer.expected[1]["p1"]}, batches)
-        page = await reader.ask(EntriesQuery("anna", 500))
+        page = await reader.query(EntriesQuery("anna", 500))
         assert page == writer.books.entries("anna", 500, None, tip=writer.tip.sequence)
 
 
-async def test_a_frame_that_does_not_chain_is_dropped_loudly(
+async def test_a_frame_that_does_not_chain_is_dropped_and_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A deposed writer's frame, a duplicate, and bytes that are no frame at all."""
+    """Covers a deposed leader's frame, a duplicate, and bytes that are not a frame."""
     journals, writer = Journals(), busy_writer(20)
     rival = Writer()
     rival.write([("p2", 5, [transfer("issuer", "anna", 1, "t")])])
@@ -67,8 +67,8 @@ async def test_a_frame_that_does_not_chain_is_dropped_loudly(
         await journals.append([*writer.frames[:2], *strange, *writer.frames[2:]])
         await reader.reach(writer.tip.sequence)
         await reader.pushes(expected_results(writer))
-    told = [line for line in caplog.messages if "does not count" in line]
-    assert [line.partition(" does")[0] for line in told] == [
+    reported = [line for line in caplog.messages if "skipped:" in line]
+    assert [line.partition(" skipped")[0] for line in reported] == [
         f"partition 0: journal message {at}" for at in (3, 4, 5)
     ]
 
@@ -86,11 +86,11 @@ async def test_a_restart_pushes_nothing_again_and_forgets_nothing(tmp_path: Path
         tip = writer.tip.sequence
         assert reader.pushed["p1"] == expected_results(writer)["p1"][_count(writer, 9) :]
         for account_id in ("issuer", "anna", "bert", "carl"):
-            page = await reader.ask(EntriesQuery(account_id, 500))
+            page = await reader.query(EntriesQuery(account_id, 500))
             assert page == writer.books.entries(account_id, 500, None, tip=tip)
 
 
-async def test_a_repeat_after_a_restart_names_the_first_outcome(
+async def test_a_duplicate_after_a_restart_names_the_first_outcome(
     tmp_path: Path,
 ) -> None:
     journals, writer = Journals(), busy_writer(10)
@@ -105,7 +105,7 @@ async def test_a_repeat_after_a_restart_names_the_first_outcome(
         assert [result.duplicate for result in reader.pushed["p2"]] == [True, True]
 
 
-async def test_a_query_to_all_readers_is_answered_by_each(tmp_path: Path) -> None:
+async def test_a_query_to_all_readers_is_served_by_each(tmp_path: Path) -> None:
     journals, writer = Journals(), busy_writer(10)
     await journals.append(writer.frames)
     async with (
@@ -113,10 +113,10 @@ async def test_a_query_to_all_readers_is_answered_by_each(tmp_path: Path) -> Non
         Running(journals, tmp_path / "other"),
     ):
         page = writer.books.entries("anna", 500, None, tip=writer.tip.sequence)
-        assert await reader.ask_with_others(EntriesQuery("anna", 500)) == [page, page]
+        assert await reader.query_all(EntriesQuery("anna", 500)) == [page, page]
 
 
-async def test_the_witness_names_the_newest_frame(tmp_path: Path) -> None:
+async def test_the_high_water_mark_names_the_newest_frame(tmp_path: Path) -> None:
     journals, writer = Journals(), busy_writer(10)
     await journals.append(writer.frames)
     async with Running(journals, tmp_path):
@@ -133,12 +133,12 @@ async def test_a_lost_connection_delays_and_loses_nothing(tmp_path: Path) -> Non
         await journals.append(writer.frames[:3])
         reader.connection.cut()
         await journals.append(writer.frames[3:])
-        reader.connection.mend()
+        reader.connection.reconnect()
         await reader.reach(writer.tip.sequence)
         await reader.pushes(expected_results(writer))
 
 
-async def test_several_partitions_are_followed_side_by_side(tmp_path: Path) -> None:
+async def test_several_partitions_are_consumed_concurrently(tmp_path: Path) -> None:
     journals, writers = Journals(3), [Writer(partition) for partition in range(3)]
     for writer in writers[1:]:
         await journals.append(writer.frames, writer.partition)
@@ -164,9 +164,9 @@ async def test_one_reader_at_a_time_uses_a_folder(tmp_path: Path) -> None:
             )
 
 
-@pytest.mark.parametrize("lost", ["history", "witness"])
-async def test_a_journal_that_ends_before_the_cursor_is_refused(tmp_path: Path, lost: str) -> None:
-    """One of the two folders is enough to know the missing events."""
+@pytest.mark.parametrize("lost", ["history", "high-water-marks"])
+async def test_a_journal_that_ends_before_the_cursor_is_rejected(tmp_path: Path, lost: str) -> None:
+    """Either of the two folders is enough to detect the missing events."""
     journals, writer = Journals(), busy_writer(70)
     await journals.append(writer.frames)
     async with Running(journals, tmp_path, snapshot_events=writer.tip.sequence) as reader:
@@ -178,7 +178,7 @@ async def test_a_journal_that_ends_before_the_cursor_is_refused(tmp_path: Path, 
     await _rejected(journals, settings, words)
 
 
-async def test_a_journal_with_another_history_is_refused(tmp_path: Path) -> None:
+async def test_a_journal_with_another_history_is_rejected(tmp_path: Path) -> None:
     journals, writer = Journals(), busy_writer(77)
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
@@ -193,7 +193,9 @@ async def test_a_journal_with_another_history_is_refused(tmp_path: Path) -> None
     assert stored_rows(history_folder(tmp_path, 0, "reader")) == before
 
 
-async def test_a_chain_that_does_not_lead_to_the_witness_is_refused(tmp_path: Path) -> None:
+async def test_a_chain_that_does_not_lead_to_the_high_water_mark_is_rejected(
+    tmp_path: Path,
+) -> None:
     journals, forged, writer = Journals(), Journals(), busy_writer(70)
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
@@ -219,7 +221,7 @@ async def test_a_journal_that_loses_frames_that_were_read_stops_the_reader(tmp_p
 async def test_a_disk_that_is_full_for_a_while_delays_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Results are pushed and queries answered meanwhile, and in the end every row is there."""
+    """Results are pushed and queries are served meanwhile, and no row is lost."""
     is_full, tried = True, asyncio.Event()
     write = PartitionStore.store
     loop = asyncio.get_running_loop()
@@ -237,14 +239,14 @@ async def test_a_disk_that_is_full_for_a_while_delays_nothing(
         await tried.wait()
         await reader.reach(writer.tip.sequence)
         await reader.pushes(expected_results(writer))
-        page = await reader.ask(EntriesQuery("anna", 500))
+        page = await reader.query(EntriesQuery("anna", 500))
         assert page == writer.books.entries("anna", 500, None, tip=writer.tip.sequence)
         is_full, count = False, len(writer.frames)
         later = [transfer("issuer", "anna", 1, f"later-{number}") for number in range(70)]
         writer.write([("p1", 1_000, later)])
         await journals.append(writer.frames[count:])
         await reader.stores(writer.tip.sequence)
-        page = await reader.ask(EntriesQuery("anna", 500))
+        page = await reader.query(EntriesQuery("anna", 500))
         assert page == writer.books.entries("anna", 500, None, tip=writer.tip.sequence)
     assert "disk is full" in caplog.text
 

@@ -1,4 +1,4 @@
-"""The loop in virtual time: quick, in order, and never silent about a hang."""
+"""The virtual-time event loop is fast and deterministic, and detects hangs."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from simulation.loop import Deadlock, Overtime, VirtualLoop
+from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
 
 
 def play(work: Coroutine[Any, Any, Any], time_max_s: float = 1e9) -> tuple[Any, float]:
-    """Return the result of some work and how long it took."""
+    """Run a coroutine and return its result and the virtual time it took."""
     loop = VirtualLoop(time_max_s)
     try:
         return loop.run_until_complete(work), loop.time()
@@ -21,7 +21,7 @@ def play(work: Coroutine[Any, Any, Any], time_max_s: float = 1e9) -> tuple[Any, 
         loop.close()
 
 
-def test_a_year_passes_at_once_and_to_the_second() -> None:
+def test_a_year_passes_instantly_and_exactly() -> None:
     year_s = 365 * 24 * 3_600.0
     assert play(asyncio.sleep(year_s, "slept")) == ("slept", year_s)
 
@@ -38,7 +38,7 @@ def test_timers_fire_in_the_order_of_their_times() -> None:
     assert play(work())[0] == [1, 2, 3]
 
 
-def test_a_timeout_comes_at_its_time() -> None:
+def test_a_timeout_fires_at_its_deadline() -> None:
     async def work() -> None:
         async with asyncio.timeout(2.5):
             await asyncio.sleep(60)
@@ -51,20 +51,20 @@ def test_a_timeout_comes_at_its_time() -> None:
 
 
 def test_waiting_for_what_never_comes_is_a_deadlock() -> None:
-    with pytest.raises(Deadlock):
+    with pytest.raises(DeadlockError):
         play(asyncio.Event().wait())
 
 
-def test_what_never_ends_is_stopped_at_the_bound() -> None:
-    async def tick_for_ever() -> None:
+def test_an_endless_task_is_stopped_at_the_time_limit() -> None:
+    async def tick_forever() -> None:
         while True:  # noqa: ASYNC110  # something that never ends
             await asyncio.sleep(1)
 
-    with pytest.raises(Overtime):
-        play(tick_for_ever(), time_max_s=100)
+    with pytest.raises(TimeLimitError):
+        play(tick_forever(), time_max_s=100)
 
 
-def test_sets_of_tasks_are_walked_in_the_order_of_their_making() -> None:
+def test_sets_of_tasks_iterate_in_creation_order() -> None:
     async def number(value: int) -> int:
         return value
 
@@ -76,7 +76,7 @@ def test_sets_of_tasks_are_walked_in_the_order_of_their_making() -> None:
     assert play(work())[0] == list(range(50))
 
 
-def test_work_for_threads_is_done_here_and_its_error_comes_back() -> None:
+def test_executor_jobs_run_inline_and_propagate_errors() -> None:
     async def work() -> int:
         loop = asyncio.get_running_loop()
         with pytest.raises(ZeroDivisionError):

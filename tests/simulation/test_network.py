@@ -1,4 +1,4 @@
-"""The network of the broker in memory when there is a weather: late, lossy, and still TCP."""
+"""The in-memory broker under a network model: slow and lossy, but with TCP's ordering."""
 
 import asyncio
 from collections.abc import Coroutine, Sequence
@@ -16,13 +16,13 @@ from simulation.loop import VirtualLoop
 JOURNAL, JOURNAL_SUBJECT = journal_stream(0), journal_subject(0)
 
 
-class Climate:
-    """A weather that a test sets."""
+class ScriptedNetwork:
+    """A network model that the test controls."""
 
     def __init__(self) -> None:
         self.hops = Random(7)
         self.copies: Sequence[float] = (0.0,)
-        self.is_deaf = False
+        self.drops_acknowledgements = False
         self.left = 0
         self.queue_left: int | None = None
 
@@ -36,7 +36,7 @@ class Climate:
         return self.copies
 
     def loses_acknowledgement(self) -> bool:
-        return self.is_deaf
+        return self.drops_acknowledgements
 
     def survivors(self, count: int) -> int:
         return min(count, self.left)
@@ -46,11 +46,11 @@ class Climate:
 
 
 class Net:
-    """A server of one partition in that weather."""
+    """A single-partition broker that uses that network model."""
 
     def __init__(self) -> None:
         times = count(1)
-        self.network_model = Climate()
+        self.network_model = ScriptedNetwork()
         self.server = MemoryServer(lambda: next(times), self.network_model)
         self.server.add_stream(JOURNAL, JOURNAL_SUBJECT)
         self.server.add_stream(queue_stream(0), command_subject(0))
@@ -68,7 +68,7 @@ def play(work: Coroutine[Any, Any, None]) -> None:
 
 
 async def sent(net: Net, number: int) -> list[asyncio.Future[int]]:
-    """Appends of one connection, in flight."""
+    """Start `number` appends on one connection and return their futures."""
     broker = net.server.connect()
     return [
         await broker.append(JOURNAL_SUBJECT, b"%d" % at, expected_last_sequence=at)
@@ -97,10 +97,10 @@ def test_an_append_is_acknowledged_only_when_it_is_durable() -> None:
     play(work())
 
 
-def test_an_append_whose_acknowledgement_got_lost_is_unknown_and_stored() -> None:
+def test_an_append_whose_acknowledgement_is_lost_times_out_but_is_stored() -> None:
     async def work() -> None:
         net = Net()
-        net.network_model.is_deaf = True
+        net.network_model.drops_acknowledgements = True
         (response,) = await sent(net, 1)
         with pytest.raises(AppendTimeoutError):
             await response
@@ -166,7 +166,7 @@ def test_a_crash_of_the_server_loses_what_was_not_acknowledged_and_memory_stream
     play(work())
 
 
-def test_published_messages_may_be_lost_doubled_and_overtaken() -> None:
+def test_published_messages_may_be_lost_duplicated_and_reordered() -> None:
     async def work() -> None:
         net = Net()
         broker = net.server.connect()
@@ -179,11 +179,11 @@ def test_published_messages_may_be_lost_doubled_and_overtaken() -> None:
     play(work())
 
 
-def test_a_following_goes_on_where_it_was_after_a_cut() -> None:
+def test_a_consumer_resumes_after_a_disconnect() -> None:
     async def work() -> None:
         net = Net()
         reader = net.server.connect()
-        consumer = await reader.follow(JOURNAL, after=None)
+        consumer = await reader.consume(JOURNAL, after=None)
         taken: list[bytes] = []
 
         async def take() -> None:
@@ -195,7 +195,7 @@ def test_a_following_goes_on_where_it_was_after_a_cut() -> None:
         await appends[2]
         reader.cut()
         await asyncio.gather(*appends[3:])
-        reader.mend()
+        reader.reconnect()
         await asyncio.sleep(5)
         assert taken == [b"%d" % at for at in range(6)]
         await consumer.close()
@@ -204,7 +204,7 @@ def test_a_following_goes_on_where_it_was_after_a_cut() -> None:
     play(work())
 
 
-def test_a_wrong_expectation_is_refused_at_its_arrival() -> None:
+def test_an_append_with_the_wrong_expected_sequence_is_rejected() -> None:
     async def work() -> None:
         net = Net()
         broker = net.server.connect()
@@ -215,15 +215,15 @@ def test_a_wrong_expectation_is_refused_at_its_arrival() -> None:
     play(work())
 
 
-def test_a_question_to_a_server_that_is_cut_off_meanwhile_gets_no_answer() -> None:
+def test_a_request_interrupted_by_a_disconnect_gets_no_response() -> None:
     async def work() -> None:
         net = Net()
         broker = net.server.connect()
-        asking = asyncio.ensure_future(broker.last_sequence(JOURNAL))
+        request = asyncio.ensure_future(broker.last_sequence(JOURNAL))
         await asyncio.sleep(0)
         broker.cut()
         with pytest.raises(NoResponseError):
-            await asking
+            await request
 
     play(work())
 
@@ -231,7 +231,7 @@ def test_a_question_to_a_server_that_is_cut_off_meanwhile_gets_no_answer() -> No
 async def test_waiting_for_a_dead_connection_does_not_block_the_event_loop() -> None:
     connection = MemoryServer(lambda: 0).connect()
     connection.cut()
-    connection.mend()
+    connection.reconnect()
     connection.die()
     waiting = asyncio.create_task(connection.connected())
     await asyncio.sleep(1.0)

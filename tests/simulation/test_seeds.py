@@ -1,4 +1,4 @@
-"""Whole runs: fixed seeds are clean and reach every hard case, and a seed can be repeated."""
+"""Full runs: the pinned seeds pass and reach every hard case, and a seed is reproducible."""
 
 import asyncio
 import os
@@ -18,14 +18,14 @@ from contracts.messages.frames import decode_event_frame
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
 from simulation.__main__ import run_seeds
-from simulation.cases import NEEDED
+from simulation.cases import REQUIRED
 from simulation.processes import PARTITION_COUNT
 from simulation.run import run_seed
 from simulation.world import Appended
 from tests.ewallet.backup.backup_world import (
     by_partition,
     chained,
-    check_goes_on,
+    check_recovers,
     cut_of,
     restored,
     tips,
@@ -36,11 +36,11 @@ pytestmark = pytest.mark.simulation
 ROOT: Final = Path(__file__).parents[2]
 
 FOUND_BUGS: Final = {
-    22: "a writer went on after it was told to end, so its successor found the witness in use",
-    170: "a writer that was told to end in the turn in which its connection broke went on writing",
-    1_061: "a question about a moment just after the newest event was never answered",
+    22: "a cancelled writer kept running, so its successor found the high-water mark locked",
+    170: "a writer cancelled in the same loop iteration as a disconnect kept writing",
+    1_061: "a query for a timestamp just after the latest event never got a response",
 }
-"""Seeds that failed once, and the bug that each of them found. A failing seed gets a line here."""
+"""Regression seeds, with the bug that each one found. Add every seed that fails."""
 
 REACH_ALL_CASES: Final = (36, 103, 131, 141, 158, 295, 9_006)
 """Seeds that together reach every hard case.
@@ -61,11 +61,11 @@ def test_a_few_seeds_are_clean_and_reach_every_hard_case() -> None:
     outcomes = run_seeds(REACH_ALL_CASES, processes=1)
     assert [each.failure for each in outcomes if each.failure] == []
     reached = {case for each in outcomes for case, times in each.cases.items() if times}
-    assert set(NEEDED) - reached == set()
+    assert set(REQUIRED) - reached == set()
 
 
 @pytest.mark.parametrize("seed", FOUND_BUGS)
-async def test_a_seed_that_found_a_bug_is_clean_and_can_go_on_from_a_backup_of_any_moment(
+async def test_a_regression_seed_passes_and_can_resume_from_a_backup_taken_at_any_time(
     seed: int,
 ) -> None:
     written = await asyncio.to_thread(_written, seed)
@@ -76,12 +76,14 @@ async def test_a_seed_that_found_a_bug_is_clean_and_can_go_on_from_a_backup_of_a
         kept = by_partition(await cut_of(seen), PARTITION_COUNT)
         for partition in all_partitions(PARTITION_COUNT):
             durable = chained(partition, before[partition])
-            assert kept[partition][: len(durable)] == durable, "all of it when the backup began"
-        check_goes_on(restored(kept), transfers)
+            assert kept[partition][: len(durable)] == durable, (
+                "a frame durable at the start is missing"
+            )
+        check_recovers(restored(kept), transfers)
 
 
 def _written(seed: int) -> list[tuple[int, bytes]]:
-    """Return all journal messages of a run in order, also those that don't count."""
+    """Return all journal messages of a run in order, including fenced frames."""
     written: list[tuple[int, bytes]] = []
 
     def note(appended: Appended) -> None:
@@ -89,7 +91,7 @@ def _written(seed: int) -> list[tuple[int, bytes]]:
             written.append((STREAMS[appended.stream], appended.message.data))
 
     outcome = run_seed(seed, note)
-    assert outcome.failure is None, "\n".join(outcome.story)
+    assert outcome.failure is None, "\n".join(outcome.trace)
     return written
 
 

@@ -1,4 +1,4 @@
-"""Clients of the embedded wallet under load, and the answers that they got."""
+"""Clients that put the embedded wallet under load and record its responses."""
 
 import asyncio
 import random
@@ -21,28 +21,28 @@ RETRY_S = 0.05
 PAUSE_S = 0.1
 """A client's pause between transfers. Without it, clients take the CPU that a restart needs."""
 PATIENT = {"Prefer": "wait=60"}
-"""A header for slow machines. Without it, a wallet waits 15 s for an outcome."""
+"""A header that extends the wait on slow machines. The default wait for an outcome is 15 s."""
 STALL_S_MAX = 60.0
-"""Only to end a test that hangs: how long stalls are is measured elsewhere."""
+"""Hang guard. Stall durations are measured elsewhere."""
 
 
 @dataclass
 class Bank:
-    """Clients that repeat each transfer until they know its outcome, and all outcomes."""
+    """Clients that retry each transfer until its outcome is known, and the outcomes they got."""
 
     url: str
     protocols: tuple[str, ...] = ("choreography",)
-    """Asked for in turn."""
+    """Requested in rotation."""
     prefix: str = "t"
-    """Prefix of transaction ids: another one for each load on the same wallet."""
-    told: dict[tuple[str, str], dict[str, Any]] = field(default_factory=dict)
+    """Prefix of transaction ids. Each load on the same wallet needs its own."""
+    reported: dict[tuple[str, str], dict[str, Any]] = field(default_factory=dict)
     errors: Counter[str] = field(default_factory=Counter)
     more: asyncio.Event = field(default_factory=asyncio.Event)
     is_over: bool = False
 
     async def reach(self, count: int) -> None:
-        """Return when `count` outcomes are known."""
-        while len(self.told) < count:
+        """Wait until `count` outcomes are known."""
+        while len(self.reported) < count:
             self.more.clear()
             await self.more.wait()
 
@@ -61,7 +61,7 @@ class Bank:
             }
             protocol = self.protocols[count % len(self.protocols)]
             outcome = await self.transfer(session, body, protocol)
-            self.told[payer, body["transaction_id"]] = outcome
+            self.reported[payer, body["transaction_id"]] = outcome
             self.more.set()
             await asyncio.sleep(PAUSE_S)
 
@@ -97,18 +97,18 @@ async def read_model(
     for account_id in ACCOUNTS:
         async with session.get(f"{url}/wallet/accounts/{account_id}") as response:
             shown[account_id] = await response.json()
-    names = iter(list(bank.told))
+    names = iter(list(bank.reported))
 
-    async def ask() -> None:
+    async def fetch() -> None:
         for payer, transaction_id in names:
             path = f"/wallet/accounts/{payer}/transfers/{transaction_id}"
             async with session.get(f"{url}{path}") as response:
                 assert response.status == 200, path
                 shown[f"{payer} {transaction_id}"] = await response.json()
 
-    async with asyncio.TaskGroup() as asking:
+    async with asyncio.TaskGroup() as group:
         for _ in range(CLIENTS):
-            asking.create_task(ask())
+            group.create_task(fetch())
     return shown
 
 

@@ -1,4 +1,4 @@
-"""The command line in processes of its own."""
+"""Runs the CLI in subprocesses."""
 
 import os
 import subprocess
@@ -7,17 +7,17 @@ import time
 from typing import Final
 
 COMMAND_S_MAX: Final = 240.0
-"""Only to end a test that hangs."""
+"""Hang guard."""
 
 
 def environment(**settings: str) -> dict[str, str]:
-    """Return these settings, and the environment without the EWALLET_* variables of the tester."""
+    """Return the environment with its EWALLET_* variables replaced by these settings."""
     inherited = {name: value for name, value in os.environ.items() if "EWALLET" not in name}
     return inherited | settings
 
 
 def run(*words: object, stdin: str = "", **settings: str) -> subprocess.CompletedProcess[str]:
-    """Run a command. Run it again if NATS was too slow for it."""
+    """Run a command, retrying if NATS timed out."""
     deadline_s = time.monotonic() + COMMAND_S_MAX
     while True:
         ended = subprocess.run(

@@ -12,7 +12,7 @@ from typing import Self
 
 import pytest
 
-from contracts.chain import Chained, follow, genesis
+from contracts.chain import Chained, genesis, verify_frame
 from contracts.messages.events import Event
 from contracts.subjects import journal_stream
 from ewallet.nats.configuration import read_urls
@@ -53,7 +53,7 @@ class Stack:
                 return self
         pytest.fail(f"ewallet up ended with {process.wait()}:\n{self.errors()}")
 
-    def rejects_to_start(self) -> str:
+    def refuses_to_start(self) -> str:
         """Start the wallet, check that it exits with an error, and return its output."""
         before = len(self.errors()) if self._stderr.exists() else 0
         self._process = self._spawn()
@@ -68,10 +68,10 @@ class Stack:
         assert number == signal.SIGKILL or code == 0, self.errors()
 
     def end(self) -> None:
-        """End every process, whatever happened before. Fail if an assertion failed in one.
+        """Stop every process unconditionally, and fail if an assertion failed in any of them.
 
-        The wallet restarts such a process, so a test would see only a delay, or a timeout that CI
-        retries.
+        The wallet restarts such a process, so a test would otherwise see only a delay, or a timeout
+        that CI retries.
         """
         if self._process is not None:
             if "COVERAGE_PROCESS_CONFIG" in os.environ:  # a killed process saves no coverage data
@@ -122,7 +122,7 @@ class Stack:
         (folder,) = stream_folders(self.data / "nats", journal_stream(partition))
         tip, events = genesis(partition), []
         for record in read_stream(folder):
-            link = follow(tip, record.payload)
+            link = verify_frame(tip, record.payload)
             if isinstance(link, Chained):
                 tip = link.tip
                 events += link.frame.events

@@ -1,6 +1,6 @@
-"""Compare the journals of a stopped wallet with the answers to clients and watchers.
+"""Compares a stopped wallet's journals with what clients and watchers received.
 
-This module reads the events without the tables of the writer and the reader.
+This module interprets the events independently of the writer and the reader.
 """
 
 from collections import Counter
@@ -157,18 +157,20 @@ def check_legs(journaled: Journaled) -> None:
     assert not any(journaled.held.values())
 
 
-def check_told(journaled: Journaled, bank: Bank, shown: dict[str, dict[str, Any]]) -> None:
+def check_reported(journaled: Journaled, bank: Bank, shown: dict[str, dict[str, Any]]) -> None:
     """Check that clients and the read model have exactly the outcomes in the journals."""
-    assert set(journaled.outcomes) == set(bank.told)
+    assert set(journaled.outcomes) == set(bank.reported)
     for name, outcome in journaled.outcomes.items():
-        told, recorded = bank.told[name], shown[" ".join(name)]
-        assert outcome.is_completed == (told["http"] == 201) == (recorded["status"] == "completed")
+        reported, recorded = bank.reported[name], shown[" ".join(name)]
+        assert (
+            outcome.is_completed == (reported["http"] == 201) == (recorded["status"] == "completed")
+        )
         if not outcome.is_completed:
-            assert told["code"] == recorded["code"]
+            assert reported["code"] == recorded["code"]
             continue
-        for says in (told, recorded):
+        for says in (reported, recorded):
             assert (says["sequence"], minor(says["balance"])) == outcome[1:]
-        assert told["coordination"] == recorded["coordination"]
+        assert reported["coordination"] == recorded["coordination"]
     for account_id in ACCOUNTS:
         assert minor(shown[account_id]["balance"]) == journaled.posted[account_id]
         assert minor(shown[account_id]["held"]) == 0
@@ -178,21 +180,21 @@ def check_watched(journaled: Journaled, watcher: Watcher, slots: SlotMap) -> Non
     """Check that a watcher got every change of its accounts once and in order."""
     assert not +watcher.faults, watcher.faults
     for account_id in ACCOUNTS:
-        begun, end = watcher.begun[account_id], watcher.places[account_id]
+        begun, end = watcher.begun[account_id], watcher.sequences[account_id]
         expected = [
             _shown(change, slots)
             for change in journaled.changes
             if change.account_id == account_id and begun < change.sequence <= end
         ]
-        told = [
+        reported = [
             {name: getattr(change, name) for name in expected[0]}
             for change in watcher.changes[account_id]
         ]
-        assert told == expected
+        assert reported == expected
 
 
 def _shown(change: Change, slots: SlotMap) -> dict[str, Any]:
-    """Return a change in the form in which watchers get it."""
+    """Return a change in the format that watchers receive."""
     return {
         "account_id": change.account_id,
         "partition": slots.partition_of(change.account_id),

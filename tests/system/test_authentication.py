@@ -1,4 +1,4 @@
-"""A wallet with authentication: keys are made, used and revoked."""
+"""A wallet with authentication: API keys are created, used and revoked."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from click.testing import CliRunner, Result
 
 from ewallet.cli.main import main
 from proxy.access.identity import Scope
-from tests.proxy.access.walk import Client, prepare, try_calls, with_key
+from tests.proxy.access.walk import Client, prepare, try_endpoints, with_key
 from tests.system.commands import environment
 from tests.system.embedded_stack import Stack
 
@@ -32,7 +32,7 @@ START, USE, *_ = re.findall(r"^```\n(.*?)^```", PAGE.read_text(), re.MULTILINE |
 
 @pytest.fixture(scope="module")
 def wallet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
-    """Start a wallet in the way that docs/operate/access.md describes."""
+    """Start a wallet as docs/operate/access.md describes."""
     folder = tmp_path_factory.mktemp("guarded")
     make_certificate, _, start = START.strip().rpartition("\n")
     subprocess.run(["sh", "-ec", make_certificate], cwd=folder, check=True, capture_output=True)
@@ -61,19 +61,19 @@ def certificate_of(wallet: Stack) -> Path:
     return wallet.data.parent / "cert.pem"
 
 
-def said(wallet: Stack, line: str, key: str | None = None) -> str:
+def output_of(wallet: Stack, line: str, key: str | None = None) -> str:
     result = ewallet(wallet, line, key)
     assert result.exit_code == 0, result.output
     return result.stdout.strip()
 
 
 async def try_all_calls(wallet: Stack, bank: Client, *others: Client) -> None:
-    """Make every call with each client, and check that the outcomes follow the rules."""
+    """Call every endpoint with each client, and check the outcomes against the access rules."""
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=certificate_of(wallet)))
     async with aiohttp.ClientSession(wallet.url, connector=connector) as session:
         await prepare(session, bank)
         for client in (bank, *others):
-            assert await try_calls(session, client) == client.expected(), client.kind
+            assert await try_endpoints(session, client) == client.expected(), client.kind
 
 
 def test_the_page_for_new_users_leads_to_a_first_transfer(wallet: Stack) -> None:
@@ -98,16 +98,18 @@ def test_clients_do_what_their_keys_allow_until_these_are_revoked(wallet: Stack)
     assert "EWALLET_KEY" in unknown.output
 
     every = " ".join(f"--scope {scope}" for scope in Scope)
-    bank = said(wallet, f"keys create bank {every}")
-    ann = said(wallet, "keys create ann --scope open --scope transfer --scope read --expires 1d")
-    said(wallet, "accounts open bank --currency USD --overdraft-limit 100.00", bank)
-    said(wallet, "accounts open ann --currency USD", ann)
-    said(wallet, "transfer bank ann 10.00 USD", bank)
-    said(wallet, "transfer ann bank 1.00 USD", ann)
-    assert "(not_your_account)" in ewallet(wallet, "transfer bank ann 1.00 USD", ann).output
+    bank = output_of(wallet, f"keys create bank {every}")
+    ann = output_of(
+        wallet, "keys create ann --scope open --scope transfer --scope read --expires 1d"
+    )
+    output_of(wallet, "accounts open bank --currency USD --overdraft-limit 100.00", bank)
+    output_of(wallet, "accounts open ann --currency USD", ann)
+    output_of(wallet, "transfer bank ann 10.00 USD", bank)
+    output_of(wallet, "transfer ann bank 1.00 USD", ann)
+    assert "(account_not_owned)" in ewallet(wallet, "transfer bank ann 1.00 USD", ann).output
     assert "(insufficient_scope)" in ewallet(wallet, "status", ann).output
 
-    bob = said(wallet, "keys create bob --scope open --scope transfer --scope read")
+    bob = output_of(wallet, "keys create bob --scope open --scope transfer --scope read")
     some = (Scope.OPEN, Scope.TRANSFER, Scope.READ)
     asyncio.run(
         try_all_calls(
@@ -119,13 +121,13 @@ def test_clients_do_what_their_keys_allow_until_these_are_revoked(wallet: Stack)
         )
     )
 
-    listed = said(wallet, "keys list")
+    listed = output_of(wallet, "keys list")
     assert "transfer" in listed
     assert not any(secret in listed for secret in (bank, ann, ann.split("_")[2]))
-    said(wallet, f"keys revoke {ann.split('_')[1]}")
+    output_of(wallet, f"keys revoke {ann.split('_')[1]}")
     deadline = time.monotonic() + DEADLINE_S
     while "(unauthenticated)" not in ewallet(wallet, "balance ann", ann).output:
         if time.monotonic() > deadline:
             raise TimeoutError("the revoked key is still accepted")
     assert "no key" in ewallet(wallet, f"keys revoke {ann.split('_')[1]}").output
-    said(wallet, "transfer bank ann 1.00 USD", bank)
+    output_of(wallet, "transfer bank ann 1.00 USD", bank)

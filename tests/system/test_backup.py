@@ -10,10 +10,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from contracts.chain import Chained, follow, genesis
+from contracts.chain import Chained, genesis, verify_frame
 from contracts.partitions import all_partitions, partition_name
 from contracts.subjects import journal_stream
-from ewallet.backup.file import Backup, Reached
+from ewallet.backup.file import Backup, JournalEnd
 from tests.journal_files import stream_folders
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, Bank, minor, open_accounts, read_model
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
@@ -27,7 +27,7 @@ LOADED = 300
 """Outcomes known before the backup begins, and after it, before everything is killed."""
 
 
-async def test_a_backup_under_load_brings_back_all_that_was_told_before_it(
+async def test_a_backup_under_load_restores_everything_acknowledged_before_it(
     stack: Stack, tmp_path: Path
 ) -> None:
     stack.configure(
@@ -40,9 +40,9 @@ async def test_a_backup_under_load_brings_back_all_that_was_told_before_it(
         clients = [asyncio.create_task(bank.run_client(session, n)) for n in range(CLIENTS)]
         await bank.reach(LOADED)
         shown = await _statements(session, stack.url)
-        told = dict(bank.told)
-        file = await asyncio.to_thread(_backup_of_a_busy_moment, stack, tmp_path)
-        await bank.reach(len(bank.told) + LOADED)
+        reported = dict(bank.reported)
+        file = await asyncio.to_thread(_backup_under_load, stack, tmp_path)
+        await bank.reach(len(bank.reported) + LOADED)
         stack.kill_everything()
         for client in clients:
             client.cancel()
@@ -53,21 +53,21 @@ async def test_a_backup_under_load_brings_back_all_that_was_told_before_it(
         assert _tips(new.data) == Backup(file).end.journals
         new.start()
         async with _session() as session:
-            await _check_restored(session, new.url, told, shown)
+            await _check_restored(session, new.url, reported, shown)
         new.stop()
-        _check_journals(new, told)
+        _check_journals(new, reported)
     finally:
         new.end()
 
 
-def _backup_of_a_busy_moment(stack: Stack, folder: Path) -> Path:
-    """Return a backup with transfers under way. Nearly every backup has some."""
+def _backup_under_load(stack: Stack, folder: Path) -> Path:
+    """Return a backup with transfers in progress. Nearly every backup has some."""
     for number in range(10):
         file = folder / f"{number}.backup"
         ewallet("backup", file, "--data-dir", stack.data)
         if Backup(file).end.unfinished:
             return file
-    pytest.fail("nothing was ever under way")
+    pytest.fail("nothing was ever in progress")
 
 
 def _restore_twice(file: Path, new: Stack) -> None:
@@ -82,7 +82,7 @@ def _restore_twice(file: Path, new: Stack) -> None:
         restoring.kill()
     if not _is_begun(new.data):
         raise TimeoutError("the restore did not begin")
-    assert "run it again with the same file" in new.rejects_to_start()
+    assert "run it again with the same file" in new.refuses_to_start()
     ewallet(*command)
     assert "There is a wallet already" in run(*command).stderr
 
@@ -95,7 +95,7 @@ def _is_begun(data: Path) -> bool:
 async def _check_restored(
     session: aiohttp.ClientSession,
     url: str,
-    told: dict[tuple[str, str], dict[str, Any]],
+    reported: dict[tuple[str, str], dict[str, Any]],
     shown: dict[str, list[dict[str, Any]]],
 ) -> None:
     """Check that all known outcomes are the same, and that unfinished transfers finish."""
@@ -104,7 +104,7 @@ async def _check_restored(
     for account_id in ACCOUNTS:
         old = shown[account_id]
         assert statements[account_id][-len(old) :] == old or not old, "newest come first"
-    for (payer, transaction_id), reply in told.items():
+    for (payer, transaction_id), reply in reported.items():
         path = f"{url}/wallet/accounts/{payer}"
         async with session.get(f"{path}/transfers/{transaction_id}") as response:
             recorded = await response.json()
@@ -116,18 +116,18 @@ async def _check_restored(
         past = f"{path}?sequence={reply['sequence']}"
         async with session.get(past) as response:
             assert (await response.json())["balance"] == reply["balance"]
-    await _check_repeats(session, url, told)
-    bank = Bank(url, told=told)
+    await _check_retries(session, url, reported)
+    bank = Bank(url, reported=reported)
     balances = await read_model(session, url, bank)
     assert sum(minor(balances[account_id]["balance"]) for account_id in ACCOUNTS) == 0
     assert not any(minor(balances[account_id]["held"]) for account_id in ACCOUNTS)
 
 
-async def _check_repeats(
-    session: aiohttp.ClientSession, url: str, told: dict[tuple[str, str], dict[str, Any]]
+async def _check_retries(
+    session: aiohttp.ClientSession, url: str, reported: dict[tuple[str, str], dict[str, Any]]
 ) -> None:
-    """Check that repeated requests get their first answers."""
-    for reply in list(told.values())[:100]:
+    """Check that retries replay the original responses."""
+    for reply in list(reported.values())[:100]:
         if reply["http"] != 201:
             continue
         body = {
@@ -146,13 +146,15 @@ async def _check_repeats(
             assert (await response.json()) | {"http": 201} == reply
 
 
-def _check_journals(stack: Stack, told: dict[tuple[str, str], dict[str, Any]]) -> None:
-    """Check that both sides of every transfer agree, and that known outcomes are the same."""
+def _check_journals(stack: Stack, reported: dict[tuple[str, str], dict[str, Any]]) -> None:
+    """Check that both legs of every transfer agree, and that known outcomes are unchanged."""
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     outcomes = {name: outcome.is_completed for name, outcome in journaled.outcomes.items()}
-    assert outcomes.items() >= {name: each["http"] == 201 for name, each in told.items()}.items()
+    assert (
+        outcomes.items() >= {name: each["http"] == 201 for name, each in reported.items()}.items()
+    )
     check_legs(journaled)
-    assert journaled.survivors > 0, "some were under way in the backup"
+    assert journaled.survivors > 0, "some were in progress in the backup"
 
 
 # --- from outside ---
@@ -163,7 +165,7 @@ def _session() -> aiohttp.ClientSession:
 
 
 async def _settled(session: aiohttp.ClientSession, url: str) -> None:
-    """Return when no transfer is under way."""
+    """Wait until no transfer is in progress."""
     async with asyncio.timeout(COMMAND_S_MAX):
         while True:
             async with session.get(f"{url}/wallet/transfers/unfinished") as response:
@@ -189,15 +191,15 @@ async def _statements(session: aiohttp.ClientSession, url: str) -> dict[str, lis
     return statements
 
 
-def _tips(data: Path) -> dict[str, Reached]:
-    """Return the ends of a stopped wallet's journals."""
+def _tips(data: Path) -> dict[str, JournalEnd]:
+    """Return the tips of a stopped wallet's journals."""
     reached = {}
     for partition in all_partitions(PARTITIONS):
         tip, frames = genesis(partition), 0
         (folder,) = stream_folders(data / "nats", journal_stream(partition))
         for record in read_stream(folder):
-            link = follow(tip, record.payload)
+            link = verify_frame(tip, record.payload)
             assert isinstance(link, Chained)
             tip, frames = link.tip, frames + 1
-        reached[partition_name(partition)] = Reached.of(tip, frames)
+        reached[partition_name(partition)] = JournalEnd.of(tip, frames)
     return reached

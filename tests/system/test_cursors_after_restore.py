@@ -1,4 +1,4 @@
-"""After a restore, every stored cursor into the lost events is rejected, and older ones go on."""
+"""After a restore, cursors into the lost events are rejected and older cursors still work."""
 
 import json
 import os
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.server, pytest.mark.xdist_group("restored wallet")]
 
 
 class Cursors(NamedTuple):
-    """What consumers have stored at one moment."""
+    """The cursors that consumers have stored at one point in time."""
 
     lines: str
     live: str
@@ -34,7 +34,7 @@ class Restored(NamedTuple):
     client: WalletClient
     old_data: Path
     kept: Cursors
-    """From the moment of the backup."""
+    """Cursors from the time of the backup."""
     lost: Cursors
     """From after the lost transfers."""
 
@@ -87,7 +87,7 @@ def test_follow_resumes_only_within_the_backup(restored: Restored) -> None:
     assert [json.loads(line)["amount"] for line in lines] == 3 * ["1.00"]
 
 
-def test_sql_refuses_its_copy_of_the_lost_events(restored: Restored) -> None:
+def test_sql_rejects_its_copy_of_the_lost_events(restored: Restored) -> None:
     copy = restored.old_data / "sql.duckdb"
     ended = run("sql", "from accounts", "--database", copy, "--data-dir", restored.stack.data)
     assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
@@ -104,7 +104,7 @@ def test_live_balances_resume_only_within_the_backup(restored: Restored) -> None
         assert [next(live)["balance"] for _ in range(3)] == ["11.00", "12.00", "13.00"]
 
 
-def test_pages_go_on_only_within_the_backup(restored: Restored) -> None:
+def test_pagination_resumes_only_within_the_backup(restored: Restored) -> None:
     client = restored.client
     with pytest.raises(RejectedError, match="history_replaced"):
         client.entries("b", page_token=restored.lost.entries)
@@ -116,7 +116,9 @@ def test_pages_go_on_only_within_the_backup(restored: Restored) -> None:
 
 
 @pytest.mark.parametrize("role", ["writer", "reader"])
-def test_files_of_the_lost_history_are_refused(restored: Restored, role: str, stack: Stack) -> None:
+def test_files_of_the_lost_history_are_rejected(
+    restored: Restored, role: str, stack: Stack
+) -> None:
     ewallet("restore", restored.old_data.parent / "backup", "--data-dir", stack.data)
     shutil.copytree(history_folder(restored.old_data, 0, role), history_folder(stack.data, 0, role))
-    assert "held events up to sequence" in stack.rejects_to_start()
+    assert "held events up to sequence" in stack.refuses_to_start()

@@ -27,14 +27,14 @@ PAYERS: Final = 8
 LOADED: Final = 200
 """Outcomes between two faults."""
 WAIT_S_MAX: Final = 120.0
-"""Only to end a test that hangs."""
+"""Hang guard."""
 
 Line = dict[str, Any]
 
 
 @asynccontextmanager
 async def load(stack: Stack) -> AsyncIterator[Bank]:
-    """Pay in all ways between accounts of two partitions, and wait for the last outcomes."""
+    """Make cross-partition transfers with every protocol, and wait for the last outcomes."""
     stack.configure(
         EWALLET_PARTITIONS="2", EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS)
     ).start()
@@ -71,7 +71,7 @@ def by_partition(text: str) -> list[list[Line]]:
 
 @contextmanager
 def consumer_into(live: Path, stack: Stack) -> Iterator[subprocess.Popen[bytes]]:
-    """Follow all events into a file, until the end of the block."""
+    """Stream all events into a file until the block exits."""
     command = [sys.executable, "-m", "ewallet", "follow", "--from-start"]
     with (
         live.open("wb") as output,
@@ -89,7 +89,7 @@ def consumer_into(live: Path, stack: Stack) -> Iterator[subprocess.Popen[bytes]]
 
 
 def until_grown(file: Path, consumer: subprocess.Popen[bytes], *, above: int) -> None:
-    """Return when a program has written more than `above` bytes to a file."""
+    """Wait until a program has written more than `above` bytes to a file."""
     deadline_s = time.monotonic() + WAIT_S_MAX
     while file.stat().st_size <= above:
         assert consumer.poll() is None, consumer.communicate()
@@ -98,7 +98,7 @@ def until_grown(file: Path, consumer: subprocess.Popen[bytes], *, above: int) ->
         time.sleep(0.05)
 
 
-async def test_every_event_is_told_once_also_when_nats_dies(stack: Stack, tmp_path: Path) -> None:
+async def test_every_event_is_printed_once_even_if_nats_dies(stack: Stack, tmp_path: Path) -> None:
     live = tmp_path / "live.jsonl"
     with ExitStack() as ends:
         async with load(stack) as bank:
@@ -106,7 +106,7 @@ async def test_every_event_is_told_once_also_when_nats_dies(stack: Stack, tmp_pa
             for role in ("nats-server", "writer"):
                 await asyncio.to_thread(until_grown, live, consumer, above=live.stat().st_size)
                 stack.kill(role)
-            await bank.reach(len(bank.told) + LOADED)
+            await bank.reach(len(bank.reported) + LOADED)
         everything = await asyncio.to_thread(follow, stack, "--from-start")
         await asyncio.to_thread(until_grown, live, consumer, above=len(everything) - 1)
         assert by_partition(live.read_text()) == by_partition(everything)
@@ -127,7 +127,7 @@ async def test_every_event_is_told_once_also_when_nats_dies(stack: Stack, tmp_pa
         stack.stop()
         stack.start()
         _, errors = await asyncio.to_thread(consumer.communicate, timeout=WAIT_S_MAX)
-        assert errors.endswith(b"Go on with --resume\n"), "a new start has new passwords"
+        assert errors.endswith(b"Continue with --resume\n"), "a new start has new passwords"
 
 
 def check_quiet_end(stack: Stack) -> None:
@@ -184,7 +184,7 @@ async def until_stored(database: Any, program: subprocess.Popen[bytes]) -> None:
         while program.poll() is None:
             await asyncio.sleep(0.02)
             with suppress(asyncpg.UndefinedTableError):
-                rows = await database.fetch("SELECT * FROM wallet_places ORDER BY partition")
+                rows = await database.fetch("SELECT * FROM wallet_cursors ORDER BY partition")
                 if before not in (None, rows):
                     return
                 before = rows

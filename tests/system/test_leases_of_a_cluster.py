@@ -1,4 +1,4 @@
-"""When NATS delivers no leases for a while, no writer takes another one for dead."""
+"""When NATS briefly delivers no lease renewals, no writer considers another one dead."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -12,7 +12,7 @@ import pytest
 from contracts.partitions import all_partitions
 from contracts.subjects import LEASES_STREAM
 from infra.runtime.settings import JournalSettings
-from tests.connecting import connected
+from tests.connections import connected
 from tests.nats_cluster import SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import Writers, make_writers, provide
 from writer.leadership.leases import LEASE_MS, LEASE_RENEWED_MS, Renewal
@@ -23,26 +23,26 @@ PARTITIONS: Final = 3
 NAMES: Final = "ab"
 ROUNDS: Final = 1
 ROUNDS_MAX: Final = 12
-"""Until one counted: of a slow machine's rounds some do not."""
+"""Attempts to get one valid round. On a slow machine some rounds don't count."""
 WAIT_S_MAX: Final = 60.0
-"""Only to end a test that hangs."""
+"""Hang guard."""
 RENEWALS: Final = 10
-"""After so many from each writer, a lease that had ended would have been noticed."""
+"""After this many renewals from each writer, an expired lease would have been noticed."""
 DEAF_MS: Final = 2 * LEASE_RENEWED_MS
-"""A writer that was deaf for longer extends all leases (`writer.leadership.leases`)."""
+"""A writer that received nothing for longer extends all leases (`writer.leadership.leases`)."""
 
 
 class Heard:
-    """The renewals that one writer hears, and the writers that it takes for dead."""
+    """The renewals that one writer receives, and the writers that it considers dead."""
 
     def __init__(self, writers: Writers, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
         self.times_ms: dict[str, list[int]] = {each: [] for each in NAMES}
         self.dead = set[str]()
         self.has_resigned = False
-        """Gave a partition up because something else went wrong than that a lease ended."""
+        """Whether it gave up a partition for a reason other than lease expiry."""
         self._name = name
         self._writers = writers
-        self._leases = writers.leading.leases
+        self._leases = writers.election.leases
         renewed, expire = self._leases.renewed, self._leases.expire
 
         def noted(writer_id: str, renewal: Renewal, now_ms: int) -> None:
@@ -57,7 +57,7 @@ class Heard:
 
         monkeypatch.setattr(self._leases, "renewed", noted)
         monkeypatch.setattr(self._leases, "expire", watched)
-        for leadership in writers.leading.leaderships.values():
+        for leadership in writers.election.leaderships.values():
             monkeypatch.setattr(leadership, "resign", self._noting_it(leadership.resign))
 
     def _noting_it(self, resign: Callable[[], None]) -> Callable[[], None]:
@@ -157,7 +157,7 @@ async def writer(cluster: NatsCluster, folder: Path, name: str) -> AsyncIterator
 
 
 async def until_all(heard: list[Heard], what: str) -> None:
-    """Return when a condition holds for every writer."""
+    """Wait until a condition holds for every writer."""
     async with asyncio.timeout(WAIT_S_MAX):
         while not all(getattr(each, what) for each in heard):  # noqa: ASYNC110  # several states
             await asyncio.sleep(0.01)
@@ -169,7 +169,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NatsCluster]:
         yield servers
 
 
-async def test_no_party_changes_hands_when_the_server_is_lost_that_leads_the_leases(
+async def test_no_partition_moves_when_the_leader_of_the_lease_stream_is_lost(
     cluster: NatsCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A round doesn't count if a writer heard only itself for too long, as on a slow machine.

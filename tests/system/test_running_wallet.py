@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
 
 ROOT: Final = Path(__file__).parents[2]
 RUN_S_MAX: Final = 240.0
-"""Only to end a test that hangs."""
+"""Hang guard."""
 SCHEMATHESIS: Final = Path(sys.executable).parent / "schemathesis"
 CHECKS: Final = (
     "not_a_server_error",
@@ -51,7 +51,7 @@ def ewallet(wallet: Stack, line: str) -> Result:
     return CliRunner().invoke(main, line.split(), env={**forgotten, "EWALLET_URL": wallet.url})
 
 
-def said(wallet: Stack, line: str) -> str:
+def output_of(wallet: Stack, line: str) -> str:
     """Run a command that must succeed, and return its output."""
     result = ewallet(wallet, line)
     assert result.exit_code == 0, result.output
@@ -60,7 +60,7 @@ def said(wallet: Stack, line: str) -> str:
 
 def document(wallet: Stack, line: str) -> Any:
     """Run a command with --json, and return the document."""
-    return json.loads(said(wallet, f"{line} --json"))
+    return json.loads(output_of(wallet, f"{line} --json"))
 
 
 def process_environment(wallet: Stack) -> dict[str, str]:
@@ -74,25 +74,25 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     payee = next(f"u-{n}" for n in range(20) if slots.partition_of(f"u-{n}") == home)
     far = next(f"u-{n}" for n in range(20) if slots.partition_of(f"u-{n}") != home)
     for account_id in (payee, far):
-        said(wallet, f"accounts open {account_id} --currency USD")
+        output_of(wallet, f"accounts open {account_id} --currency USD")
     document(wallet, "accounts open bank --currency USD --overdraft-limit 1000.00")
     before = document(wallet, f"balance {payee}")
-    told = ewallet(wallet, f"transfer bank {payee} 2.50 USD")
-    assert f"completed: 2.50 USD from bank to {payee}, new balance -2.50" in told.stdout
-    assert re.search(r"transaction id [0-9a-f]{32}", told.stderr)
-    assert re.search(rf"{payee} +USD +2\.50", said(wallet, f"balance {payee}"))
-    assert re.search(rf"-2\.50 +-2\.50 +{payee} ", said(wallet, "entries bank"))
+    output = ewallet(wallet, f"transfer bank {payee} 2.50 USD")
+    assert f"completed: 2.50 USD from bank to {payee}, new balance -2.50" in output.stdout
+    assert re.search(r"transaction id [0-9a-f]{32}", output.stderr)
+    assert re.search(rf"{payee} +USD +2\.50", output_of(wallet, f"balance {payee}"))
+    assert re.search(rf"-2\.50 +-2\.50 +{payee} ", output_of(wallet, "entries bank"))
     assert document(wallet, f"balance {payee} --sequence {before['sequence']}") == before
     assert document(wallet, f"balance {payee} --at {before['as_of']}")["balance"] == "0.00"
     while _account_count(wallet) != accounts_before + 3:
-        pass  # the status may be a moment old
-    while re.search(r"\bnone\b", status := said(wallet, "status")):
-        pass  # each partition has a writer and a reader, and one of them answered late
+        pass  # the status may be slightly stale
+    while re.search(r"\bnone\b", status := output_of(wallet, "status")):
+        pass  # each partition has a writer and a reader, and one of them responded late
     assert len(status.splitlines()) == 6
     assert re.search(r"^c0 +writer-", status, re.MULTILINE)
     transfer = f"transfer bank {far} 1.00 USD --transaction-id t9 --coordination tcc"
-    assert "coordination tcc)" in said(wallet, transfer)
-    steps = said(wallet, "transfers show bank t9")
+    assert "coordination tcc)" in output_of(wallet, transfer)
+    steps = output_of(wallet, "transfers show bank t9")
     assert re.findall(r"^[a-z]+_[a-z]+", steps, re.MULTILINE)[0] == "try_debit"
     assert document(wallet, "transfers unfinished")["count"] == 0
     rejected = ewallet(wallet, f"transfer {payee} bank 99.00 USD")
@@ -101,20 +101,20 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
 
 
 def test_accounts_are_changed_and_found_with_their_transfers(wallet: Stack) -> None:
-    said(wallet, "accounts open till --currency USD --overdraft-limit 100.00 --owner shop-app")
-    said(wallet, "accounts open guest --currency USD")
+    output_of(wallet, "accounts open till --currency USD --overdraft-limit 100.00 --owner shop-app")
+    output_of(wallet, "accounts open guest --currency USD")
     pay = "transfer till guest 2.50 USD --transaction-id"
-    said(wallet, f"{pay} cup-1 --reference Coffee:1")
+    output_of(wallet, f"{pay} cup-1 --reference Coffee:1")
     changed = document(wallet, "accounts change guest --status frozen --owner shop-app")
     assert (changed["status"], changed["owner"]) == ("frozen", "shop-app")
     rejected = ewallet(wallet, "transfer guest till 1.00 USD")
     assert "(from_account_not_open)" in rejected.stderr
-    said(wallet, f"{pay} cup-2 --reference Coffee:2")
+    output_of(wallet, f"{pay} cup-2 --reference Coffee:2")
     listed = document(wallet, "accounts list --owner shop-app")
     assert [each["account_id"] for each in listed["accounts"]] == ["guest", "till"]
     newest = document(wallet, "transfers list --limit 2")
     assert [each["reference"] for each in newest["transfers"]] == ["Coffee:2", ""]
-    older = said(wallet, f"transfers list --limit 1 --page-token {newest['next_page_token']}")
+    older = output_of(wallet, f"transfers list --limit 1 --page-token {newest['next_page_token']}")
     assert "Coffee:1" in older
     second, first = document(wallet, "entries guest")["entries"]
     assert document(wallet, f"entries guest --until {first['at']}")["entries"] == [first]
@@ -124,7 +124,7 @@ def test_accounts_are_changed_and_found_with_their_transfers(wallet: Stack) -> N
 
 def _account_count(wallet: Stack) -> int:
     while (status := document(wallet, "status"))["missing"]:
-        pass  # a writer answered late
+        pass  # a writer responded late
     return sum(part["writer"]["accounts"] for part in status["partitions"])
 
 
@@ -195,8 +195,8 @@ def read_change(process: subprocess.Popen[str]) -> str:
 
 
 def test_accounts_are_watched_until_ctrl_c_also_over_a_dead_proxy(wallet: Stack) -> None:
-    said(wallet, "accounts open shop --overdraft-limit 10.00 --currency USD")
-    said(wallet, "accounts open alice --currency USD")
+    output_of(wallet, "accounts open shop --overdraft-limit 10.00 --currency USD")
+    output_of(wallet, "accounts open alice --currency USD")
     with watching(wallet, "shop", "alice") as table, watching(wallet, "alice", "--json") as stream:
         heading = ["at", "account", "balance", "held", "available", "change"]
         assert read_line(table).split() == heading
@@ -207,7 +207,7 @@ def test_accounts_are_watched_until_ctrl_c_also_over_a_dead_proxy(wallet: Stack)
         ]
         assert json.loads(read_line(stream))["type"] == "state"
         wallet.kill_all("proxy")
-        said(wallet, "transfer shop alice 2.50 USD --transaction-id t1")
+        output_of(wallet, "transfer shop alice 2.50 USD --transaction-id t1")
         changes = sorted(read_change(table).split(maxsplit=1)[1] for _ in range(2))
         assert [" ".join(change.split()) for change in changes] == [
             "alice 2.50 0.00 2.50 credit 2.50 USD, t1",
@@ -223,24 +223,22 @@ def test_accounts_are_watched_until_ctrl_c_also_over_a_dead_proxy(wallet: Stack)
         assert table.stderr.readline().startswith("trying again: ")
 
 
-def test_watching_an_unknown_account_ends_with_the_wallets_words(wallet: Stack) -> None:
+def test_watching_an_unknown_account_fails_with_the_servers_error(wallet: Stack) -> None:
     ended = ewallet(wallet, "accounts watch nobody")
     assert ended.exit_code == 1
     assert "nobody can't be watched: No account has this id." in ended.stderr
 
 
 @pytest.mark.parametrize("role", ["nats-server", "writer", "reader", "proxy"])
-def test_the_terminal_tells_of_a_child_that_died_and_of_its_return(
-    wallet: Stack, role: str
-) -> None:
+def test_the_terminal_reports_a_childs_crash_and_restart(wallet: Stack, role: str) -> None:
     for payer in ("payer", "payee"):
-        said(wallet, f"accounts open {payer} --currency USD --overdraft-limit 10.00")
+        output_of(wallet, f"accounts open {payer} --currency USD --overdraft-limit 10.00")
     before = len(wallet.errors())
     wallet.kill(role)
-    said(wallet, f"transfer payer payee 1.00 USD --transaction-id after-{role}")
+    output_of(wallet, f"transfer payer payee 1.00 USD --transaction-id after-{role}")
     deadline_s = time.monotonic() + RUN_S_MAX
-    told = rf"(?s){role}\S* was killed by SIGKILL and is restarted.*{role}\S* is ready again"
-    while not re.search(told, wallet.errors()[before:]):
+    output = rf"(?s){role}\S* was killed by SIGKILL and is restarted.*{role}\S* is ready again"
+    while not re.search(output, wallet.errors()[before:]):
         if time.monotonic() > deadline_s:
             raise TimeoutError(wallet.errors()[before:])
         time.sleep(0.05)
@@ -248,11 +246,11 @@ def test_the_terminal_tells_of_a_child_that_died_and_of_its_return(
 
 def test_second_instance_leaves_the_first_alone(wallet: Stack) -> None:
     second = Stack(wallet.data, EWALLET_PARTITIONS="2")
-    assert "or its nats-server runs on the data folder" in second.rejects_to_start()
-    assert said(wallet, "status")
+    assert "or its nats-server runs on the data folder" in second.refuses_to_start()
+    assert output_of(wallet, "status")
 
 
-def test_role_joins_the_running_wallet_without_being_told_where(wallet: Stack) -> None:
+def test_a_role_joins_the_running_wallet_without_configuration(wallet: Stack) -> None:
     """`ewallet proxy` finds the embedded server through the data folder."""
     port = wallet.url.rpartition(":")[2]
     with subprocess.Popen(
@@ -271,7 +269,7 @@ def test_role_joins_the_running_wallet_without_being_told_where(wallet: Stack) -
 
 
 def test_the_wallet_keeps_what_its_openapi_document_promises(wallet: Stack, tmp_path: Path) -> None:
-    """Check that every generated request gets an answer that the document describes."""
+    """Check that every generated request gets a response that the document describes."""
     (tmp_path / "schemathesis.toml").write_text(SETTINGS)
     run = subprocess.run(
         [

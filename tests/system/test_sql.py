@@ -1,4 +1,4 @@
-"""`ewallet sql` gives the same answers as the API."""
+"""`ewallet sql` returns the same data as the API."""
 
 import json
 import subprocess
@@ -58,17 +58,19 @@ def sql(wallet: Stack, query: str, *options: str) -> subprocess.CompletedProcess
     )
 
 
-def told(wallet: Stack, query: str) -> Rows:
-    """Return the rows of the answer to a query."""
+def sql_rows(wallet: Stack, query: str) -> Rows:
+    """Return the rows that a query produces."""
     lines = ewallet("sql", query, "--json", EWALLET_DATA_DIR=str(wallet.data))
     return [json.loads(line) for line in lines.splitlines()]
 
 
-async def pages(ask: Callable[..., Awaitable[Any]], name: str) -> AsyncIterator[dict[str, Any]]:
+async def pages(
+    fetch_page: Callable[..., Awaitable[Any]], name: str
+) -> AsyncIterator[dict[str, Any]]:
     """Yield the items of all pages, with `time` for `at`, which is a reserved word in SQL."""
     token = None
     while True:
-        page = await ask(limit=PAGE_ENTRIES_MAX, page_token=token)
+        page = await fetch_page(limit=PAGE_ENTRIES_MAX, page_token=token)
         for each in page[name]:
             yield {"time": each.get("at"), **each}
         if (token := page["next_page_token"]) is None:
@@ -76,7 +78,7 @@ async def pages(ask: Callable[..., Awaitable[Any]], name: str) -> AsyncIterator[
 
 
 def alike(rows: Rows, fields: Sequence[str]) -> list[list[Any]]:
-    """Return some fields in order, in a form in which 10.5 equals 10.50."""
+    """Return selected fields, sorted and normalised so that 10.5 equals 10.50."""
     return sorted([FORMS.get(field, str)(row.get(field)) for field in fields] for row in rows)
 
 
@@ -108,7 +110,7 @@ async def live(client: AsyncWalletClient) -> None:
         assert {each["status"] for each in outcomes} == {"completed", "rejected"}
 
 
-async def told_by_api(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:
+async def api_rows(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:
     """Return all accounts, entries and transfers from the API."""
     accounts = [each async for each in pages(client.accounts, "accounts")]
     entries = [
@@ -119,20 +121,20 @@ async def told_by_api(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:
     return accounts, entries, [each async for each in pages(client.transfers, "transfers")]
 
 
-async def test_sql_tells_what_the_api_tells(wallet: Stack) -> None:
-    (before,) = told(wallet, "SELECT count(*) AS accounts FROM accounts")
+async def test_sql_agrees_with_the_api(wallet: Stack) -> None:
+    (before,) = sql_rows(wallet, "SELECT count(*) AS accounts FROM accounts")
     async with AsyncWalletClient(wallet.url, timeout_s=COMMAND_S_MAX) as client:
         await live(client)
-        accounts, entries, transfers = await told_by_api(client)
+        accounts, entries, transfers = await api_rows(client)
     assert len(accounts) > before["accounts"]
-    steps = {row["step"] for row in told(wallet, "SELECT DISTINCT step FROM events")}
+    steps = {row["step"] for row in sql_rows(wallet, "SELECT DISTINCT step FROM events")}
     assert {"debit", "refund", "confirm_debit", "commit_debit"} < steps
-    assert alike(told(wallet, "FROM accounts"), ACCOUNT) == alike(accounts, ACCOUNT)
-    assert alike(told(wallet, ENTRIES), ENTRY) == alike(entries, ENTRY)
-    assert alike(told(wallet, "FROM transfers"), TRANSFER) == alike(transfers, TRANSFER)
+    assert alike(sql_rows(wallet, "FROM accounts"), ACCOUNT) == alike(accounts, ACCOUNT)
+    assert alike(sql_rows(wallet, ENTRIES), ENTRY) == alike(entries, ENTRY)
+    assert alike(sql_rows(wallet, "FROM transfers"), TRANSFER) == alike(transfers, TRANSFER)
 
 
-def test_answers_can_be_piped_and_mistakes_are_explained(wallet: Stack) -> None:
+def test_results_can_be_piped_and_errors_are_explained(wallet: Stack) -> None:
     query = "-- a comment = no option\nSELECT 1.50 AS amount, 'a,b' AS name, NULL AS owner"
     assert sql(wallet, query).stdout.splitlines() == ["amount  name  owner", "1.50    a,b       -"]
     assert sql(wallet, query, "--csv").stdout == 'amount,name,owner\n1.50,"a,b",\n'

@@ -1,4 +1,4 @@
-"""When one reader is paused, the other one answers."""
+"""When one reader is paused, the other one serves its queries."""
 
 import asyncio
 import signal
@@ -8,7 +8,7 @@ import pytest
 from contracts.messages.queries import AccountQuery, NotFound, TransferQuery
 from ewallet.nats.permissions import Role
 from proxy.gateway.readers import Readers
-from tests.connecting import connected
+from tests.connections import connected
 from tests.system.bank import STALL_S_MAX, some_transfers
 from tests.system.embedded_stack import Stack
 from tests.system.second_reader import second_reader
@@ -20,10 +20,10 @@ MANY_QUERIES = 10 * (
     AccountQuery("a", min_sequence=1),
     TransferQuery("a", "t0"),
 )
-"""The server tosses a coin for each, so either reader gets some of them."""
+"""NATS routes each query at random, so both readers get some."""
 
 
-async def test_questions_to_a_frozen_reader_are_answered_by_the_other_one(stack: Stack) -> None:
+async def test_queries_to_a_frozen_reader_are_served_by_the_other_one(stack: Stack) -> None:
     stack.start()
     await some_transfers(stack.url, 1)
     with second_reader(stack, stack.data.parent / "other", partitions=1):
@@ -31,5 +31,5 @@ async def test_questions_to_a_frozen_reader_are_answered_by_the_other_one(stack:
             readers = Readers(broker)
             stack.kill("reader", signal.SIGSTOP)
             async with asyncio.timeout(STALL_S_MAX):
-                responses = await asyncio.gather(*(readers.ask(0, each) for each in MANY_QUERIES))
+                responses = await asyncio.gather(*(readers.query(0, each) for each in MANY_QUERIES))
     assert not any(isinstance(response, NotFound) for response in responses)

@@ -11,7 +11,7 @@ from ewallet_client.types import AccountUpdate
 from tests.system.bank import ACCOUNTS
 
 OUTAGE_S_MAX = 60.0
-"""Only to end a test that hangs."""
+"""Hang guard."""
 
 
 @dataclass
@@ -21,16 +21,16 @@ class Watcher:
     url: str
     begun: dict[str, int] = field(default_factory=dict)
     """Account to the sequence of its first state."""
-    places: dict[str, int] = field(default_factory=dict)
+    sequences: dict[str, int] = field(default_factory=dict)
     """Account to its last sequence."""
     balances: dict[str, str] = field(default_factory=dict)
     """Account to its last balance."""
     changes: dict[str, list[Any]] = field(default_factory=dict)
     losses: list[str] = field(default_factory=list)
-    """Why it was cut off, each time."""
+    """The reason for each disconnect."""
     faults: Counter[str] = field(default_factory=Counter)
     reads: asyncio.Event = field(default_factory=asyncio.Event)
-    """Cleared: it leaves unread what comes."""
+    """While cleared, the watcher stops reading from its socket."""
     more: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def run(self) -> None:
@@ -43,24 +43,24 @@ class Watcher:
                 self._take(news)
                 await self.reads.wait()
 
-    async def reach(self, places: dict[str, int]) -> None:
-        """Return when messages about all accounts have reached these sequences."""
-        while any(self.places.get(name, 0) < at for name, at in places.items()):
+    async def reach(self, sequences: dict[str, int]) -> None:
+        """Wait until messages about all accounts have reached these sequences."""
+        while any(self.sequences.get(name, 0) < at for name, at in sequences.items()):
             self.more.clear()
             await self.more.wait()
 
     def _take(self, news: AccountUpdate) -> None:
         account_id, sequence = news["account_id"], news["sequence"]
         self.faults["conflated"] += news["conflated"]
-        self.faults["out of order"] += sequence < self.places.get(account_id, 0)
+        self.faults["out of order"] += sequence < self.sequences.get(account_id, 0)
         if news["type"] == "change":
-            self.faults["twice"] += sequence == self.places[account_id]
+            self.faults["twice"] += sequence == self.sequences[account_id]
             self.changes.setdefault(account_id, []).append(SimpleNamespace(**news))
         else:
-            # A state that the changes before it don't lead to shows a loss.
+            # A state that doesn't match the preceding changes reveals a lost message.
             known = self.balances.get(account_id, news["balance"])
             self.faults["changes lost"] += news["balance"] != known
         self.begun.setdefault(account_id, sequence)
-        self.places[account_id] = sequence
+        self.sequences[account_id] = sequence
         self.balances[account_id] = news["balance"]
         self.more.set()

@@ -1,4 +1,4 @@
-"""Several writers on one memory broker, with faults to inject."""
+"""Several writers on one in-memory broker, with fault injection."""
 
 import asyncio
 from collections import Counter
@@ -21,7 +21,7 @@ from contracts.subjects import (
 )
 from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.broker.port import BrokerError
-from infra.broker.slot_map import provide_slot_map
+from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from writer.bootstrap import Writers, make_writers
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
@@ -32,12 +32,12 @@ ALL = all_partitions(PARTITIONS)
 
 
 async def faulty(*_arguments: object) -> None:
-    """Stand for a method of a connection that always fails."""
+    """Replace a connection's method with one that always fails."""
     raise BrokerError("not to be had here")
 
 
 async def never(*_arguments: object) -> Any:
-    """Stand for a method of a connection that never returns."""
+    """Replace a connection's method with one that never returns."""
     await asyncio.Event().wait()
 
 
@@ -60,8 +60,8 @@ class Wallet:
     async def writer(self, name: str) -> AsyncIterator[Writers]:
         """Run a writer of all partitions."""
         connection = self.connections[name] = self.server.connect()
-        await connection.provide_streams(PARTITIONS)
-        await provide_slot_map(connection, self._slots)
+        await connection.ensure_streams(PARTITIONS)
+        await ensure_slot_map(connection, self._slots)
         settings = JournalSettings(
             partition_count=PARTITIONS,
             data_dir=self._folder / name,
@@ -104,7 +104,7 @@ class Wallet:
         return [event for message in stored for event in decode_event_frame(message.data).events]
 
     def epochs(self) -> dict[int, int]:
-        """Return the present epoch of each partition that has a leader."""
+        """Return the current epoch of each partition that has a leader."""
         return {
             writer.partition: writer.leader.epoch
             for writers in self.running.values()
@@ -123,13 +123,13 @@ class Wallet:
         return sum(isinstance(event, EpochOpened) and event.writer_id == name for event in events)
 
     def lose_leases(self) -> None:
-        """Lose the bucket of leases with its server."""
+        """Simulate losing the lease bucket along with its server."""
         connections = [self.connections[name] for name in self.running]
         for connection in connections:
             connection.cut()
         self.server.lose_stream(LEASES_STREAM)
         for connection in connections:
-            connection.mend()
+            connection.reconnect()
 
     def load(self) -> Counter[str]:
         """Return how many partitions each writer leads."""

@@ -1,7 +1,7 @@
-"""Stories about one partition, as tables: a command on each line, with its answer.
+"""Table-driven scenarios for one partition: one command per line, with its expected outcome.
 
     open alice USD 100 [owner]                       the overdraft limit is 100
-    change alice@1 owner 100 frozen                  alice's newest terms are known from event 1
+    change alice@1 owner 100 frozen                  alice's latest settings date from event 1
     change alice@1 * * frozen                        her owner and her limit stay as they are
     move t1 alice bob 10 USD [reference]
 
@@ -50,7 +50,7 @@ def outcome(event: Event) -> str:
         case TransferStarted():
             return "started"
         case TransferForbidden():
-            return "not_your_account"
+            return "account_not_owned"
         case TransferAwaited():
             return "awaited"
         case AccountOpenDeduplicated() | TransferDeduplicated():

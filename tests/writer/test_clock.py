@@ -1,4 +1,4 @@
-"""The clock of events hardly follows a wall clock that jumps, and reports the jump."""
+"""The event clock barely follows a jump of the wall clock, and reports it."""
 
 import logging
 
@@ -14,7 +14,7 @@ HOUR = 3_600 * S
 
 
 class Machine:
-    """The clocks of a machine, and the wallet's beside them."""
+    """A machine's clocks, and the wallet's clock on top of them."""
 
     def __init__(self) -> None:
         self.passed_ns = 0
@@ -43,7 +43,7 @@ def test_however_the_wall_clock_jumps_time_runs_between_half_and_one_and_a_half_
 
 
 @given(st.integers(-60 * S, 60 * S))
-def test_a_lasting_correction_is_made_up_for_in_twice_its_length(off_ns: int) -> None:
+def test_a_lasting_correction_is_absorbed_in_twice_its_length(off_ns: int) -> None:
     machine = Machine()
     machine.off_ns = off_ns
     machine.passed_ns = 2 * abs(off_ns) + 1
@@ -65,12 +65,12 @@ def test_a_wrong_time_is_logged_when_it_begins_and_when_it_ends(
     caplog.set_level(logging.INFO)
     machine = Machine()
     machine.clock.report()
-    assert (machine.clock.fault, caplog.messages) == ("", [])
+    assert (machine.clock.error, caplog.messages) == ("", [])
     machine.off_ns = HOUR
     for _ in range(3):
         machine.clock.report()
-    assert caplog.messages == [machine.clock.fault]
-    assert "3600.0 s behind" in machine.clock.fault
+    assert caplog.messages == [machine.clock.error]
+    assert "3600.0 s behind" in machine.clock.error
     machine.off_ns = 0
     for _ in range(3):
         machine.clock.report()
@@ -80,6 +80,6 @@ def test_a_wrong_time_is_logged_when_it_begins_and_when_it_ends(
 def test_a_journal_from_the_future_is_reported_until_its_time_has_come() -> None:
     machine = Machine()
     machine.clock.note_journal((machine.wall_ns() + HOUR) // MS)
-    assert "3600.0 s ahead" in machine.clock.fault
+    assert "3600.0 s ahead" in machine.clock.error
     machine.passed_ns = HOUR
-    assert machine.clock.fault == ""
+    assert machine.clock.error == ""

@@ -1,4 +1,4 @@
-"""The writer's settings. Wrong values are rejected with a sentence."""
+"""The writer's settings. Invalid values are rejected with a clear message."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def test_when_snapshots_are_due_can_be_set() -> None:
     assert chosen.snapshot_events == 7
 
 
-def test_a_writer_has_a_name_that_can_be_a_files() -> None:
+def test_a_writer_has_a_name_that_is_a_valid_file_name() -> None:
     assert read_writer_settings(LEAST).name == "writer"
     assert read_writer_settings(LEAST | {"EWALLET_WRITER_NAME": "w-2"}).name == "w-2"
     with pytest.raises(FatalError, match="EWALLET_WRITER_NAME must match"):
@@ -24,7 +24,7 @@ def test_a_writer_has_a_name_that_can_be_a_files() -> None:
 
 
 @pytest.mark.parametrize("value", ["0", "-1", "1.5", "many", "1_0", "9999999999999"])
-def test_a_bad_value_is_refused_by_its_name(value: str) -> None:
+def test_an_invalid_setting_is_rejected_by_name(value: str) -> None:
     with pytest.raises(
         FatalError, match="EWALLET_SNAPSHOT_EVENTS must be a whole number from 1 to"
     ):
@@ -37,7 +37,7 @@ def test_replicas_are_one_to_five(replicas: str) -> None:
         read_writer_settings(LEAST | {"EWALLET_REPLICAS": replicas})
 
 
-def test_one_copy_is_kept_unless_more_are_asked_for() -> None:
+def test_one_copy_is_kept_unless_more_are_requested() -> None:
     assert read_writer_settings(LEAST).replicas == 1
 
 

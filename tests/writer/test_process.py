@@ -1,4 +1,4 @@
-"""The writer as a process: it rejects unfit NATS servers, and waits for those that start."""
+"""The writer as a process: it refuses unsafe NATS servers, and waits for ones that are starting."""
 
 import os
 import subprocess
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.server
 DEADLINE_S = 60.0
 
 
-def test_a_server_that_does_not_sync_always_is_refused(tmp_path: Path) -> None:
+def test_a_server_that_does_not_sync_always_is_rejected(tmp_path: Path) -> None:
     port, monitor = free_loopback_ports(2)
     server = subprocess.Popen(
         [
@@ -55,7 +55,7 @@ def test_a_server_that_does_not_sync_always_is_refused(tmp_path: Path) -> None:
     assert "sync_interval: always" in writer.stderr.splitlines()[-1]
 
 
-def test_servers_that_have_not_chosen_leaders_yet_are_waited_for(tmp_path: Path) -> None:
+def test_servers_that_have_not_elected_leaders_yet_are_waited_for(tmp_path: Path) -> None:
     """All services may start at the same time."""
     with waiting_writer(tmp_path) as (writer, servers):
         assert writer.stdout is not None
@@ -64,7 +64,7 @@ def test_servers_that_have_not_chosen_leaders_yet_are_waited_for(tmp_path: Path)
         assert writer.stdout.readline() == "ready\n"
 
 
-def test_a_writer_that_waits_for_servers_ends_when_it_is_told_to(tmp_path: Path) -> None:
+def test_a_writer_that_waits_for_servers_ends_on_request(tmp_path: Path) -> None:
     with waiting_writer(tmp_path) as (writer, _):
         writer.terminate()
         assert writer.wait() == 0
@@ -86,7 +86,7 @@ def waiting_writer(folder: Path) -> Iterator[tuple[subprocess.Popen[str], NatsCl
 
 @contextmanager
 def started_writer(servers: NatsCluster, folder: Path) -> Iterator[subprocess.Popen[str]]:
-    """Run a writer that keeps three copies, for at most DEADLINE_S."""
+    """Run a writer with a replication factor of 3, for at most DEADLINE_S."""
     settings = {
         "EWALLET_NATS_URL": ",".join(servers.nats_urls("writer")),
         "EWALLET_NATS_MONITOR_URL": ",".join(servers.monitor_urls),

@@ -8,13 +8,13 @@ from contracts.messages.commands import Caller, CloseTimestamp, Command, OpenAcc
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.subjects import command_subject
 from infra.broker.port import StoredMessage
-from tests.transfer_lists import batch_frame_of
+from tests.transfer_batches import batch_frame_of
 from writer.service.queue import OncePerSecond, queued_frames
 
 ANN = Caller("ann", may_debit_any=False)
 
 
-def test_messages_that_are_no_frames_are_dropped() -> None:
+def test_messages_that_are_not_frames_are_dropped() -> None:
     subjects = ["wallet.cmd.0", "wallet.step.0", "wallet.evt.0"]
     messages = [StoredMessage(1, 1, subject, b"{}") for subject in subjects]
     assert list(queued_frames(0, messages)) == []
@@ -53,7 +53,7 @@ def test_with_authentication_only_clients_commands_with_a_caller_count(
     assert len(list(queued_frames(0, [message]))) == 1
 
 
-def test_a_list_counts_like_its_transfers() -> None:
+def test_a_batch_counts_like_its_transfers() -> None:
     def counts(*transfers: Transfer, needs_callers: bool = False) -> bool:
         data = TRANSFER_BATCH.encode(batch_frame_of(transfers))
         message = StoredMessage(1, 1, command_subject(0), data)
@@ -75,7 +75,7 @@ def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -
         Transfer("a", "b", 1, "USD", strange),
     ]
     frames = [COMMAND_FRAME.encode(CommandFrame("p", 1, [each])) for each in (*alone, *transfers)]
-    # In a list, a space is between two accounts.
+    # In a batch, spaces separate the accounts.
     listed = [each for each in transfers if strange != "t 1" or each.transaction_id == strange]
     frames += [TRANSFER_BATCH.encode(batch_frame_of([each])) for each in listed]
     frames.append(COMMAND_FRAME.encode(CommandFrame(strange, 1, [CloseTimestamp("a")])))
@@ -84,14 +84,14 @@ def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -
 
 
 def test_accounts_in_currencies_that_no_client_can_choose_are_not_opened() -> None:
-    """A flood of them made every opening slower, and 65,536 of them stopped the writer."""
+    """A flood of them would slow down every opening, and 65,536 would stop the writer."""
     for currency, counts in (("USD", 1), ("usd", 0), ("XQZ", 0), ("€€€", 0)):
         frame = CommandFrame("proxy", 1, [OpenAccount("a", currency, 0)])
         message = StoredMessage(1, 1, command_subject(0), COMMAND_FRAME.encode(frame))
         assert len(list(queued_frames(0, [message]))) == counts
 
 
-def test_a_flood_of_wrong_messages_is_logged_once_a_second() -> None:
+def test_a_flood_of_invalid_messages_is_logged_once_a_second() -> None:
     once_per_second = OncePerSecond()
     logged = []
     for at_s in (10.0, 10.0, 10.9, 11.0, 11.5, 12.0, 60.0):

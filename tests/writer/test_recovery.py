@@ -1,4 +1,4 @@
-"""A writer recovers from its snapshot, its files of ids and the rest of the journal."""
+"""A writer recovers from its snapshot, its idempotency records and the journal's tail."""
 
 import asyncio
 import logging
@@ -26,7 +26,7 @@ from infra.storage import partition_store
 from infra.storage.partition_store import PartitionStore
 from simulation.audit.states import state_of
 from tests.infra.broker.test_verifier import with_forged_epoch
-from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
+from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
 from writer.core.machine import Machine
 
 pytestmark = pytest.mark.virtual_time
@@ -110,7 +110,7 @@ async def test_a_snapshot_of_the_very_end_needs_no_tail(
         assert state_of(live(world)) == state_of(replayed(world))
 
 
-async def test_frames_after_a_snapshot_that_do_not_count_are_skipped(world: World) -> None:
+async def test_frames_after_a_snapshot_that_do_not_chain_are_skipped(world: World) -> None:
     await worked(world, 2)
     old = world.server.streams[JOURNAL].messages[1].data
     await world.client.publish(journal_subject(0), b"no frame at all")
@@ -176,7 +176,7 @@ async def test_without_an_intact_file_the_whole_journal_is_read(
 async def test_a_snapshot_with_wrong_balances_is_not_used(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """No damage does that, but a bug of an older version may have."""
+    """Corruption can't cause this, but a bug in an earlier version could."""
     await worked(world, 3)
     files = PartitionStore(world.folder_of("w"))
     chunks = files.load()
@@ -190,8 +190,8 @@ async def test_a_snapshot_with_wrong_balances_is_not_used(
         assert state_of(live(world)) == state_of(replayed(world))
 
 
-async def test_ids_that_are_damaged_while_a_writer_leads_are_made_again(world: World) -> None:
-    """It must not decide before it knows them again."""
+async def test_idempotency_records_damaged_under_a_leader_are_rebuilt(world: World) -> None:
+    """The writer must not decide anything until they are rebuilt."""
     async with world.writer(snapshot_events=1, kind=LoneLeadership):
         await world.send(*OPENINGS, *(transfer(f"t{number}") for number in range(90)))
         await world.until(TransferCompleted, 90)
@@ -205,7 +205,7 @@ async def test_ids_that_are_damaged_while_a_writer_leads_are_made_again(world: W
     assert sum(isinstance(event, EpochOpened) for event in world.events()) == 2
 
 
-async def test_a_standby_makes_damaged_ids_again_before_it_leads(
+async def test_a_standby_rebuilds_damaged_idempotency_records_before_it_leads(
     world: World, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with world.writer("standby", snapshot_events=1):
@@ -216,30 +216,30 @@ async def test_a_standby_makes_damaged_ids_again_before_it_leads(
         await snapshot_at(world, len(world.events()))
         for run in world.folder_of("standby").glob("ids-*"):
             exchanged(run)
-        await worked(world, 20)  # so many that the damaged ones are merged
+        await worked(world, 20)  # so many that the damaged ones are compacted
         world.partition = standby
         await snapshot_at(world, len(world.events()))
-        assert "rebuilding after Damaged" in caplog.text
+        assert "rebuilding after CorruptFileError" in caplog.text
         world.leaderships["standby"].grant()
         await world.send(transfer("t0"), transfer("t19"))
         await world.until(TransferDeduplicated, 3 + 2)
     assert caplog.text.count("rebuilding") == 1
 
 
-async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_witness_is_damaged(
+async def test_a_snapshot_shows_that_a_journal_lost_its_end_if_the_high_water_mark_is_damaged(
     world: World,
 ) -> None:
     await worked(world, 3)
     world.server.lose_tail(JOURNAL, 1)
     cut_short = len(world.events())
-    next(world.folder_of("w").parent.glob("w.witness")).write_bytes(b"damaged")
+    next(world.folder_of("w").parent.glob("w.mark")).write_bytes(b"damaged")
     async with world.writer() as task:
         with pytest.raises(JournalMismatchError, match=r"its history in .*w shows"):
             await task
     assert len(world.events()) == cut_short
 
 
-async def test_no_epoch_is_opened_on_a_chain_that_does_not_lead_to_the_witness(
+async def test_no_epoch_is_opened_on_a_chain_that_does_not_lead_to_the_high_water_mark(
     world: World,
 ) -> None:
     await worked(world, 3)
@@ -284,10 +284,10 @@ async def test_snapshots_are_rarer_the_more_accounts_they_hold(world: World) -> 
         assert world.partition.snapshots.written_sequence == 401 + 17
 
 
-async def test_a_disk_that_takes_nothing_does_not_stop_the_writer(
+async def test_an_unwritable_disk_does_not_stop_the_writer(
     world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Ids that could not be written are written with the next snapshot."""
+    """Records that could not be flushed are flushed with the next snapshot."""
 
     def full(path: Path, _content: object) -> None:
         raise OSError(28, "No space left on device", str(path))

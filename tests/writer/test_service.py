@@ -1,4 +1,4 @@
-"""The writer's loop on a memory broker: after every fault it goes on with an unbroken journal."""
+"""The writer's loop on an in-memory broker: it resumes after any fault with an intact journal."""
 
 import asyncio
 import gc
@@ -23,7 +23,7 @@ from contracts.subjects import (
     queue_stream,
 )
 from infra.runtime.process import FatalError
-from tests.writer.one_party import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
+from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
 from writer.core.machine import Machine
 from writer.service import standby
 from writer.service.snapshots import Snapshots
@@ -72,7 +72,7 @@ async def test_a_new_writer_goes_on_where_the_last_one_stopped(world: World) -> 
 
 
 async def test_a_queue_that_lost_its_messages_is_read_from_its_beginning(world: World) -> None:
-    """Its sequences start again. Skipping up to the named one would lose commands."""
+    """Its sequences restart, so skipping to the recorded position would lose commands."""
     async with world.writer("first"):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
@@ -93,7 +93,7 @@ async def test_a_queue_that_rewinds_under_a_writer_is_read_from_its_beginning(
         await world.until(TransferCompleted, 1)
 
 
-async def test_a_queue_that_vanished_is_made_again_and_costs_one_epoch(world: World) -> None:
+async def test_a_queue_that_vanished_is_recreated_and_costs_one_epoch(world: World) -> None:
     """The server has restarted while frames were in flight."""
     async with world.writer("first"):
         await world.send(*OPENINGS)
@@ -123,12 +123,14 @@ async def test_a_writer_that_was_disconnected_rebuilds_and_loses_nothing(world: 
         await world.until(AccountOpened, 2)
         connection.cut()
         await world.send(transfer("t1"))
-        connection.mend()
+        connection.reconnect()
         await world.send(transfer("t2"))
         await world.until(TransferCompleted, 2)
 
 
-async def test_a_deposed_writer_leads_again_only_with_a_new_mandate(world: World) -> None:
+async def test_a_deposed_writer_leads_again_only_with_newly_granted_leadership(
+    world: World,
+) -> None:
     async with world.writer("old"):
         await world.send(*OPENINGS)
         await world.until(AccountOpened, 2)
@@ -146,7 +148,7 @@ async def test_a_deposed_writer_leads_again_only_with_a_new_mandate(world: World
     assert [frame.epoch for frame in world.frames()][-1] == 3
 
 
-async def test_a_withdrawn_mandate_ends_the_epoch_when_the_frame_in_flight_is_durable(
+async def test_withdrawn_leadership_ends_the_epoch_when_the_frame_in_flight_is_durable(
     world: World,
 ) -> None:
     async with world.writer("old"):
@@ -196,7 +198,9 @@ async def test_a_writer_that_handed_over_can_lead_again(world: World) -> None:
         await world.until(TransferCompleted, 3)
 
 
-async def test_a_journal_shorter_than_its_witness_is_refused_and_left_alone(world: World) -> None:
+async def test_a_journal_shorter_than_its_high_water_mark_is_rejected_and_left_alone(
+    world: World,
+) -> None:
     async with world.writer("w"):
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
@@ -219,14 +223,14 @@ async def test_garbage_that_comes_alone_stops_no_writer(world: World) -> None:
     """Otherwise a proxy could stop a partition with one message."""
     async with world.writer() as run:
         await world.client.publish(command_subject(0), b"\x01garbage")
-        for _ in range(50):  # turns of the loop, in which the writer finds nothing to decide
+        for _ in range(50):  # loop iterations in which the writer finds nothing to decide
             await asyncio.sleep(0)
         assert not run.done()
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
 
 
-async def test_a_journal_of_another_history_is_refused_and_left_alone(world: World) -> None:
+async def test_a_journal_of_another_history_is_rejected_and_left_alone(world: World) -> None:
     async with world.writer("w"):
         await world.send(*OPENINGS, transfer("t1"))
         await world.until(TransferCompleted, 1)
@@ -249,19 +253,19 @@ async def test_ids_that_no_proxy_lets_through_do_not_stop_the_writer(world: Worl
         await world.until(AccountOpened, 2)
 
 
-async def test_a_journal_whose_end_does_not_come_is_followed_again(
+async def test_a_journal_whose_end_never_arrives_is_consumed_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The copy that is followed may lack the end."""
-    monkeypatch.setattr(standby, "STANDSTILL_S_MAX", 0.05)
+    """The replica being read may be lagging."""
+    monkeypatch.setattr(standby, "STALL_S_MAX", 0.05)
     connection = world.server.connect()
-    told, last_sequence = asyncio.Event(), connection.last_sequence
+    reported, last_sequence = asyncio.Event(), connection.last_sequence
 
     async def longer(stream: str) -> int:
         last = await last_sequence(stream)
-        if told.is_set():
+        if reported.is_set():
             return last
-        told.set()
+        reported.set()
         return last + 1
 
     monkeypatch.setattr(connection, "last_sequence", longer)

@@ -1,7 +1,7 @@
-"""Machines of several partitions and the coordinator, with the messages between them in a bag.
+"""State machines of several partitions and the coordinator, with a bag of undelivered messages.
 
-There is no broker and no event loop. A test says which message arrives when, how often or never,
-and which machine crashes.
+There is no broker and no event loop. The test decides when and how often each message is delivered,
+if at all, and which machine crashes.
 """
 
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from tests.transfer_lists import queued
+from tests.transfer_batches import queued
 from writer.core.coordinator import Coordinator
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedFrame
@@ -27,7 +27,7 @@ from writer.core.rules import Outgoing
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
 COORDINATED = [protocol for protocol, table in PROTOCOLS.items() if table.stages]
-"""Ways that need the coordinator."""
+"""Protocols that need the coordinator."""
 
 
 @dataclass
@@ -37,10 +37,10 @@ class World:
     partition_count: int
     now_ms: int = 1_000
     bag: list[Outgoing] = field(default_factory=list)
-    """Messages that have not arrived."""
+    """Undelivered messages."""
     journals: dict[int, list[bytes]] = field(default_factory=dict)
     stored: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
-    """Records of old transaction ids, by partition."""
+    """Flushed idempotency records, by partition."""
     machines: dict[int, Machine] = field(default_factory=dict)
     _numbers: int = 0
 
@@ -56,7 +56,7 @@ class World:
         tried = (f"{name}{number}" for number in range(10_000))
         return next(each for each in tried if self.slots.partition_of(each) == partition)
 
-    # --- what happens ---
+    # --- actions ---
 
     def restart(self, partition: int) -> None:
         """Forget a machine and replay its journal."""
@@ -68,12 +68,12 @@ class World:
         frame = CommandFrame("proxy", self._number(len(commands)), list(commands))
         return self._queue(partition, frame)
 
-    def transfer_list(self, *transfers: Transfer) -> list[Event]:
-        """Send transfers within one partition as a list, and return their events."""
+    def transfer_batch(self, *transfers: Transfer) -> list[Event]:
+        """Send transfers within one partition as a batch, and return their events."""
         partition = self.slots.partition_of(transfers[0].from_account_id)
         machine, arrived = self.machines[partition], queued(transfers, self._number(len(transfers)))
         batch = machine.batch(arrived, self.now_ms)
-        names = batch.records["name"].tolist()
+        names = batch.records["key"].tolist()
         stored = {name: record for name, record in self.stored[partition].items() if name in names}
         decision = machine.decide_batch(arrived, batch, stored)
         assert decision is not None, "no account is locked"
@@ -82,47 +82,47 @@ class World:
         return decode_event_frame(decision.data).events
 
     def step(self, partition: int, *steps: StepMessage) -> list[Event]:
-        """Let messages arrive at a partition."""
+        """Deliver messages to a partition."""
         frame = StepFrame("writer.x", self._number(len(steps)), list(steps))
         return self._queue(partition, frame)
 
     def deliver(self, step: Step | None = None) -> list[Event]:
-        """Let the oldest message arrive, or the oldest that asks for a step."""
-        asks = [
+        """Deliver the oldest message, or the oldest that requests a given step."""
+        requests = [
             each
             for each in self.bag
             if step is None or (isinstance(each.message, TakeStep) and each.message.step is step)
         ]
-        self.bag.remove(asks[0])
-        return self.step(asks[0].partition, asks[0].message)
+        self.bag.remove(requests[0])
+        return self.step(requests[0].partition, requests[0].message)
 
     def deliver_all(self) -> list[Event]:
-        """Let everything arrive, and what that causes, in order."""
+        """Deliver all messages, and those that they cause, in order."""
         events: list[Event] = []
         while self.bag:
             events += self.deliver()
         return events
 
     def lose_all(self) -> None:
-        """Lose all messages that have not arrived."""
+        """Drop all undelivered messages."""
         self.bag.clear()
 
     def pass_time(self, milliseconds: int) -> list[Event]:
-        """Let time pass, and tell all partitions."""
+        """Advance the clock and send every partition a tick."""
         self.now_ms += milliseconds
         return [event for partition in self.machines for event in self.tick(partition)]
 
     def tick(self, partition: int) -> list[Event]:
-        """Let a partition know that time passes."""
+        """Send a partition a tick."""
         return self.step(partition, Tick(self.machines[partition].tip.epoch))
 
     def give_up(self) -> None:
-        """Let time pass until the coordinator gives up."""
+        """Advance the clock until the coordinator times out."""
         for _ in range(STEP_RESPONSE_TICKS_MAX + 1):
             self.tick(COORDINATOR)
 
     def settle(self) -> None:
-        """Let time pass and messages arrive until nothing is unfinished."""
+        """Advance the clock and deliver messages until nothing is unfinished."""
         for _ in range(200):
             self.deliver_all()
             if self.is_settled():
@@ -130,7 +130,7 @@ class World:
             self.pass_time(1_000)
         raise AssertionError("something is never finished")
 
-    # --- what is seen ---
+    # --- observations ---
 
     def partitions(self) -> list[Partition]:
         return [self.machines[partition].partition for partition in range(self.partition_count)]
@@ -162,7 +162,7 @@ class World:
         ]
 
     def check_money(self) -> None:
-        """Assert that no money was made or lost, and that no account is below its limit."""
+        """Assert that money is conserved, and that no account is below its limit."""
         for partition in self.partitions():
             accounts = partition.accounts
             sums = dict(partition.accounts.in_transit_minor)
@@ -173,7 +173,7 @@ class World:
             assert not any(sums.values()), sums
 
     def check_settled(self) -> None:
-        """Assert that no amount is in flight, held or reserved, and that no account is locked."""
+        """Assert that no amount is in transit, held or reserved, and that no account is locked."""
         self.check_money()
         in_flight: dict[str, int] = {}
         for partition in self.partitions():
@@ -184,7 +184,7 @@ class World:
                 in_flight[currency] = in_flight.get(currency, 0) + sent
         assert not any(in_flight.values()), in_flight
 
-    # --- inside ---
+    # --- internals ---
 
     def _replayed(self, partition: int) -> Machine:
         machine = Machine(partition, self.slots)
@@ -203,7 +203,7 @@ class World:
 
     def _queue(self, partition: int, frame: CommandFrame | StepFrame) -> list[Event]:
         machine, group = self.machines[partition], [QueuedFrame(frame.first_number, frame)]
-        stored = {name: self.stored[partition].get(name, b"") for name in machine.names(group)}
+        stored = {name: self.stored[partition].get(name, b"") for name in machine.keys(group)}
         decision = machine.decide(group, self.now_ms, stored)
         self._written(partition, decision)
         return [] if decision.data is None else decode_event_frame(decision.data).events
@@ -238,7 +238,7 @@ def transfer(
 def changed(
     world: World, account_id: str, status: AccountStatus, limit: int = 100, owner: str = ""
 ) -> ChangeAccount:
-    """A change by a client that knows the account's newest terms."""
+    """A change by a client that knows the account's latest settings."""
     accounts = world.partitions()[world.slots.partition_of(account_id)].accounts
     known = accounts.settings(accounts.numbers[account_id])
     return ChangeAccount(account_id, known.sequence, owner, limit, status)
@@ -251,7 +251,7 @@ def outcomes(world: World, payer: str) -> list[Rejection | None]:
 
 
 def shake(world: World, rng: Random, turns: int) -> None:
-    """Let messages arrive in any order, twice or never, while writers crash."""
+    """Reorder, duplicate and drop messages while writers crash."""
     for _ in range(turns):
         kind = rng.random()
         if kind < 0.75 and world.bag:

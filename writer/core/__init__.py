@@ -1,1 +1,1 @@
-"""Pure rules of the write side: commands come in, event frames go out."""
+"""The writer's pure core: commands come in, event frames go out."""

@@ -1,9 +1,9 @@
-"""Decides and replays lists of transfers, most of them at once.
+"""Vectorised deciding and replaying of transfer batches.
 
-Order matters only for accounts that could run short or exceed the balance limit, and for new
-transaction ids that occur twice in the list. Most other transfers succeed in any order, so they are
-completed together. Repeats of earlier transfers are recognised together. The partition's ordinary
-rules decide the rest one by one. So the outcome is the same as if they decided the whole list.
+Order matters only for accounts that could run out of funds or headroom, and for new idempotency
+keys that occur twice in the batch. Most other transfers succeed in any order, so they are completed
+together, and duplicates of earlier transfers are detected together. The partition's ordinary rules
+decide the rest one by one. The outcomes are the same as if those rules had decided the whole batch.
 """
 
 from collections.abc import Iterator
@@ -30,35 +30,35 @@ from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferCompleted, TransferDeduplicated, TransferRejected
 from contracts.messages.frames import DecidedBatch
 from contracts.postings import batch_postings, net_changes
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import KEY_NOT_CONSUMED
+from writer.core.checks import check_transfer
 from writer.core.fingerprints import Words
 from writer.core.idempotency import Records
 from writer.core.partition import Partition
-from writer.core.rejections import rejection_within
 
 Mask = NDArray[np.bool_]
 Codes = NDArray[np.uint8]
 
-_LEARNT: Final = 65_536
-"""Accounts that `quick_numbers` learns with each list. After a start there may be millions."""
+_INDEXED_PER_BATCH: Final = 65_536
+"""Accounts added to `account_table` per batch. After a restart, millions may be waiting."""
 
 
 class Batch(NamedTuple):
-    """A list of transfers with the place of its events in the journal."""
+    """A batch of transfers, with the position of its events in the journal."""
 
     transfers: TransferBatch
     columns: Columns
     numbers: Numbers
     """The number of each account, -1 for an unknown one."""
     records: Records
-    """A record for each transfer, still without its outcome."""
+    """One idempotency record per transfer, without its outcome yet."""
     first_sequence: int
     at_ms: int
 
-    def some(self, chosen: Mask) -> Iterator[tuple[int, Transfer]]:
-        """Yield some transfers in order, each with its place in the list."""
-        places: list[int] = chosen.nonzero()[0].tolist()
-        return zip(places, commands_of(self.transfers, self.columns, places), strict=True)
+    def select(self, chosen: Mask) -> Iterator[tuple[int, Transfer]]:
+        """Yield (index, transfer) for the chosen transfers, in order."""
+        indexes: list[int] = chosen.nonzero()[0].tolist()
+        return zip(indexes, commands_of(self.transfers, self.columns, indexes), strict=True)
 
 
 def batch_of(
@@ -68,31 +68,31 @@ def batch_of(
     first_sequence: int,
     at_ms: int,
 ) -> Batch:
-    """Return a list that can be decided now."""
+    """Prepare a batch for `decide`: fingerprint its transfers and resolve its accounts."""
     accounts, records = partition.outcomes.records(transfers, columns)
     numbers = _numbers(partition, columns.account_ids, accounts)
     return Batch(transfers, columns, numbers, records, first_sequence, at_ms)
 
 
-def _numbers(partition: Partition, account_ids: Texts, prints: Words) -> Numbers:
+def _numbers(partition: Partition, account_ids: Texts, account_fingerprints: Words) -> Numbers:
     """Return the number of each account, -1 for an unknown one."""
     accounts, fingerprints = partition.accounts, partition.outcomes.fingerprints
     assert fingerprints is not None, "a journal begins with an epoch"
-    known = len(partition.quick_numbers)
-    if new := accounts.account_ids[known : known + _LEARNT]:
-        partition.quick_numbers.add(fingerprints.accounts(new))
-    numbers = partition.quick_numbers.find(prints)
-    for place in (numbers < 0).nonzero()[0].tolist():
-        numbers[place] = accounts.numbers.get(account_ids[place].decode(), -1)
+    known = len(partition.account_table)
+    if new := accounts.account_ids[known : known + _INDEXED_PER_BATCH]:
+        partition.account_table.add(fingerprints.accounts(new))
+    numbers = partition.account_table.find(account_fingerprints)
+    for index in (numbers < 0).nonzero()[0].tolist():
+        numbers[index] = accounts.numbers.get(account_ids[index].decode(), -1)
     return numbers
 
 
 def decide(partition: Partition, batch: Batch) -> Outcomes | None:
-    """Decide a list, and apply its events.
+    """Decide a batch and apply its events.
 
-    Change nothing and return None if the list has an account twice, or an account that is locked or
-    belongs to another partition. Do the same if its caller may not debit one of the payers: the
-    journal stores a decided list whole, and must not store the content of forbidden transfers.
+    Return None without changing anything if the batch lists an account twice, or has one that is
+    locked or belongs to another partition. Likewise if its caller may not debit one of the payers:
+    the journal stores a decided batch whole, and must not store the content of forbidden transfers.
     """
     numbers = batch.numbers
     unknown = map(bytes.decode, batch.columns.account_ids[numbers < 0])
@@ -104,29 +104,29 @@ def decide(partition: Partition, batch: Batch) -> Outcomes | None:
     if not _may_be_debited(partition, batch)[batch.columns.payers].all():
         return None
     is_used = _are_used(partition, batch.records)
-    codes, first_sequences, first_codes = _duplicate(partition, batch, is_used)
-    is_new = _are_single(batch.records) & ~is_used
+    codes, first_sequences, first_codes = _find_duplicates(partition, batch, is_used)
+    is_new = _are_unique(batch.records) & ~is_used
     done = _are_sufficient(partition.accounts, batch) & is_new
     _post(partition.accounts, batch, done)
-    for place, command in batch.some(~done & (codes == COMPLETED)):
-        if is_new[place]:
-            codes[place] = _decide_new(partition.accounts, command)
+    for index, command in batch.select(~done & (codes == COMPLETED)):
+        if is_new[index]:
+            codes[index] = _decide_new(partition.accounts, command)
             continue
         event = partition.decide(command)
         match event:
             case TransferCompleted():
                 pass
             case TransferRejected():
-                codes[place] = event.reason
+                codes[index] = event.reason
             case TransferDeduplicated():
-                codes[place], first_sequences[place] = DUPLICATE, event.first_sequence
+                codes[index], first_sequences[index] = DUPLICATE, event.first_sequence
                 first = partition.outcomes.find(event.from_account_id, event.transaction_id)
                 assert first is not None, "it has just been found"
-                first_codes[place] = first.reason or COMPLETED
+                first_codes[index] = first.reason or COMPLETED
             case _:
                 raise AssertionError("a transfer within a partition has an outcome at once")
-        partition.evolve(event, batch.first_sequence + place, batch.at_ms)
-    _remember(partition, batch, codes, is_new)
+        partition.evolve(event, batch.first_sequence + index, batch.at_ms)
+    _insert_records(partition, batch, codes, is_new)
     is_duplicate = codes == DUPLICATE
     return Outcomes(
         codes=codes.tobytes() if codes.any() else b"",
@@ -137,7 +137,7 @@ def decide(partition: Partition, batch: Batch) -> Outcomes | None:
 
 
 def replay(partition: Partition, decided: DecidedBatch) -> None:
-    """Apply a decided list, and assert that its caller was allowed to cause the events."""
+    """Apply a decided batch, and assert that its caller was authorised to cause the events."""
     transfers, columns = decided.transfers, columns_of(decided.transfers)
     numbers = numbers_of(transfers, partition.accounts.numbers, decided.outcomes)
     _, records = partition.outcomes.records(transfers, columns)
@@ -148,41 +148,43 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
         f"an event from {decided.first_sequence} on was forbidden to {transfers.caller}"
     )
     _post(partition.accounts, batch, done)
-    _remember(partition, batch, codes, ~np.isin(codes, [DUPLICATE, *NOT_REMEMBERED]))
+    _insert_records(partition, batch, codes, ~np.isin(codes, [DUPLICATE, *KEY_NOT_CONSUMED]))
 
 
 def _are_used(partition: Partition, records: Records) -> Mask:
-    """Return which names have an outcome, or belong to an unfinished transfer."""
+    """Return which keys have an outcome or belong to an unfinished transfer."""
     outcomes = partition.outcomes
-    used = {*outcomes.known, *map(outcomes.name, partition.legs.payers.values())}
+    used = {*outcomes.known, *map(outcomes.key_fingerprint, partition.legs.payers.values())}
     if not used:
         return np.zeros(len(records), np.bool_)
-    return np.fromiter(map(used.__contains__, records["name"].tolist()), np.bool_, len(records))
+    return np.fromiter(map(used.__contains__, records["key"].tolist()), np.bool_, len(records))
 
 
-def _are_single(records: Records) -> Mask:
-    """Return which names occur once. Names with the same first 8 bytes don't count."""
+def _are_unique(records: Records) -> Mask:
+    """Return which keys occur once. Keys that share their first 8 bytes count as equal."""
     keys = np.ndarray(len(records), np.uint64, records, strides=records.strides)
     ordered = np.sort(keys)
     return np.isin(keys, ordered[1:][ordered[1:] == ordered[:-1]], invert=True)
 
 
-def _duplicate(partition: Partition, batch: Batch, used: Mask) -> tuple[Codes, Numbers, Codes]:
-    """Return codes for all transfers, and the first sequences and codes of the used ones.
+def _find_duplicates(
+    partition: Partition, batch: Batch, used: Mask
+) -> tuple[Codes, Numbers, Codes]:
+    """Return codes for all transfers, and the original sequences and codes of the used keys.
 
-    The code is REPEATED for those that repeat an earlier transfer, and COMPLETED for all others.
+    The code is DUPLICATE for duplicates of an earlier transfer, and COMPLETED for all others.
     """
     sequences, first_codes = np.zeros(len(used), np.int64), np.zeros(len(used), np.uint8)
     if used.any():
-        sequences[used], first_codes[used] = partition.outcomes.duplicate(batch.records[used])
+        sequences[used], first_codes[used] = partition.outcomes.find_duplicates(batch.records[used])
     return np.where(sequences, DUPLICATE, COMPLETED).astype(np.uint8), sequences, first_codes
 
 
 def _are_sufficient(accounts: Accounts, batch: Batch) -> Mask:
-    """Return which transfers succeed in any order, if their names are new."""
+    """Run the batch funds check: return which transfers succeed in any order, given new keys."""
     numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
     if int(amounts.max()) > AMOUNT_MINOR_MAX // len(amounts):
-        return np.zeros(len(amounts), np.bool_)  # their sums may leave 64 bits
+        return np.zeros(len(amounts), np.bool_)  # their sums may overflow 64 bits
     known = (numbers >= 0).nonzero()[0]
     debits, credits_ = batch_postings(payers, payees, amounts)
     paid, received = -net_changes([debits], len(numbers)), net_changes([credits_], len(numbers))
@@ -201,8 +203,8 @@ def _post(accounts: Accounts, batch: Batch, done: Mask) -> None:
 
 
 def _decide_new(accounts: Accounts, command: Transfer) -> int:
-    """Decide a transfer whose name is new and whose caller may debit the payer. Return its code."""
-    reason = rejection_within(accounts, command)
+    """Decide an authorised transfer with a new idempotency key, and return its code."""
+    reason = check_transfer(accounts, command)
     if reason is None:
         numbers = accounts.numbers
         payer, payee = numbers[command.from_account_id], numbers[command.to_account_id]
@@ -210,10 +212,10 @@ def _decide_new(accounts: Accounts, command: Transfer) -> int:
     return reason or COMPLETED
 
 
-def _remember(partition: Partition, batch: Batch, codes: Codes, chosen: Mask) -> None:
-    """Remember the outcomes of some transfers, whose names have none."""
+def _insert_records(partition: Partition, batch: Batch, codes: Codes, chosen: Mask) -> None:
+    """Add the chosen outcomes to the idempotency store. Their keys must be new."""
     sequences = np.arange(batch.first_sequence, batch.first_sequence + len(codes))
-    partition.outcomes.remember_all(batch.records[chosen], sequences[chosen], codes[chosen])
+    partition.outcomes.insert_batch(batch.records[chosen], sequences[chosen], codes[chosen])
 
 
 def _may_be_debited(partition: Partition, batch: Batch) -> Mask:

@@ -1,8 +1,8 @@
 """The coordinator's rules: it drives the transfers that partitions can't settle alone.
 
-The table of a transfer's way says which steps to ask for in which stage. The coordinator moves
-no money itself. Every answer that leads to another phase is an event of its journal. After a crash
-it therefore asks again for exactly the steps that it was waiting for.
+A protocol's table lists the steps to request in each stage; the coordinator moves no money itself.
+Every response that changes the phase is an event in its journal, so after a crash it resends
+exactly the steps it was waiting for.
 """
 
 from collections import Counter
@@ -31,7 +31,7 @@ from contracts.protocols import PROTOCOLS
 from contracts.protocols.lifecycle import Phase
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from writer.core.idempotency import Contents, IdempotencyStore
+from writer.core.idempotency import HasContent, IdempotencyStore
 from writer.core.legs import (
     LANE_TRANSFERS_MAX,
     content_of,
@@ -41,7 +41,7 @@ from writer.core.legs import (
 from writer.core.rules import Message, Outgoing
 
 
-class Running(Struct, array_like=True):
+class CoordinatedTransfer(Struct, array_like=True):
     """A transfer that the coordinator drives."""
 
     from_account_id: str
@@ -54,24 +54,24 @@ class Running(Struct, array_like=True):
     begun_at_ms: int
     phase: Phase
     reason: Rejection | None = None
-    """Why the transfer is being given up."""
+    """Why the transfer is being aborted."""
     ticks: int = 0
-    """Ticks since the last progress. Not made by events."""
+    """Ticks since the last progress. Not derived from events."""
 
 
 class Coordinator:
-    """The coordinator's rules, and the state that its events add up to."""
+    """The coordinator's rules, and the state derived from its events."""
 
     def __init__(self, slots: SlotMap) -> None:
         self._slots = slots
         self.outcomes = IdempotencyStore()
-        self.running: dict[IdempotencyKey, Running] = {}
+        self.running: dict[IdempotencyKey, CoordinatedTransfer] = {}
         """Unfinished transfers, the oldest first."""
         self._lanes = Counter[int]()
         """The same transfers, counted by the payee's partition."""
         self.released: list[int] = []
         self._overdue: dict[IdempotencyKey, None] = {}
-        """Transfers to give up as soon as there is room for the events. Not made by events."""
+        """Timed-out transfers, to abort once a group has capacity. Not derived from events."""
 
     @property
     def unfinished_count(self) -> int:
@@ -85,18 +85,18 @@ class Coordinator:
         return 0 if oldest is None else oldest.begun_at_ms
 
     def due(self, _at_ms: int) -> list[Event]:
-        """See Partition. Transfers that waited too long for a try or a vote are given up."""
-        return [CoordinationTimedOut(*name) for name in islice(self._overdue, DUE_EVENTS_MAX)]
+        """See Partition. Transfers that waited too long for a try or a vote are aborted."""
+        return [CoordinationTimedOut(*key) for key in islice(self._overdue, DUE_EVENTS_MAX)]
 
     def decide(self, message: Message) -> Event | None:
         """See Partition."""
         match message:
             case Coordinate():
-                name = key_of(message)
-                if name in self.running or self.outcomes.find(*name) is not None:
+                key = key_of(message)
+                if key in self.running or self.outcomes.find(*key) is not None:
                     return None
                 if self._lanes[self._payee(message)] >= LANE_TRANSFERS_MAX:
-                    return None  # the payer's partition will ask again
+                    return None  # the payer's partition will resend it
                 return CoordinationBegun(
                     *content_of(message), message.coordination, message.reference
                 )
@@ -115,12 +115,12 @@ class Coordinator:
                 assert_never(message)
 
     def _decide_response(self, response: StepResponse) -> Event | None:
-        """Return the event of an answer, None if it is no longer awaited."""
-        name = key_of(response)
-        running = self.running.get(name)
+        """Return the event for a response, or None if it is no longer awaited."""
+        key = key_of(response)
+        running = self.running.get(key)
         if running is None or _phase_after(running, response) is None:
             return None
-        return StepResponseRecorded(*name, response.step, response.reason)
+        return StepResponseRecorded(*key, response.step, response.reason)
 
     def allows(self, _caller: Caller, _event: Event) -> bool:
         """See Partition. The payer's partition has checked the caller."""
@@ -144,84 +144,96 @@ class Coordinator:
                     running, PROTOCOLS[running.coordination].timed_out(running.phase), sequence
                 )
             case _:
-                raise AssertionError("an event of a partition's journal")
+                raise AssertionError("an account partition's event in the coordinator's journal")
 
     def _begin(self, event: CoordinationBegun, at_ms: int) -> None:
-        phase = PROTOCOLS[event.coordination].begun(event.from_account_id, event.to_account_id)
-        running = Running(*content_of(event), event.reference, event.coordination, at_ms, phase)
+        phase = PROTOCOLS[event.coordination].first_phase(
+            event.from_account_id, event.to_account_id
+        )
+        running = CoordinatedTransfer(
+            *content_of(event), event.reference, event.coordination, at_ms, phase
+        )
         self.running[key_of(event)] = running
         self._lanes[self._payee(event)] += 1
 
-    def _enter(self, running: Running, phase: Phase | None, sequence: int) -> None:
+    def _enter(self, running: CoordinatedTransfer, phase: Phase | None, sequence: int) -> None:
         """Go to the next phase. The last one ends the transfer."""
         assert phase is not None, "an event leads to another phase"
-        name = key_of(running)
+        key = key_of(running)
         running.phase = phase
         running.ticks = 0
-        self._overdue.pop(name, None)
+        self._overdue.pop(key, None)
         if not phase.awaited:
-            del self.running[name]
+            del self.running[key]
             self._lanes[self._payee(running)] -= 1
-            self.outcomes.remember(running, sequence, running.reason)
+            self.outcomes.insert(running, sequence, running.reason)
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """See Partition."""
         if isinstance(event, CoordinationBegun | StepResponseRecorded | CoordinationTimedOut):
             running = self.running.get(key_of(event))
-            # After the first of two answers, there is nothing new to ask for.
-            return () if running is None or _is_half_answered(running) else self._ask([running])
+            # After the first of two responses, there is nothing new to request.
+            return (
+                ()
+                if running is None or _is_stage_partly_done(running)
+                else self._requests_of([running])
+            )
         if isinstance(message, Tick):
             return self._tick()
         return ()
 
-    def unanswered(self) -> Iterable[Outgoing]:
+    def pending_requests(self) -> Iterable[Outgoing]:
         """See Partition."""
-        return self._ask(self.running.values())
+        return self._requests_of(self.running.values())
 
     def check(self) -> None:
         """See Partition. The coordinator has no money to check."""
 
     def dump_state(self) -> Iterator[bytes]:
-        """See Partition. Transfers are copied, because they change."""
-        running = [replace(each, ticks=0) for each in self.running.values()]
+        """See Partition. Transfers are mutable, so they are copied."""
+        running = [replace(transfer, ticks=0) for transfer in self.running.values()]
         return chain([self.outcomes.dump_state()], map(msgpack.encode, [running]))
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """See Partition."""
         self.outcomes.load_state(next(chunks))
-        for running in msgpack.decode(next(chunks), type=list[Running]):
+        for running in msgpack.decode(next(chunks), type=list[CoordinatedTransfer]):
             self.running[key_of(running)] = running
             self._lanes[self._payee(running)] += 1
 
-    def _payee(self, transfer: Contents) -> int:
+    def _payee(self, transfer: HasContent) -> int:
         return self._slots.partition_of(transfer.to_account_id)
 
     def _tick(self) -> list[Outgoing]:
-        """Ask again for late answers, and note the transfers that waited too long."""
-        asked_again = [running for running in self.running.values() if count_tick(running)]
-        for name, running in self.running.items():
+        """Resend steps whose responses are late, and mark the transfers that have timed out."""
+        to_resend = [running for running in self.running.values() if count_tick(running)]
+        for key, running in self.running.items():
             is_late = running.ticks >= STEP_RESPONSE_TICKS_MAX
             if is_late and PROTOCOLS[running.coordination].timed_out(running.phase):
-                self._overdue[name] = None
-        return self._ask(asked_again)
+                self._overdue[key] = None
+        return self._requests_of(to_resend)
 
-    def _ask(self, waiting: Iterable[Running]) -> list[Outgoing]:
+    def _requests_of(self, waiting: Iterable[CoordinatedTransfer]) -> list[Outgoing]:
         """Return requests for all steps that transfers wait for."""
-        return [self._request(each, step) for each in waiting for step in each.phase.awaited]
+        return [
+            self._request(transfer, step) for transfer in waiting for step in transfer.phase.awaited
+        ]
 
-    def _request(self, running: Running, step: Step) -> Outgoing:
+    def _request(self, running: CoordinatedTransfer, step: Step) -> Outgoing:
         request = TakeStep(
             step, *content_of(running), COORDINATOR, running.reason, running.reference
         )
         return Outgoing(self._slots.partition_of(account_of(request)), request)
 
 
-def _phase_after(running: Running, response: StepResponse | StepResponseRecorded) -> Phase | None:
-    """Return the phase after an answer, None if it is no longer awaited."""
+def _phase_after(
+    running: CoordinatedTransfer, response: StepResponse | StepResponseRecorded
+) -> Phase | None:
+    """Return the phase after a response, or None if it is no longer awaited."""
     protocol = PROTOCOLS[running.coordination]
-    return protocol.answered(running.phase, response.step, is_taken=response.reason is None)
+    return protocol.after_response(running.phase, response.step, is_taken=response.reason is None)
 
 
-def _is_half_answered(running: Running) -> bool:
+def _is_stage_partly_done(running: CoordinatedTransfer) -> bool:
     phase = running.phase
     return phase.awaited != PROTOCOLS[running.coordination].stages[phase.stage].steps

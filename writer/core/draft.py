@@ -1,4 +1,4 @@
-"""An event frame in the making."""
+"""An event frame under construction."""
 
 from itertools import repeat
 
@@ -20,7 +20,7 @@ class _Sender(Struct):
 
 
 class Draft:
-    """Collects the events of a group, and the messages that follow from them."""
+    """Collects the events of a group, and the outgoing messages they cause."""
 
     def __init__(self, tip: Tip, now_ms: int) -> None:
         self.now_ms = now_ms
@@ -32,15 +32,15 @@ class Draft:
         self.outgoing: list[Outgoing] = []
         self._senders: list[_Sender] = []
         self._callers: dict[Caller, int] = {}
-        """Callers with their places in the frame's list, counted from 1."""
-        self._asked_by: dict[int, int] = {}
-        """Index of an event → place of its caller, for events that a client asked for."""
+        """Caller → its 1-based index in the frame's `callers`."""
+        self._caller_indexes: dict[int, int] = {}
+        """Event index → caller index, for events that a client caused."""
 
     def add(self, event: Event, sender_id: str, number: int, caller: Caller | None) -> None:
         """Add the next event, with the sender and the number of the message that caused it."""
         if caller is not None:
-            place = self._callers.setdefault(caller, len(self._callers) + 1)
-            self._asked_by[len(self.events)] = place
+            index = self._callers.setdefault(caller, len(self._callers) + 1)
+            self._caller_indexes[len(self.events)] = index
         self.events.append(event)
         self.sequence += 1
         last = self._senders[-1] if self._senders else None
@@ -54,19 +54,19 @@ class Draft:
             self._senders.append(_Sender(sender_id, number, 1))
 
     def sources(self, sender_id: str, first_number: int) -> list[Source]:
-        """Return the sources in order. The last one names the last frame taken from the queue."""
+        """Return the sources in order. The last identifies the latest queued frame consumed."""
         sources = [
-            Source(each.sender_id, each.first_number, self.at_ms, each.count)
-            for each in self._senders
+            Source(sender.sender_id, sender.first_number, self.at_ms, sender.count)
+            for sender in self._senders
         ]
-        name = (sender_id, first_number)
-        if (sources[-1].sender_id, sources[-1].first_number) != name:
-            sources.append(Source(*name, self.at_ms, 0))
+        frame_id = (sender_id, first_number)
+        if (sources[-1].sender_id, sources[-1].first_number) != frame_id:
+            sources.append(Source(*frame_id, self.at_ms, 0))
         return sources
 
     def callers(self) -> tuple[tuple[Caller, ...], tuple[int, ...]]:
-        """Return the fields `callers` and `asked_by` of the frame."""
+        """Return the fields `callers` and `caller_indexes` of the frame."""
         if not self._callers:
             return (), ()
-        places = map(self._asked_by.get, range(len(self.events)), repeat(0))
-        return tuple(self._callers), tuple(places)
+        indexes = map(self._caller_indexes.get, range(len(self.events)), repeat(0))
+        return tuple(self._callers), tuple(indexes)

@@ -1,12 +1,12 @@
-"""Fingerprints of names and contents, by which repeated transfers are recognised.
+"""Fingerprints of idempotency keys and transfer contents, used to detect duplicates.
 
-They are AES-CMAC (RFC 4493) under a secret key. Thousands of them are made at once, because a call
-for each text would take ten times as long.
+A fingerprint is an AES-CMAC (RFC 4493) under a secret key. Batches compute thousands at once,
+because one call per message would take ten times as long.
 
-The journal holds their key, which clients don't know. So clients can't choose two contents with the
-same fingerprint. With the key, 2^24 tries would find such a pair, and the second transfer would be
-answered like the first. Without it each try costs a request and succeeds with a probability of
-2^-48.
+The secret key is stored in the journal and unknown to clients, so they can't construct two contents
+with the same fingerprint. With the key, a birthday attack would find such a pair in 2^24 attempts,
+and the second transfer would receive the first one's response. Without it, each attempt costs a
+request and succeeds with probability 2^-48.
 """
 
 import struct
@@ -28,21 +28,22 @@ FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES
 _FINGERPRINT_BYTES: Final = 16
 CONTENT_BYTES: Final = 6
 
-_NAME: Final = struct.Struct(f"{ID_LENGTH_MAX}s{ID_LENGTH_MAX}s")
-"""The text of a name. Each part has a fixed size, so different names have different texts."""
+_IDEMPOTENCY_KEY: Final = struct.Struct(f"{ID_LENGTH_MAX}s{ID_LENGTH_MAX}s")
+"""MAC input for an idempotency key. Fixed-width fields keep the encoding unambiguous."""
 _CONTENT: Final = struct.Struct(f"<{ID_LENGTH_MAX}s8sq{_FINGERPRINT_BYTES}s")
-"""The text of a content. A reference may be long, so only its fingerprint is there."""
-_KEPT: Final = 2_048
-"""Fingerprints that are kept, because most names are looked up and then added."""
+"""MAC input for a transfer's content. A reference can be long, so its fingerprint stands in."""
+_CACHE_SIZE: Final = 2_048
+"""Size of the fingerprint caches. Most keys are looked up and then inserted."""
 
 _TWO_WORDS: Final = f"V{_FINGERPRINT_BYTES}"
 
 Words = NDArray[np.uint64]
-"""The first 16 bytes of all texts as two words each, then the next 16 bytes, and so on."""
+"""Messages in block-major order: every first 16-byte block as two uint64s, then every second, etc.
+"""
 
 
 class Fingerprints:
-    """Makes fingerprints of texts under one key."""
+    """AES-CMAC under one key, for single messages or vectorised."""
 
     def __init__(self, key: bytes) -> None:
         """Take a key of _KEY_BYTES."""
@@ -55,60 +56,60 @@ class Fingerprints:
         self._subkey = subkey.to_bytes(_FINGERPRINT_BYTES, "big")
 
     def of(self, text: bytes) -> bytes:
-        """Return the fingerprint of a text."""
+        """Return the fingerprint of one message."""
         mac = self._empty.copy()  # cheaper than a new one
         mac.update(text)
         return mac.finalize()
 
-    def begun(self, starts: Words) -> Words:
-        """Return what `of_all` needs of texts that begin with these words."""
+    def prefix_states(self, starts: Words) -> Words:
+        """Return the CBC-MAC states after these message prefixes, for `of_all`."""
         return self._after(np.zeros_like(starts[0]), starts)
 
-    def of_all(self, begun: Words, places: Numbers, ends: Words) -> Words:
-        """Return the fingerprints of texts that were begun at these places."""
+    def of_all(self, prefix_states: Words, indexes: Numbers, ends: Words) -> Words:
+        """Return the fingerprints of the prefixes at `indexes`, each followed by its `ends`."""
         *others, last = ends
-        chosen = begun.view(_TWO_WORDS)[places].view(np.uint64)
+        chosen = prefix_states.view(_TWO_WORDS)[indexes].view(np.uint64)
         subkeys = np.frombuffer(self._subkey * len(last), np.uint64).reshape(last.shape)
         return self._after(chosen, (*others, last ^ subkeys))
 
     def _after(self, states: Words, words: Iterable[Words]) -> Words:
-        for each in words:
-            encrypted = self._encrypt((states ^ each).tobytes())
+        for block in words:
+            encrypted = self._encrypt((states ^ block).tobytes())
             states = np.frombuffer(encrypted, np.uint64).reshape(states.shape)
         return states
 
 
 class TransferFingerprints:
-    """Makes fingerprints of names and contents, for one transfer or for a list of them."""
+    """Fingerprints idempotency keys and contents, for one transfer or a batch."""
 
     def __init__(self, key: bytes) -> None:
         self.key = key
-        self._names = Fingerprints(key[:_KEY_BYTES])
+        self._keys = Fingerprints(key[:_KEY_BYTES])
         self._contents = Fingerprints(key[_KEY_BYTES:])
-        self.name = lru_cache(_KEPT)(self._name)
+        self.of_key = lru_cache(_CACHE_SIZE)(self._of_key)
         """Returns the fingerprint of a payer's account id and a transaction id."""
-        self._reference = lru_cache(_KEPT)(self._reference_of)
+        self._reference = lru_cache(_CACHE_SIZE)(self._reference_of)
 
     def content(
         self, to_account_id: str, amount_minor: int, currency: str, reference: str = ""
     ) -> bytes:
-        """Return the fingerprint that must be the same in a repeat of a transfer."""
+        """Return the content fingerprint, which a duplicate must match."""
         short = self._reference(reference) if reference else b""
         text = _CONTENT.pack(to_account_id.encode(), currency.encode(), amount_minor, short)
         return self._contents.of(text)[:CONTENT_BYTES]
 
     def accounts(self, ids: list[str]) -> Words:
         """Return fingerprints of account ids."""
-        named = legacy_formats.blank_unchecked_ids(ids)
-        return self._names.begun(_words(np.array(named, np.bytes_)))
+        valid_ids = legacy_formats.blank_unchecked_ids(ids)
+        return self._keys.prefix_states(_words(np.array(valid_ids, np.bytes_)))
 
     def of_batch(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Words, Words]:
-        """Return the fingerprints of accounts, names and contents.
+        """Return the fingerprints of a batch's accounts, idempotency keys and contents.
 
-        Only the beginning of a content's fingerprint counts.
+        Only the first CONTENT_BYTES of a content fingerprint are used.
         """
         ids = _words(columns.account_ids)
-        accounts = self._names.begun(ids)
+        accounts = self._keys.prefix_states(ids)
         amounts = np.empty((2, len(columns.payees), 2), np.uint64)
         amounts[0, :, 0] = int.from_bytes(transfers.currency.encode(), "little")
         amounts[0, :, 1] = columns.amounts_minor
@@ -116,19 +117,21 @@ class TransferFingerprints:
         amounts[1] = np.frombuffer(references, np.uint64).reshape(-1, 2)
         return (
             accounts,
-            self._names.of_all(accounts, columns.payers, _words(columns.transaction_ids)),
-            self._contents.of_all(self._contents.begun(ids), columns.payees, amounts),
+            self._keys.of_all(accounts, columns.payers, _words(columns.transaction_ids)),
+            self._contents.of_all(self._contents.prefix_states(ids), columns.payees, amounts),
         )
 
-    def _name(self, from_account_id: str, transaction_id: str) -> bytes:
-        return self._names.of(_NAME.pack(from_account_id.encode(), transaction_id.encode()))
+    def _of_key(self, from_account_id: str, transaction_id: str) -> bytes:
+        return self._keys.of(
+            _IDEMPOTENCY_KEY.pack(from_account_id.encode(), transaction_id.encode())
+        )
 
     def _reference_of(self, reference: str) -> bytes:
         return self._contents.of(reference.encode()) if reference else bytes(_FINGERPRINT_BYTES)
 
 
 def _words(ids: Texts) -> Words:
-    """Return ids, each filled with zeros to ID_LENGTH_MAX."""
+    """Return ids as blocks, each id zero-padded to ID_LENGTH_MAX."""
     texts = ids.astype(f"S{ID_LENGTH_MAX}").view(_TWO_WORDS)
     pairs = np.ascontiguousarray(texts.reshape(len(ids), -1).T)
     return pairs.view(np.uint64).reshape(*pairs.shape, 2)

@@ -1,8 +1,11 @@
-"""The outcomes of transfers, found by `(from_account_id, transaction_id)`.
+"""The idempotency store: transfer outcomes keyed by `(from_account_id, transaction_id)`.
 
-A record has 29 bytes: 16 of the name's fingerprint, 6 of the deciding event's sequence, 6 of the
-content's fingerprint, and 1 of the outcome. New records are kept here until they are in a file.
-Before a group is decided, the service looks up older ones in the files, and passes them in.
+This is the in-memory level of an LSM tree. New records stay in a memtable until they are flushed to
+a sorted run on disk. Before a group is decided, the service looks its keys up in the runs and
+passes the records in, so the core does no I/O.
+
+A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
+(6) and outcome (1).
 """
 
 from typing import Any, Final, Protocol
@@ -13,20 +16,20 @@ from numpy.typing import NDArray
 
 from contracts.messages.batches import Columns, Numbers, TransferBatch
 from contracts.rejections import Rejection
-from infra.storage import ids
-from infra.storage.ids import NAME, Memtable, Names
+from infra.storage import sorted_runs
+from infra.storage.sorted_runs import FINGERPRINT, FingerprintList, Memtable
 from writer.core.fingerprints import CONTENT_BYTES, TransferFingerprints, Words
 
-_NAME_BYTES: Final = 16
+_KEY_FINGERPRINT_BYTES: Final = 16
 _SEQUENCE_BYTES: Final = 6
-_AFTER_SEQUENCE: Final = _NAME_BYTES + _SEQUENCE_BYTES
+_AFTER_SEQUENCE: Final = _KEY_FINGERPRINT_BYTES + _SEQUENCE_BYTES
 _AFTER_CONTENT: Final = _AFTER_SEQUENCE + CONTENT_BYTES
 RECORD_BYTES: Final = _AFTER_CONTENT + 1
-_MOVED: Final = b"\0"
+_COMPLETED: Final = b"\0"
 
 _RECORD: Final = np.dtype(
     [
-        ("name", NAME),
+        ("key", FINGERPRINT),
         ("high_sequence", ">u2"),
         ("low_sequence", ">u4"),
         ("content", f"V{CONTENT_BYTES}"),
@@ -37,10 +40,10 @@ assert _RECORD.itemsize == RECORD_BYTES
 _NONE: Final = bytes(RECORD_BYTES)
 
 Records = NDArray[Any]
-"""Each is a _RECORD."""
+"""An array with dtype `_RECORD`."""
 
 
-class Decided(Struct, frozen=True):
+class IdempotencyRecord(Struct, frozen=True):
     """The record of a decided transfer."""
 
     first_sequence: int
@@ -49,45 +52,45 @@ class Decided(Struct, frozen=True):
     """Why it was rejected; None if the money moved."""
 
 
-class Naming(Protocol):
-    """Commands, steps and events with the fields that name a transfer."""
+class HasKey(Protocol):
+    """A command, step or event that carries an idempotency key."""
 
     @property
-    def from_account_id(self) -> str: ...  # noqa: D102  # as everywhere
+    def from_account_id(self) -> str: ...  # noqa: D102  # plain field
     @property
-    def transaction_id(self) -> str: ...  # noqa: D102  # as everywhere
+    def transaction_id(self) -> str: ...  # noqa: D102  # plain field
 
 
-class Contents(Naming, Protocol):
-    """Commands, steps and events with all fields that say what a transfer is."""
+class HasContent(HasKey, Protocol):
+    """A command, step or event that carries a transfer's full content."""
 
     @property
-    def to_account_id(self) -> str: ...  # noqa: D102  # as everywhere
+    def to_account_id(self) -> str: ...  # noqa: D102  # plain field
     @property
-    def amount_minor(self) -> int: ...  # noqa: D102  # as everywhere
+    def amount_minor(self) -> int: ...  # noqa: D102  # plain field
     @property
-    def currency(self) -> str: ...  # noqa: D102  # as everywhere
+    def currency(self) -> str: ...  # noqa: D102  # plain field
     @property
-    def reference(self) -> str: ...  # noqa: D102  # as everywhere
+    def reference(self) -> str: ...  # noqa: D102  # plain field
 
 
 class IdempotencyStore:
-    """The outcomes of transfers by name, under the key that the journal's first epoch brings."""
+    """Transfer outcomes by idempotency key, fingerprinted with the first epoch's secret key."""
 
     def __init__(self) -> None:
         self.fingerprints: TransferFingerprints | None = None
         self.recent: dict[bytes, bytes] = {}
-        """Fingerprint of the name → record, for those that were added one by one."""
+        """Key fingerprint → record, for records inserted one at a time."""
         self.memtable = Memtable(RECORD_BYTES)
-        """All other records that are in no file."""
-        self.writing = Memtable(RECORD_BYTES)
-        """Records that are being written to a file."""
+        """All other records that have not been flushed."""
+        self.flushing = Memtable(RECORD_BYTES)
+        """The immutable memtable: records being flushed to a sorted run."""
         self.known: dict[bytes, bytes] = {}
-        """Earlier records of the names that may be looked up now; empty for none."""
+        """Prefetched records for the keys that `find` may be called with; empty bytes if none."""
 
     @property
     def key(self) -> bytes | None:
-        """The key of all fingerprints, None before the first epoch."""
+        """The secret key of all fingerprints; None before the first epoch."""
         return None if self.fingerprints is None else self.fingerprints.key
 
     def set_key(self, key: bytes) -> None:
@@ -95,110 +98,119 @@ class IdempotencyStore:
         if self.fingerprints is None:
             self.fingerprints = TransferFingerprints(key)
 
-    def name(self, of: Naming) -> bytes:
-        """Return the fingerprint by which a transfer is found."""
-        return self._known().name(of.from_account_id, of.transaction_id)
+    def key_fingerprint(self, transfer: HasKey) -> bytes:
+        """Return the fingerprint of a transfer's idempotency key."""
+        return self._fingerprints().of_key(transfer.from_account_id, transfer.transaction_id)
 
-    def find(self, from_account_id: str, transaction_id: str) -> Decided | None:
-        """Return the outcome of a name, None if it has none here."""
-        name = self._known().name(from_account_id, transaction_id)
-        # KeyError if no file was asked, because the id may be used.
-        record = self.recent.get(name) or self.known[name]
+    def find(self, from_account_id: str, transaction_id: str) -> IdempotencyRecord | None:
+        """Return the record for an idempotency key, or None if it has no outcome here."""
+        fingerprint = self._fingerprints().of_key(from_account_id, transaction_id)
+        # KeyError unless the key was prefetched: it may have a record on disk.
+        record = self.recent.get(fingerprint) or self.known[fingerprint]
         return _decoded(record) if record else None
 
-    def content(self, of: Contents) -> bytes:
-        """Return the fingerprint that must be the same in a repeat of a transfer."""
-        return self._known().content(of.to_account_id, of.amount_minor, of.currency, of.reference)
+    def content(self, transfer: HasContent) -> bytes:
+        """Return the content fingerprint, which a duplicate must match."""
+        return self._fingerprints().content(
+            transfer.to_account_id, transfer.amount_minor, transfer.currency, transfer.reference
+        )
 
-    def remember(self, of: Contents, sequence: int, reason: Rejection | None) -> None:
-        """Add the outcome of a name that has none yet."""
-        name = self.name(of)
-        outcome = _MOVED if reason is None else bytes((reason,))
-        record = name + sequence.to_bytes(_SEQUENCE_BYTES, "big") + self.content(of) + outcome
-        self.recent[name] = record
+    def insert(self, transfer: HasContent, sequence: int, reason: Rejection | None) -> None:
+        """Record the outcome of an idempotency key that has none yet."""
+        fingerprint = self.key_fingerprint(transfer)
+        outcome = _COMPLETED if reason is None else bytes((reason,))
+        record = (
+            fingerprint
+            + sequence.to_bytes(_SEQUENCE_BYTES, "big")
+            + self.content(transfer)
+            + outcome
+        )
+        self.recent[fingerprint] = record
 
-    def look_up(self, names: Names, stored: dict[bytes, bytes]) -> None:
-        """Prepare to find these names. `stored` has the records that files hold of them."""
-        self.known = stored | self.memtable.find(names) | self.writing.find(names)
+    def prefetch(self, keys: FingerprintList, stored: dict[bytes, bytes]) -> None:
+        """Prepare `find` for these keys. `stored` holds their records from the sorted runs."""
+        self.known = stored | self.memtable.find(keys) | self.flushing.find(keys)
 
     def gather(self) -> None:
-        """Put all new records where thousands are found at once."""
+        """Move the recent records into the memtable, which supports vectorised lookups."""
         if self.recent:
             records = np.frombuffer(b"".join(self.recent.values()), np.uint8)
             self.memtable.add(records.reshape(-1, RECORD_BYTES))
             self.recent = {}
 
-    # --- many transfers at once ---
+    # --- batches ---
 
     def records(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Records]:
-        """Return the fingerprints of a list's accounts, and a record for each transfer.
+        """Return the fingerprints of a batch's accounts, and one record per transfer.
 
-        The records are still without sequences and outcomes.
+        The records have no sequences or outcomes yet.
         """
-        accounts, names, contents = self._known().of_batch(transfers, columns)
-        records = np.zeros(len(names), _RECORD)
-        records["name"] = names.view(NAME).ravel()
+        accounts, keys, contents = self._fingerprints().of_batch(transfers, columns)
+        records = np.zeros(len(keys), _RECORD)
+        records["key"] = keys.view(FINGERPRINT).ravel()
         records["content"] = np.ndarray(
             len(contents), f"V{CONTENT_BYTES}", contents, strides=contents.strides[:1]
         )
         return accounts, records
 
-    def duplicate(self, records: Records) -> tuple[Numbers, NDArray[np.uint8]]:
-        """Return the sequences and codes of the first transfers that these repeat.
+    def find_duplicates(self, records: Records) -> tuple[Numbers, NDArray[np.uint8]]:
+        """Return the sequences and codes of the original transfers that these duplicate.
 
-        The sequence is 0 for a new transfer, and if the first one had another content.
+        The sequence is 0 for a new transfer, and if the original had different content.
         """
-        found = b"".join(self.known.get(name, _NONE) for name in records["name"].tolist())
+        found = b"".join(
+            self.known.get(fingerprint, _NONE) for fingerprint in records["key"].tolist()
+        )
         first = np.frombuffer(found, _RECORD)
         sequences = first["high_sequence"].astype(np.int64) << 32 | first["low_sequence"]
         return np.where(first["content"] == records["content"], sequences, 0), first["outcome"]
 
-    def remember_all(self, records: Records, sequences: Numbers, codes: NDArray[np.uint8]) -> None:
-        """Add outcomes for records of a list, whose names have none and differ."""
+    def insert_batch(self, records: Records, sequences: Numbers, codes: NDArray[np.uint8]) -> None:
+        """Record the outcomes of a batch. Its keys must be distinct and have no outcome yet."""
         records["high_sequence"], records["low_sequence"] = sequences >> 32, sequences & 0xFFFF_FFFF
         records["outcome"] = codes
         self.memtable.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
 
-    # --- files and snapshots ---
+    # --- flushes and snapshots ---
 
-    def begin_writing(self) -> ids.Records:
-        """Return the records that are in no file, to be written now.
+    def begin_flush(self) -> sorted_runs.Records:
+        """Swap out the memtable and return its records, to be written as a sorted run.
 
-        Call `end_writing` or `fail_writing` before the next time.
+        Call `finish_flush` or `abort_flush` before the next flush.
         """
-        assert not len(self.writing.all), "one file is written at a time"
+        assert not len(self.flushing.all), "one flush at a time"
         self.gather()
-        self.writing, self.memtable = self.memtable, self.writing
-        return self.writing.all
+        self.flushing, self.memtable = self.memtable, self.flushing
+        return self.flushing.all
 
-    def end_writing(self) -> None:
-        """Forget the records that were written to a file."""
-        self.writing.clear()
+    def finish_flush(self) -> None:
+        """Drop the records that were flushed."""
+        self.flushing.clear()
 
-    def fail_writing(self) -> None:
-        """Keep the records that could not be written."""
-        self.memtable.add(self.writing.all)
-        self.end_writing()
+    def abort_flush(self) -> None:
+        """Return the records of a failed flush to the memtable."""
+        self.memtable.add(self.flushing.all)
+        self.finish_flush()
 
     def dump_state(self) -> bytes:
-        """Return the chunk of a snapshot. Records are kept in files of their own."""
+        """Return the snapshot chunk. It omits the records, which are stored in sorted runs."""
         return msgpack.encode(self.key)
 
     def load_state(self, chunk: bytes) -> None:
-        """Restore a frozen state."""
+        """Restore the output of `dump_state`."""
         key = msgpack.decode(chunk, type=bytes | None)
         if key is not None:
             self.set_key(key)
 
-    def _known(self) -> TransferFingerprints:
+    def _fingerprints(self) -> TransferFingerprints:
         assert self.fingerprints is not None, "a journal begins with an epoch"
         return self.fingerprints
 
 
-def _decoded(record: bytes) -> Decided:
+def _decoded(record: bytes) -> IdempotencyRecord:
     outcome = record[_AFTER_CONTENT]
-    return Decided(
-        first_sequence=int.from_bytes(record[_NAME_BYTES:_AFTER_SEQUENCE], "big"),
+    return IdempotencyRecord(
+        first_sequence=int.from_bytes(record[_KEY_FINGERPRINT_BYTES:_AFTER_SEQUENCE], "big"),
         content=record[_AFTER_SEQUENCE:_AFTER_CONTENT],
         reason=Rejection(outcome) if outcome else None,
     )

@@ -1,7 +1,7 @@
-"""One partition's sides of transfers to and from other partitions.
+"""One partition's legs of cross-partition transfers.
 
-Owns unfinished sides, holds and locks. The tables of `contracts.protocols` say what steps do to
-them. Knows neither order nor time: partition and machine settle those.
+This module owns unfinished legs, holds and locks; the tables in `contracts.protocols` define what
+steps do to them. Ordering and time are left to the partition and the machine.
 """
 
 from collections.abc import Iterator
@@ -24,30 +24,32 @@ from contracts.messages.events import (
 )
 from contracts.messages.steps import StepResponse, TakeStep
 from contracts.postings import LegEvent, account_of, leg_postings, move_of
-from contracts.protocols import GIVING_UP, MOVES, PROTOCOLS, TAKEN_BEFORE
+from contracts.protocols import ABORTING_STEPS, ALREADY_TAKEN, MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, LegState
 from contracts.rejections import Rejection
-from writer.core.idempotency import Contents, IdempotencyStore, Naming
-from writer.core.rejections import rejection_of_move
+from writer.core.checks import check_leg
+from writer.core.idempotency import HasContent, HasKey, IdempotencyStore
 from writer.core.rules import Blocked
 
 _LOCKED: Final = LegState.LOCKED  # an enum's member costs more to look up
 
 Content = tuple[str, str, int, str, str]
-"""(payer, payee, amount in minor units, currency, transaction id): the first fields of steps and
-events."""
+"""(payer, payee, amount in minor units, currency, transaction id): the leading fields of steps and
+events.
+"""
 
 
 Lane = tuple[int, bool]
 """A destination: the payee's partition, and whether the coordinator is needed."""
 
 LANE_TRANSFERS_MAX: Final = 4_096
-"""Unfinished transfers that one partition may have to one destination. Transfers to a partition without
-a leader stay unfinished, and leave room for all others."""
+"""Unfinished transfers that one partition may have per destination. This is a bulkhead: transfers
+stuck on a leaderless partition don't use up the capacity for other destinations.
+"""
 
 
 class Leg(Struct, array_like=True):
-    """One side of an unfinished transfer."""
+    """One leg of an unfinished transfer."""
 
     from_account_id: str
     to_account_id: str
@@ -56,14 +58,14 @@ class Leg(Struct, array_like=True):
     transaction_id: str
     reference: str
     coordination: Coordination
-    """NONE on the payee's side, which need not know."""
+    """NONE on the payee's leg, which doesn't need to know the protocol."""
     started_at_ms: int
     state: LegState
     ticks: int = 0
-    """Ticks since the last progress. Not made by events."""
+    """Ticks since the last progress. Not derived from events."""
 
 
-class _Frozen(Struct, frozen=True, array_like=True):
+class _Snapshot(Struct, frozen=True, array_like=True):
     """The state in a snapshot."""
 
     payers: list[Leg]
@@ -72,41 +74,41 @@ class _Frozen(Struct, frozen=True, array_like=True):
     hold_ends_ms: list[tuple[IdempotencyKey, int]]
 
 
-class Ticking(Protocol):
-    """A transfer that waits for another partition."""
+class Resending(Protocol):
+    """A transfer that resends a request until another partition responds."""
 
     ticks: int
 
 
 class Legs:
-    """All unfinished sides of one partition. They change its accounts and end in its outcomes."""
+    """A partition's unfinished legs. They post to its accounts and end in its idempotency store."""
 
     def __init__(self, accounts: Accounts, outcomes: IdempotencyStore) -> None:
         self._accounts = accounts
         self._outcomes = outcomes
         self.payers: dict[IdempotencyKey, Leg] = {}
-        """Sides of transfers that were started here, the oldest first."""
+        """Legs of transfers that started here, oldest first."""
         self.payees: dict[IdempotencyKey, Leg] = {}
-        """Sides of transfers whose payee is here."""
+        """Legs of transfers whose payee is here."""
         self.locked: set[int] = set()
         """Numbers of the accounts that are locked."""
         self.released: list[int] = []
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
         self._hold_ends_ms: dict[IdempotencyKey, int] = {}
-        """When holds expire, Unix ms. Sorted, because all holds last equally long."""
+        """Hold expiry times, Unix ms. Sorted, because all holds have the same lifetime."""
 
-    def _find(self, name: IdempotencyKey) -> Leg | None:
-        return self.payers.get(name) or self.payees.get(name)
+    def _find(self, key: IdempotencyKey) -> Leg | None:
+        return self.payers.get(key) or self.payees.get(key)
 
     # --- decide ---
 
     def expired(self, at_ms: int) -> list[Event]:
         """Return the events that end expired holds, DUE_EVENTS_MAX at most."""
         events: list[Event] = []
-        for name, ends_ms in islice(self._hold_ends_ms.items(), DUE_EVENTS_MAX):
+        for key, ends_ms in islice(self._hold_ends_ms.items(), DUE_EVENTS_MAX):
             if ends_ms > at_ms:
                 break
-            events.append(TransferFinished(*name, Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED))
+            events.append(TransferFinished(*key, Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED))
         return events
 
     def blocked(self, *account_ids: str) -> Blocked | None:
@@ -119,10 +121,10 @@ class Legs:
         return None
 
     def decide(self, request: TakeStep) -> Event | Blocked | None:
-        """Return the event that a step causes; None if it was taken or rejected before.
+        """Return the event that a step causes, or None if it was already taken or rejected.
 
-        Only a first step waits for a locked account. Later ones never take away funds or room that
-        a vote relied on.
+        Only a first step waits for a locked account. Later steps never take away funds or headroom
+        that a vote relied on.
         """
         state = self._state(request)
         move = MOVES.get((state, request.step))
@@ -134,7 +136,7 @@ class Legs:
             blocked = self.blocked(account_id)
             if blocked is not None:
                 return blocked
-            reason = rejection_of_move(
+            reason = check_leg(
                 self._accounts, account_id, move, request.amount_minor, request.currency
             )
         if request.step in CREDIT_STEPS:
@@ -143,37 +145,40 @@ class Legs:
         elif reason is not None:
             return TransferFinished(*key_of(request), request.step, reason)
         elif move.to in FINAL:
-            gives_up = move.to is LegState.UNDONE
-            assert gives_up == (request.reason is not None), "giving up has a reason"
+            aborts = move.to is LegState.UNDONE
+            assert aborts == (request.reason is not None), "an abort has a reason"
             return TransferFinished(*key_of(request), request.step, request.reason)
         return StepTaken(request.step, *content_of(request), request.reference)
 
     def decide_response(self, response: StepResponse) -> Event | None:
-        """Return the payer's own next step after an answer to it, None if the answer is late."""
+        """Return the payer's own next step after a response, or None if the response is stale."""
         leg = self.payers.get(key_of(response))
-        if leg is None or PROTOCOLS[leg.coordination].asks.get(leg.state) is not response.step:
+        if leg is None or PROTOCOLS[leg.coordination].requests.get(leg.state) is not response.step:
             return None
         step = PROTOCOLS[leg.coordination].reactions[response.step, response.reason is None]
         return TransferFinished(*key_of(response), step, response.reason)
 
     def respond(self, request: TakeStep, event: Event | None) -> StepResponse | None:
-        """Return the answer to a request for a step, None if the step came out of order.
+        """Return the response to a step request, or None if the step arrived out of order.
 
-        The event is the one that the step caused, None for a repeat.
+        `event` is the event that the step caused, or None for a duplicate.
         """
         if event is None:
-            return self._response_again(request)
+            return self._replay_response(request)
         reason = None
-        if isinstance(event, StepRejected | TransferFinished) and request.step not in GIVING_UP:
+        if (
+            isinstance(event, StepRejected | TransferFinished)
+            and request.step not in ABORTING_STEPS
+        ):
             reason = event.reason
         return StepResponse(request.step, *key_of(request), reason)
 
-    def _response_again(self, request: TakeStep) -> StepResponse | None:
+    def _replay_response(self, request: TakeStep) -> StepResponse | None:
         outcome = self._outcomes.find(*key_of(request))
         if outcome is None:
-            is_taken = (self._state(request), request.step) in TAKEN_BEFORE
+            is_taken = (self._state(request), request.step) in ALREADY_TAKEN
             return StepResponse(request.step, *key_of(request), None) if is_taken else None
-        if request.step in GIVING_UP:
+        if request.step in ABORTING_STEPS:
             return StepResponse(request.step, *key_of(request), None) if outcome.reason else None
         return StepResponse(request.step, *key_of(request), outcome.reason)
 
@@ -184,39 +189,39 @@ class Legs:
     # --- evolve ---
 
     def start(self, event: TransferStarted, at_ms: int) -> None:
-        """Begin the payer's side."""
+        """Begin the payer's leg."""
         state = self._post(event, None)
         leg = Leg(*content_of(event), event.reference, event.coordination, at_ms, state)
         self.payers[key_of(event)] = leg
 
     def apply_step(self, event: StepTaken, sequence: int, at_ms: int) -> None:
-        """Apply a step to either side. The payee's side may begin or end with it."""
-        name = key_of(event)
-        leg = self._find(name)
+        """Apply a step to either leg. The payee's leg may begin or end with it."""
+        key = key_of(event)
+        leg = self._find(key)
         state = self._post(event, leg)
-        self._hold_ends_ms.pop(name, None)
+        self._hold_ends_ms.pop(key, None)
         if state in FINAL:
-            assert name not in self.payers, "a payer's side ends with the transfer"
-            self.payees.pop(name, None)
-            gave_up = state is LegState.UNDONE
-            self._outcomes.remember(event, sequence, Rejection.CANCELLED if gave_up else None)
+            assert key not in self.payers, "a payer's leg ends with the transfer"
+            self.payees.pop(key, None)
+            aborted = state is LegState.UNDONE
+            self._outcomes.insert(event, sequence, Rejection.CANCELLED if aborted else None)
             return
         if leg is None:
             leg = Leg(*content_of(event), event.reference, Coordination.NONE, at_ms, state)
-            self.payees[name] = leg
+            self.payees[key] = leg
         leg.state = state
         leg.ticks = 0
         if state is LegState.HELD:
-            self._hold_ends_ms[name] = at_ms + HOLD_MS
+            self._hold_ends_ms[key] = at_ms + HOLD_MS
 
     def finish(self, event: TransferFinished, sequence: int) -> Leg:
-        """End the payer's side and with it the transfer. Return the side."""
-        name = key_of(event)
-        leg = self.payers.pop(name)
+        """End the payer's leg, and with it the transfer. Return the leg."""
+        key = key_of(event)
+        leg = self.payers.pop(key)
         state = self._post(event, leg)
         assert state in FINAL, "a transfer ends with a last step"
-        self._hold_ends_ms.pop(name, None)
-        self._outcomes.remember(leg, sequence, event.reason)
+        self._hold_ends_ms.pop(key, None)
+        self._outcomes.insert(leg, sequence, event.reason)
         return leg
 
     def _post(self, event: LegEvent, leg: Leg | None) -> LegState:
@@ -236,41 +241,41 @@ class Legs:
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
-        """Return one chunk, which is made when it is read. Sides are copied: they change."""
-        frozen = _Frozen(
-            payers=[replace(each, ticks=0) for each in self.payers.values()],
-            payees=[replace(each, ticks=0) for each in self.payees.values()],
+        """Return one lazily encoded chunk. Legs are mutable, so they are copied now."""
+        frozen = _Snapshot(
+            payers=[replace(leg, ticks=0) for leg in self.payers.values()],
+            payees=[replace(leg, ticks=0) for leg in self.payees.values()],
             locked=sorted(self.locked),
             hold_ends_ms=[*self._hold_ends_ms.items()],
         )
         return map(msgpack.encode, [frozen])
 
     def load_state(self, chunk: bytes) -> None:
-        """Restore a frozen state."""
-        frozen = msgpack.decode(chunk, type=_Frozen)
+        """Restore the output of `dump_state`."""
+        frozen = msgpack.decode(chunk, type=_Snapshot)
         self.payers.update((key_of(leg), leg) for leg in frozen.payers)
         self.payees.update((key_of(leg), leg) for leg in frozen.payees)
         self.locked.update(frozen.locked)
         self._hold_ends_ms.update(frozen.hold_ends_ms)
 
 
-def key_of(of: Naming) -> IdempotencyKey:
-    """Return the name of the transfer that a message or event is about."""
-    return of.from_account_id, of.transaction_id
+def key_of(transfer: HasKey) -> IdempotencyKey:
+    """Return the idempotency key of a message or event."""
+    return transfer.from_account_id, transfer.transaction_id
 
 
-def content_of(of: Contents) -> Content:
-    """Return the fields that say what a transfer is."""
+def content_of(transfer: HasContent) -> Content:
+    """Return the fields that define a transfer."""
     return (
-        of.from_account_id,
-        of.to_account_id,
-        of.amount_minor,
-        of.currency,
-        of.transaction_id,
+        transfer.from_account_id,
+        transfer.to_account_id,
+        transfer.amount_minor,
+        transfer.currency,
+        transfer.transaction_id,
     )
 
 
-def count_tick(requester: Ticking) -> bool:
-    """Count a tick, and return whether it is time to repeat the request for an answer."""
+def count_tick(requester: Resending) -> bool:
+    """Count a tick, and return whether it is time to resend the request."""
     requester.ticks += 1
     return requester.ticks == RESEND_TICKS or requester.ticks % RESEND_TICKS_MAX == 0

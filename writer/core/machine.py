@@ -1,11 +1,11 @@
-"""The write-side state machine: a partition's state, and its place in its journal.
+"""The writer's state machine: a partition's state and its position in the journal.
 
-While its process leads, it turns groups of queued frames into event frames, and assumes that they
-will be stored. In a recovery it replays the same frames from the journal. Both use the `evolve` of
-the partition's rules and the chain, so a replayed machine equals the one that wrote.
+While its process is the leader, it turns groups of queued frames into event frames, assuming that
+they will be stored. During recovery it replays the same frames from the journal. Both paths use the
+same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
 
-Messages that wait for a locked account are kept in memory only. They are not decided yet, and their
-senders repeat them.
+Messages that wait for a locked account are kept only in memory. They are not decided yet, and their
+senders resend them.
 """
 
 from collections import defaultdict
@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.chain import Chained, Tip, Unchained, advanced, follow, genesis
+from contracts.chain import Chained, Tip, Unchained, advance_tip, genesis, verify_frame
 from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import Command, Transfer
@@ -34,19 +34,20 @@ from contracts.slot_map import SlotMap
 from writer.core import batches
 from writer.core.coordinator import Coordinator
 from writer.core.draft import Draft
-from writer.core.fences import PROVISIONAL_EVENTS, Fences
+from writer.core.fencing import PROVISIONAL_EVENTS, Fences
 from writer.core.partition import Partition
 from writer.core.rules import Blocked, Message, Outgoing
 
 
 class QueuedFrame(Struct, frozen=True):
-    """A frame as it came out of the queue."""
+    """A frame consumed from the queue."""
 
     sequence: int
-    """Stream sequence in the queue; 0 if it came from another partition of this process instead."""
+    """Stream sequence in the queue; 0 if it came directly from another partition in this process.
+    """
     frame: CommandFrame | StepFrame
     is_part: bool = False
-    """Whether it is a part of a list that could not be decided whole."""
+    """Whether it is part of a batch that could not be decided whole."""
 
     @property
     def messages(self) -> Sequence[Message]:
@@ -56,7 +57,7 @@ class QueuedFrame(Struct, frozen=True):
 
 
 class QueuedBatch(Struct, frozen=True):
-    """A list of transfers as it came out of the queue. It is decided alone."""
+    """A batch consumed from the queue. It is decided on its own, not in a group."""
 
     sequence: int
     """Stream sequence in the queue."""
@@ -67,7 +68,7 @@ class QueuedBatch(Struct, frozen=True):
 class Position(Struct, frozen=True):
     """The last queued frame whose events are in the journal.
 
-    After a crash a queue in memory may use its sequences a second time. So sender and number tell
+    An in-memory queue may reuse its sequences after a crash, so the sender and number confirm
     whether the queue still holds this frame.
     """
 
@@ -87,8 +88,8 @@ class Decision(Struct, frozen=True):
     """Messages to send when the frame is durable."""
 
 
-class Arrived(Struct, frozen=True):
-    """A message to decide, now or when an account is unlocked."""
+class Envelope(Struct, frozen=True):
+    """A message and its sender, to be decided now or when an account is unlocked."""
 
     message: Message
     sender_id: str
@@ -97,62 +98,65 @@ class Arrived(Struct, frozen=True):
     """When it last arrived, by the writer's clock, Unix ms."""
 
 
-_LOOKED_UP: Final = (Transfer, TakeStep, Coordinate)
-"""Messages whose names may have an outcome."""
+_KEYED_MESSAGES: Final = (Transfer, TakeStep, Coordinate)
+"""Messages whose idempotency keys may have an outcome."""
 
 
 class Machine:
     """State and tip of one partition. Its methods never await."""
 
     def __init__(self, partition: int, slots: SlotMap) -> None:
-        """Make the machine of a partition without a history."""
+        """Create the machine of a partition with an empty journal."""
         self.rules = Coordinator(slots) if partition == COORDINATOR else Partition(partition, slots)
         self.tip = genesis(partition)
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
-        self._waiting: dict[int, dict[tuple[str, Message], Arrived]] = {}
-        """Number of a locked account → messages that wait for it, in order. A repeated message
-        keeps its place."""
+        self._waiting: dict[int, dict[tuple[str, Message], Envelope]] = {}
+        """Number of a locked account → the messages waiting for it, in order. A resent message
+        keeps its position.
+        """
         self.waiting_count = 0
 
     @property
     def partition(self) -> Partition:
-        """The rules, if the partition is a partition."""
+        """The rules of an account partition. Not available on the coordinator."""
         assert isinstance(self.rules, Partition), "the coordinator has no accounts"
         return self.rules
 
     def open_epoch(self, writer_id: str, fresh_key: bytes, now_ms: int) -> Decision:
-        """Begin a new epoch. This makes its first frame, before any command.
+        """Begin a new epoch by creating its first frame, before any command.
 
-        fresh_key is FINGERPRINT_KEY_BYTES random bytes, for a journal that has no key yet. The
-        decision also asks again for all answers that other partitions still owe.
+        `fresh_key` is FINGERPRINT_KEY_BYTES random bytes, used if the journal has no key yet. The
+        decision also resends all requests that other partitions have yet to respond to.
         """
         known = self.rules.outcomes.key
         opened = EpochOpened(writer_id, fresh_key if known is None else known)
         draft = Draft(self.tip, now_ms)
         self._evolve(draft, opened)
-        draft.outgoing += self.rules.unanswered()
+        draft.outgoing += self.rules.pending_requests()
         return self._chain(self.tip.epoch + 1, draft)
 
-    def names(self, group: Sequence[QueuedFrame]) -> list[bytes]:
-        """Return the fingerprints of all names that `decide` may look up for a group."""
+    def keys(self, group: Sequence[QueuedFrame]) -> list[bytes]:
+        """Return the fingerprints of all idempotency keys that `decide` may look up for a group."""
         waiting = (
-            arrived.message for queue in self._waiting.values() for arrived in queue.values()
+            envelope.message for queue in self._waiting.values() for envelope in queue.values()
         )
         messages = chain(waiting, *(queued.messages for queued in group))
-        name = self.rules.outcomes.name
-        return [name(message) for message in messages if isinstance(message, _LOOKED_UP)]
+        fingerprint = self.rules.outcomes.key_fingerprint
+        return [
+            fingerprint(message) for message in messages if isinstance(message, _KEYED_MESSAGES)
+        ]
 
     def decide(
         self, group: Sequence[QueuedFrame], now_ms: int, stored: dict[bytes, bytes]
     ) -> Decision:
         """Decide all messages of the frames in order, and chain their events to the tip.
 
-        The group has at least one frame, and GROUP_COMMANDS_MAX messages at most. The events happen
-        now, no matter when their messages were sent. `stored` has a record for each of the group's
-        `names`, which is empty if no file holds one.
+        The group has at least one frame and at most GROUP_COMMANDS_MAX messages. Events are
+        timestamped now, regardless of when their messages were sent. `stored` maps each of the
+        group's `keys` to its record on disk, or to empty bytes if there is none.
         """
-        self.rules.outcomes.look_up(list(stored), stored)
+        self.rules.outcomes.prefetch(list(stored), stored)
         draft = Draft(self.tip, now_ms)
         for event in self.rules.due(draft.at_ms):
             self._evolve(draft, event)
@@ -160,7 +164,7 @@ class Machine:
         for queued in group:
             sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
             for number, message in enumerate(queued.messages, first_number):
-                self._decide(draft, Arrived(message, sender_id, number, now_ms))
+                self._decide(draft, Envelope(message, sender_id, number, now_ms))
         if not draft.events:
             return Decision(None, self.tip, draft.outgoing)
         for queued in reversed(group):
@@ -171,24 +175,24 @@ class Machine:
         return self._chain(self.tip.epoch, draft)
 
     def batch(self, queued: QueuedBatch, now_ms: int) -> batches.Batch:
-        """Return a list as `decide_batch` takes it."""
+        """Prepare a queued batch for `decide_batch`."""
         sequence, at_ms = self.tip.sequence + 1, max(self.tip.at_ms, now_ms)
         return batches.batch_of(self.partition, queued.frame, queued.columns, sequence, at_ms)
 
     def decide_batch(
         self, queued: QueuedBatch, batch: batches.Batch, stored: dict[bytes, bytes]
     ) -> Decision | None:
-        """Decide a list, and chain its events to the tip.
+        """Decide a batch, and chain its events to the tip.
 
-        Change nothing and return None if the list has to be decided in parts, by `decide`. `stored`
-        has the records that files hold of the batch's names. Events that time alone causes wait for
-        the next group, which a tick brings.
+        Return None without changing anything if the batch must be decided in parts, by `decide`.
+        `stored` holds the on-disk records of the batch's keys. Time-triggered events wait for the
+        next group, which a tick provides.
         """
-        asked = queued.frame
-        if self.fences.blocks(asked.sender_id, asked.caller, asked.first_number):
+        transfers = queued.frame
+        if self.fences.blocks(transfers.sender_id, transfers.caller, transfers.first_number):
             return None
         self.rules.outcomes.gather()
-        self.rules.outcomes.look_up(batch.records["name"], defaultdict(bytes, stored))
+        self.rules.outcomes.prefetch(batch.records["key"], defaultdict(bytes, stored))
         outcomes = batches.decide(self.partition, batch)
         if outcomes is None:
             return None
@@ -209,7 +213,7 @@ class Machine:
 
         An unchained frame changes nothing.
         """
-        link = follow(self.tip, data)
+        link = verify_frame(self.tip, data)
         if isinstance(link, Chained):
             self.apply(link.content, link.tip)
         return link
@@ -225,22 +229,22 @@ class Machine:
 
     # --- one message ---
 
-    def _decide(self, draft: Draft, arrived: Arrived) -> None:
-        rules, message = self.rules, arrived.message
+    def _decide(self, draft: Draft, envelope: Envelope) -> None:
+        rules, message = self.rules, envelope.message
         if isinstance(message, Tick) and message.epoch != self.tip.epoch:
-            return  # from an earlier epoch: it would make answers of this one overdue
+            return  # from an earlier epoch: it would time out this epoch's requests early
         caller = getattr(message, "caller", None)
-        if self.fences.blocks(arrived.sender_id, caller, arrived.number):
+        if self.fences.blocks(envelope.sender_id, caller, envelope.number):
             return
         event = rules.decide(message)
         if isinstance(event, Blocked):
-            self._defer(event.account, arrived)
+            self._defer(event.account, envelope)
             return
         if event is not None:
-            draft.add(event, arrived.sender_id, arrived.number, caller)
+            draft.add(event, envelope.sender_id, envelope.number, caller)
             rules.evolve(event, draft.sequence, draft.at_ms)
             if type(event) in PROVISIONAL_EVENTS:
-                self.fences.advance(arrived.sender_id, caller, arrived.number, draft.at_ms)
+                self.fences.advance(envelope.sender_id, caller, envelope.number, draft.at_ms)
         draft.outgoing += rules.after(message, event)
         if rules.released:
             self._decide_released(draft)
@@ -250,34 +254,34 @@ class Machine:
         draft.add(event, "", 0, None)
         self.rules.evolve(event, draft.sequence, draft.at_ms)
 
-    def _defer(self, account: int, arrived: Arrived) -> None:
-        """Keep a message until an account is unlocked.
+    def _defer(self, account: int, envelope: Envelope) -> None:
+        """Queue a message until an account is unlocked.
 
-        Drop it if there is no room; its sender will repeat it.
+        Drop it if too many are waiting; its sender will resend it.
         """
         queue = self._waiting.get(account, {})
-        key = (arrived.sender_id, arrived.message)
+        key = (envelope.sender_id, envelope.message)
         if key not in queue:
             if self.waiting_count >= WAITING_COMMANDS_MAX:
                 return
             self.waiting_count += 1
-        queue[key] = arrived
+        queue[key] = envelope
         self._waiting[account] = queue
 
     def _decide_released(self, draft: Draft) -> None:
         """Decide the messages that waited for unlocked accounts. Some may have to wait again.
 
-        Drop a command if its proxy has not repeated it for WAIT_MS_DEFAULT. Its client may soon be
-        told that the transfer will never happen.
+        Drop a command that its proxy has not resent for WAIT_MS_DEFAULT, because its client may
+        soon learn that the transfer will never execute.
         """
         released = self.rules.released
         while released:
             queue = self._waiting.pop(released.pop(), {})
             self.waiting_count -= len(queue)
-            for arrived in queue.values():
-                is_step = not isinstance(arrived.message, Command)
-                if is_step or draft.now_ms - arrived.at_ms <= WAIT_MS_DEFAULT:
-                    self._decide(draft, arrived)
+            for envelope in queue.values():
+                is_step = not isinstance(envelope.message, Command)
+                if is_step or draft.now_ms - envelope.at_ms <= WAIT_MS_DEFAULT:
+                    self._decide(draft, envelope)
 
     # --- the journal ---
 
@@ -299,7 +303,7 @@ class Machine:
 
     def _chain(self, epoch: int, draft: Draft) -> Decision:
         """Make the frame and advance the tip."""
-        callers, asked_by = draft.callers()
+        callers, caller_indexes = draft.callers()
         position = self.position
         frame = EventFrame(
             epoch=epoch,
@@ -309,19 +313,19 @@ class Machine:
             sources=draft.sources(position.sender_id, position.first_number),
             events=draft.events,
             callers=callers,
-            asked_by=asked_by,
+            caller_indexes=caller_indexes,
         )
         return self._chained(frame, EVENT_FRAME.encode(frame), draft.outgoing)
 
     def _chained(
         self, frame: EventFrame | DecidedBatch, data: bytes, outgoing: list[Outgoing]
     ) -> Decision:
-        self.tip = advanced(self.tip, frame, data)
+        self.tip = advance_tip(self.tip, frame, data)
         return Decision(data, self.tip, outgoing)
 
 
 def _position_after(frame: EventFrame | DecidedBatch, before: Position) -> Position:
-    """Return the position that a frame names. It stays if time alone caused the last event."""
+    """Return the position that a frame records. It is unchanged if time caused the last event."""
     source = frame.transfers if isinstance(frame, DecidedBatch) else frame.sources[-1]
     if not source.sender_id:
         return before

@@ -1,4 +1,4 @@
-"""Messages that the rules of partitions and of the coordinator take and return."""
+"""Input and output types shared by the partition's and the coordinator's rules."""
 
 from msgspec import Struct
 
@@ -9,7 +9,7 @@ Message = Command | StepMessage
 
 
 class Outgoing(Struct, frozen=True):
-    """A message to another partition. It is sent when the events before it are durable."""
+    """A message to another partition, sent once the events before it are durable."""
 
     partition: int
     message: StepMessage

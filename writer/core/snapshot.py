@@ -1,7 +1,7 @@
-"""Snapshots: the state of a partition at its journal's tip, as chunks of bytes and back.
+"""Snapshots: a partition's state at the tip of its journal, encoded as chunks of bytes.
 
-A snapshot can always be made again from the journal, so one that this version can't read is not
-used. The file around it guards its bytes (see `infra.storage.checked_file`).
+A snapshot can always be rebuilt from the journal, so one that this version can't read is skipped.
+The enclosing file detects corruption (see `infra.storage.checked_file`).
 """
 
 from collections.abc import Iterator
@@ -10,14 +10,14 @@ from itertools import chain
 from msgspec import DecodeError, Struct, msgpack
 
 from contracts.chain import Tip
-from writer.core.fences import Fence, Fences
+from writer.core.fencing import Fence, Fences
 from writer.core.machine import Machine, Position
 
 
 class Head(Struct, frozen=True, array_like=True, tag=7):
-    """The first chunk: the place that the snapshot has in its journal.
+    """The first chunk: the snapshot's position in its journal.
 
-    Increase the tag when any chunk changes: older snapshots are skipped then.
+    Increase the tag when any chunk changes, so that older snapshots are skipped.
     """
 
     stream_sequence: int
@@ -28,10 +28,10 @@ class Head(Struct, frozen=True, array_like=True, tag=7):
 
 
 def dump_state(machine: Machine, stream_sequence: int) -> Iterator[bytes]:
-    """Return the machine's present state as chunks that are made later: see `Partition.dump_state`.
+    """Return the machine's state as lazily encoded chunks: see `Partition.dump_state`.
 
-    Call it when all decisions are durable. stream_sequence is the place of the tip's frame in the
-    journal's stream.
+    Call it when all decisions are durable. `stream_sequence` is the offset of the tip's frame in
+    the journal's stream.
     """
     head = Head(stream_sequence, machine.tip, machine.position, machine.fences.dump_state())
     return chain([msgpack.encode(head)], machine.rules.dump_state())
@@ -45,7 +45,7 @@ def load_state(machine: Machine, chunks: Iterator[bytes]) -> Head:
     try:
         head = msgpack.decode(next(chunks), type=Head)
         machine.rules.load_state(chunks)
-    except StopIteration:  # no task that waits for a thread would ever get it
+    except StopIteration:  # it can't propagate from a thread to an awaiting task
         raise DecodeError("the snapshot ends too early") from None
     machine.tip, machine.position = head.tip, head.position
     machine.fences = Fences(head.fences)

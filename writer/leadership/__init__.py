@@ -1,1 +1,1 @@
-"""Decides which writer leads which partition, and tells this process when to lead."""
+"""Lease-based leader election: which writer leads which partition."""

@@ -1,6 +1,6 @@
-"""The right to lead a partition, which `Election` grants and `PartitionWriter` uses.
+"""The right to lead a partition, which `Election` grants and `PartitionWriter` exercises.
 
-Leading ── grant, withdraw ──▶ Mandate ◀── use, resign, give back ── PartitionWriter
+Election ── grant, withdraw ──▶ Leadership ◀── use, resign, release ── PartitionWriter
 """
 
 import asyncio
@@ -13,60 +13,61 @@ class Leadership:
     def __init__(self, changed: Callable[[], None]) -> None:
         self.granted = asyncio.Event()
         self.on_withdrawn: Callable[[], None] | None = None
-        """Tells the leader to stop. None while this process does not lead."""
+        """Callback that stops the leader. None while this process is not leading."""
         self.is_new = True
-        """Whether this process reads the journal, or has just done so. Other writers are then
-        preferred, for all partitions."""
+        """Whether this process is replaying the journal or has only just caught up. If so, other
+        writers are preferred for all partitions.
+        """
         self.is_ready = False
-        """Whether this process could lead the partition at once."""
+        """Whether this process could take over the partition immediately."""
         self.settled = asyncio.Event()
-        """Set once this process leads the partition, or could while another does, or never will."""
+        """Set once this process is the leader or another's standby, or has quarantined it."""
         self.is_used = False
         """Whether this process may still have frames in flight as the leader."""
         self.epoch = 0
-        """The epoch of this process's leader, 0 before it has begun."""
+        """The epoch that this process's leader opened; 0 until then."""
         self._changed = changed
 
     def grant(self) -> None:
-        """Let this process lead from now on."""
+        """Allow this process to lead."""
         self.granted.set()
         self._changed()
 
     def withdraw(self) -> None:
-        """Let this process stop leading as soon as its frame in flight is durable."""
+        """Make this process step down as soon as its in-flight frame is durable."""
         self.is_new = True
         self.granted.clear()
         if self.on_withdrawn is not None:
             self.on_withdrawn()
 
     def note(self, *, is_ready: bool, is_new: bool) -> None:
-        """Set `is_ready` and `is_new`, and tell the other writers."""
+        """Set `is_ready` and `is_new`, and notify the other writers."""
         self.is_ready, self.is_new = is_ready, is_new
         self._changed()
 
     def use(self) -> bool:
-        """Begin to act as the leader. Return False if the mandate was withdrawn."""
+        """Start acting as the leader. Return False if leadership has been withdrawn."""
         self.is_used = self.granted.is_set()
         return self.is_used
 
-    def give_back(self) -> None:
-        """Note that no frame is in flight here, so another writer may lead."""
+    def release(self) -> None:
+        """Record that no frame is in flight here any more, so another writer may lead."""
         if self.is_used:
             self.is_used, self.epoch = False, 0
             self.on_withdrawn = None
             self._changed()
 
-    def reject(self) -> None:
-        """Give the partition up for good, because this process can't lead it. Other writers may."""
+    def quarantine(self) -> None:
+        """Give up the partition permanently after a fatal error. Other writers may lead it."""
         self.withdraw()
         self.is_new = False
         self.settled.set()
         self._changed()
 
     def resign(self) -> None:
-        """Give the mandate up after a fault. A ready writer takes over.
+        """Step down after an error, so that a standby takes over.
 
-        Without one, this writer leads again after it has read the journal.
+        If there is none, this writer leads again once it has replayed the journal.
         """
         self.withdraw()
         self._changed()

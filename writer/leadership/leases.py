@@ -1,13 +1,14 @@
-"""Which writer leads which partition: leases, and how partitions are distributed to the live writers.
+"""Writers' leases, and the assignment of partitions to the live writers.
 
-Leadership is for liveness only. Two writers may both believe for a moment that they lead a partition.
-Money is safe then because of the journal's chain (contracts.chain), not because of a lease.
+Leases provide liveness only: two writers may briefly both believe that they lead a partition.
+Safety comes from fencing by the journal's hash chain (`contracts.chain`).
 
-All writers hear the same renewals in the same order, and distribute partitions by the same rule. So
-they agree without talking. Each uses its own monotonic clock, in ms; clocks are never compared.
+All writers receive the same renewals in the same order and apply the same deterministic assignment,
+so they agree without further messages. Each uses its own monotonic clock, in ms; clocks are never
+compared.
 
-A writer that does not hear its own renewals may be cut off. Then the silence of others proves
-nothing, and their leases last longer by the time for which it did not hear itself.
+A writer that does not receive its own renewals may be isolated. The silence of the others then
+proves nothing, so their leases are extended by the length of the gap.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,67 +19,70 @@ from msgspec import Struct
 
 LEASE_RENEWED_MS: Final = 200
 LEASE_MS: Final = 700
-"""A writer without a renewal for this long counts as dead. Two renewals in a row may be lost."""
+"""A writer that has not renewed for this long is presumed dead. Tolerates two lost renewals."""
 
-_DEAF_MS: Final = 2 * LEASE_RENEWED_MS
-"""A writer that has not heard its own renewals for this long may be cut off. No live writer's lease
-has ended by then: its last renewal is at most one interval older."""
+_ISOLATED_MS: Final = 2 * LEASE_RENEWED_MS
+"""A writer that has not received its own renewals for this long may be isolated. No live writer's
+lease has expired by then, because its last renewal is at most one interval older.
+"""
 
-_WORTH_A_MOVE: Final = 2
-"""A partition moves if one writer leads this many more than another. With a difference of one, the two
-would only change roles."""
+_IMBALANCE_MIN: Final = 2
+"""A partition moves if one writer leads this many more than another. At a difference of one, the
+two would merely swap roles.
+"""
 
 
 class Renewal(Struct, frozen=True):
-    """The state of a writer, which it tells all others with each renewal."""
+    """A heartbeat: the state that a writer broadcasts each time it renews its lease."""
 
     ready: frozenset[int]
-    """Partitions that it could lead at once."""
+    """Partitions that it could take over immediately."""
     leads: dict[int, int]
     """Partition → epoch, for those that it leads or still has a frame in flight for. The epoch is 0
-    until it has been opened."""
+    until it has been opened.
+    """
     is_new: bool = False
-    """Whether it reads a journal, or has just done so. Others are then preferred."""
+    """Whether it is replaying a journal or has only just caught up. Others are then preferred."""
 
 
 class Leases:
-    """All leases, as one writer has heard of them."""
+    """One writer's view of all leases."""
 
     def __init__(self, own_id: str) -> None:
         self._own_id = own_id
         self.live: dict[str, Renewal] = {}
-        """The last renewals of writers whose leases have not ended."""
+        """The latest renewal of each writer whose lease has not expired."""
         self._ends_ms: dict[str, int] = {}
-        """When these leases end."""
-        self.heard_itself_ms = -inf
-        """When this writer last heard its own renewal."""
+        """Expiry time of each of these leases."""
+        self.own_renewal_ms = -inf
+        """When this writer last received its own renewal."""
 
     def renewed(self, writer_id: str, renewal: Renewal, now_ms: int) -> None:
-        """Note a writer's renewal."""
+        """Record a writer's renewal."""
         if writer_id not in {*self.live, self._own_id}:
-            # NATS keeps a dead writer's last renewal for a minute, and may deliver it again. So the
-            # first renewal gets its writer no partition, and any other leader counts before it.
+            # NATS keeps a dead writer's last renewal for a minute and may redeliver it. A first
+            # renewal therefore earns no partition, and any other leader takes precedence.
             renewal = Renewal(frozenset(), dict.fromkeys(renewal.leads, -1))
         self.live[writer_id], self._ends_ms[writer_id] = renewal, now_ms + LEASE_MS
         if writer_id == self._own_id:
-            self._give_time(now_ms)
+            self._extend_leases(now_ms)
 
-    def _give_time(self, now_ms: int) -> None:
-        """Extend others' leases by the time for which this writer did not hear itself."""
-        passed_ms, self.heard_itself_ms = now_ms - self.heard_itself_ms, now_ms
-        if passed_ms > _DEAF_MS:
+    def _extend_leases(self, now_ms: int) -> None:
+        """Extend the leases by the time during which this writer missed its own renewals."""
+        elapsed_ms, self.own_renewal_ms = now_ms - self.own_renewal_ms, now_ms
+        if elapsed_ms > _ISOLATED_MS:
             for writer_id, end_ms in self._ends_ms.items():
-                later_ms = end_ms + passed_ms - LEASE_RENEWED_MS
+                later_ms = end_ms + elapsed_ms - LEASE_RENEWED_MS
                 self._ends_ms[writer_id] = int(min(later_ms, now_ms + LEASE_MS))
 
     def ended(self, writer_id: str) -> None:
-        """Note that a writer has stopped, or its lease has ended."""
+        """Record that a writer has stopped or that its lease has expired."""
         self.live.pop(writer_id, None)
         self._ends_ms.pop(writer_id, None)
 
     def expire(self, now_ms: int) -> bool:
-        """Remove the leases that have ended. Return False if this writer may be cut off."""
-        if now_ms - self.heard_itself_ms > _DEAF_MS:
+        """Remove expired leases. Return False, removing none, if this writer may be isolated."""
+        if now_ms - self.own_renewal_ms > _ISOLATED_MS:
             return False
         for writer_id, end_ms in [*self._ends_ms.items()]:
             if end_ms <= now_ms:
@@ -87,7 +91,7 @@ class Leases:
 
     @property
     def leaders(self) -> dict[int, str]:
-        """Partition → the live writer that leads it. Of two, the one of the later epoch counts."""
+        """Partition → the live writer that leads it. If two claim it, the later epoch wins."""
         claims = sorted(
             (epoch, writer_id, partition)
             for writer_id, renewal in self.live.items()
@@ -105,12 +109,12 @@ class Leases:
 def assign(
     ready: Mapping[str, Collection[int]], leaders: Mapping[int, str], new: Collection[str] = ()
 ) -> dict[int, str]:
-    """Return partition → writer, so that live writers lead equally many, with as few moves as possible.
+    """Return partition → writer, balanced across the live writers with as few moves as possible.
 
-    `ready` has each live writer and the partitions that it could lead, `leaders` the present leaders.
-    A partition moves only if its leader has two partitions more than a writer that is ready for it. A
-    partition is left out if it has no leader and no writer is ready. New writers only get partitions that
-    have no leader and no other ready writer.
+    `ready` maps each live writer to the partitions that it could lead, and `leaders` holds the
+    current leaders. A partition moves only if its leader has at least two partitions more than a
+    writer that is ready for it. It is omitted if it has neither a leader nor a ready writer.
+    Writers in `new` only get partitions that have no leader and no other ready writer.
     """
     load = dict.fromkeys(sorted(ready), 0)
     assigned: dict[int, str] = {}
@@ -119,32 +123,32 @@ def assign(
             assigned[partition] = leader
             load[leader] += 1
     for partition in sorted(set().union(*ready.values()) - assigned.keys()):
-        able = [writer_id for writer_id in load if partition in ready[writer_id]]
-        takers = [writer_id for writer_id in able if writer_id not in new] or able
-        assigned[partition] = taker = min(takers, key=load.__getitem__)
-        load[taker] += 1
+        eligible = [writer_id for writer_id in load if partition in ready[writer_id]]
+        candidates = [writer_id for writer_id in eligible if writer_id not in new] or eligible
+        assigned[partition] = candidate = min(candidates, key=load.__getitem__)
+        load[candidate] += 1
     settled = {writer_id: ready[writer_id] for writer_id in ready if writer_id not in new}
     while (move := _balancing_move(settled, load, assigned)) is not None:
-        partition, taker = move
+        partition, candidate = move
         load[assigned[partition]] -= 1
-        load[taker] += 1
-        assigned[partition] = taker
+        load[candidate] += 1
+        assigned[partition] = candidate
     return assigned
 
 
 def _balancing_move(
     ready: Mapping[str, Collection[int]], load: Mapping[str, int], assigned: Mapping[int, str]
 ) -> tuple[int, str] | None:
-    """Return a partition and its new writer, to balance the load; None if that is not possible."""
-    if max(load.values(), default=0) - min(load.values(), default=0) < _WORTH_A_MOVE:
+    """Return a partition and the writer to move it to, or None if no move improves the balance."""
+    if max(load.values(), default=0) - min(load.values(), default=0) < _IMBALANCE_MIN:
         return None
-    for taker in sorted(ready, key=load.__getitem__):
+    for candidate in sorted(ready, key=load.__getitem__):
         movable = [
             (-load[assigned[partition]], partition)
-            for partition in ready[taker]
+            for partition in ready[candidate]
             if partition in assigned
         ]
         most, partition = min(movable, default=(0, -1))
-        if -most - load[taker] >= _WORTH_A_MOVE:
-            return partition, taker
+        if -most - load[candidate] >= _IMBALANCE_MIN:
+            return partition, candidate
     return None

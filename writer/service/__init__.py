@@ -1,1 +1,1 @@
-"""The loops of the writer: one for each partition's queue and journal."""
+"""The writer's I/O shell: one loop per partition, between its queue and its journal."""

@@ -1,9 +1,10 @@
-"""Moves the old part of each journal from NATS to the archive.
+"""Journal archiving: moves the oldest part of each journal from NATS to the archive.
 
-    NATS has too much ─▶ read the oldest part ─▶ store it in both folders ─▶ delete it in NATS
+    retention exceeded ─▶ read the oldest part ─▶ store it in both folders ─▶ truncate the stream
 
-Only the leader of a partition does this. It may die at any moment: the next leader reads the same part,
-and finds it stored. NATS keeps the last message of the part, so the next part begins after it.
+Only a partition's leader archives. The procedure is idempotent, so it may crash at any point: the
+next leader reads the same part and finds it already stored. NATS keeps the part's last message,
+which marks where the next part begins.
 """
 
 import asyncio
@@ -22,10 +23,11 @@ from infra.storage.checked_file import CorruptFileError
 _log = logging.getLogger(__name__)
 
 _PAUSE_S: Final = 10.0
-"""Pause while there is nothing to move, or after a fault. Each try reads and writes some MB, so a
-full disk must not cause many."""
+"""Pause when nothing is due, or after an error. Each attempt reads and writes several MB, so a full
+disk must not cause a tight retry loop.
+"""
 _PART_BYTES_MAX: Final = 5 * PART_BYTES
-"""Only messages that don't count can make a part this large, and deposed writers leave few."""
+"""Only unchained messages can make a part this large, and deposed leaders leave few of them."""
 
 _DAY_NS: Final = 86_400 * 10**9
 
@@ -33,27 +35,27 @@ _MINUTE_S: Final = 60
 
 
 class Archiver:
-    """Keeps the journals short that this process leads."""
+    """Archives and truncates the journals of the partitions that this process leads."""
 
     def __init__(self, broker: Broker, archive: Archive, faults: MutableMapping[str, str]) -> None:
-        """Keep a sentence in `faults` for each journal that can't be shortened."""
+        """Keep an error message in `faults` for each journal that can't be truncated."""
         self._broker = broker
         self._archive = archive
         self._faults = faults
         self._journals = dict[int, str]()
-        """The partitions that were led here, with their journals' names in the archive."""
+        """Partition → its journal's name in the archive, for every partition led here so far."""
 
     async def run(self, led: Callable[[], Iterable[int]]) -> None:
-        """Shorten the journals of the led partitions, one after the other, until cancelled."""
+        """Archive the journals of the led partitions, one at a time, until cancelled."""
         while True:
             await self._broker.connected()
             if not any([await self.truncate_if_due(partition) for partition in led()]):
-                await asyncio.sleep(_PAUSE_S)  # noqa: TID251  # nothing tells how long journals are
+                await asyncio.sleep(_PAUSE_S)  # noqa: TID251  # journal size has to be polled
 
     async def check(self, now_ms: Callable[[], int]) -> None:
-        """Check some archived parts each minute, until cancelled. See `Archive.check`."""
+        """Scrub a few archived parts every minute, until cancelled. See `Archive.check`."""
         while True:
-            await asyncio.sleep(_MINUTE_S)  # noqa: TID251  # disks don't tell that they rot
+            await asyncio.sleep(_MINUTE_S)  # noqa: TID251  # bit rot is silent
             minute = now_ms() // (1_000 * _MINUTE_S)
             for partition, journal in sorted(self._journals.items()):
                 try:
@@ -61,8 +63,8 @@ class Archiver:
                 except (FatalBrokerError, UnsupportedFormatError) as loss:
                     _log.error("%s", loss)
                     self._faults[str(loss)] = str(loss)  # until this process ends
-                except BrokerError as fault:
-                    _log.warning("%s is not compared with NATS this time: %s", journal, fault)
+                except BrokerError as error:
+                    _log.warning("%s: skipped the comparison with NATS: %s", journal, error)
 
     async def _check(self, partition: int, journal: str, minute: int) -> None:
         newest = await asyncio.to_thread(self._archive.check, journal, minute)
@@ -73,9 +75,9 @@ class Archiver:
                 raise BrokenChainError(partition, tip_after(newest.data).sequence, evidence)
 
     async def truncate_if_due(self, partition: int) -> bool:
-        """Move a journal's oldest part if NATS has too much, and return whether that was done.
+        """Archive a journal's oldest part if it exceeds retention, and return whether it did.
 
-        After a fault NATS keeps that part, and the wallet still works.
+        After an error the part stays in NATS, and transfers are unaffected.
         """
         stream = journal_stream(partition)
         try:
@@ -84,11 +86,11 @@ class Archiver:
             is_due = self._is_due(extent)
             if is_due:
                 await self._truncate(partition, stream, extent)
-        except (BrokerError, CorruptFileError) as fault:
-            sentence = f"NATS keeps the old part of {stream}: {str(fault).removesuffix('.')}."
-            if self._faults.get(stream) != sentence:
-                _log.warning("%s: %s", partition_title(partition), sentence)
-            self._faults[stream] = sentence
+        except (BrokerError, CorruptFileError) as error:
+            message = f"NATS keeps the old part of {stream}: {str(error).removesuffix('.')}."
+            if self._faults.get(stream) != message:
+                _log.warning("%s: %s", partition_title(partition), message)
+            self._faults[stream] = message
             return False
         self._faults.pop(stream, None)
         return is_due
@@ -96,19 +98,19 @@ class Archiver:
     def _is_due(self, extent: Extent) -> bool:
         if not extent.may_truncate:
             raise FatalBrokerError(
-                "the wallet was made without EWALLET_ARCHIVE, so its journals are kept whole for"
-                " ever. Unset it, or restore a backup with it"
+                "the wallet was created without EWALLET_ARCHIVE, so its journals can never be"
+                " truncated. Unset it, or restore a backup with it"
             )
         archive = self._archive
-        if archive.keep_days and extent.covers_ns < archive.keep_days * _DAY_NS:
+        if archive.keep_days and extent.span_ns < archive.keep_days * _DAY_NS:
             return False
         return extent.byte_count > archive.keep_bytes + archive.part_bytes
 
     async def _truncate(self, partition: int, stream: str, extent: Extent) -> None:
-        """Move the oldest part to the archive. Raise BrokerError or Damaged."""
+        """Move the oldest part to the archive. Raise BrokerError or CorruptFileError."""
         archive, before = self._archive, None
         if extent.first > 1:
-            # After the death of NATS the stream may begin in the middle of an archived part.
+            # After a NATS crash the stream may begin in the middle of an archived part.
             archived = await asyncio.to_thread(archive.messages, extent.archived_as, extent.first)
             if not archived:
                 raise FatalBrokerError(
@@ -120,10 +122,10 @@ class Archiver:
         for folder in archive.folders:
             try:
                 await asyncio.to_thread(archive.store, folder, extent.archived_as, part)
-            except OSError as fault:
+            except OSError as error:
                 raise BrokerError(
-                    f"{folder} can't be used ({fault.strerror}). Mount its disk, or make room there"
-                ) from fault
+                    f"{folder} can't be used ({error.strerror}). Mount its disk, or free up space"
+                ) from error
         await self._broker.truncate(stream, part[-1].sequence)
         _log.info(
             "%s: its journal is archived up to %s", partition_title(partition), part[-1].sequence
@@ -132,14 +134,15 @@ class Archiver:
     async def _next_part(
         self, partition: int, stream: str, before: StoredMessage | None, end: int
     ) -> list[StoredMessage]:
-        """Return the messages after `before` that fill a part. The last one is a frame that counts.
+        """Return enough messages after `before` to fill a part, ending with a chained frame.
 
-        `end` is the journal's last stream sequence. Raise FatalBrokerError if the hash chain is broken.
+        `end` is the journal's last stream sequence. Raise FatalBrokerError if the hash chain is
+        broken.
         """
         tip = genesis(partition) if before is None else tip_after(before.data)
         chain, part_bytes = ChainVerifier(partition, tip, end=end), self._archive.part_bytes
         part, sizes = list[StoredMessage](), [0]  # sizes[n]: bytes of the first n messages
-        consumer = await self._broker.follow(stream, after=before)
+        consumer = await self._broker.consume(stream, after=before)
         try:
             async for messages in consumer:
                 for message in messages:
@@ -153,7 +156,7 @@ class Archiver:
                         raise BrokenChainError(
                             partition, chain.tip.sequence, "nothing continues it"
                         )
-                    await asyncio.sleep(0)  # noqa: TID251  # partitions that are led here go first
+                    await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here
         finally:
             await consumer.close()
-        raise BrokerError("it is no longer followed")
+        raise BrokerError("the journal's consumer was closed")

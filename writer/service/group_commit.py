@@ -1,37 +1,37 @@
-"""Lets the partitions of one process append their frames together.
+"""Group commit across the partitions of one process.
 
-A partition with a frame to append waits until the frames of all others are acknowledged. Then all
-append their next frames at the same time. So steps from one partition are in the next frame of another,
-and readers get several frames at once.
+A partition with a frame to append waits until all other partitions' frames are acknowledged, and
+then they all append together. As a result, one partition's steps make it into the next frame of
+another, and readers receive several frames at once.
 """
 
 import asyncio
 from typing import Final
 
 GROUP_COMMIT_WAIT_S_MAX: Final = 0.02
-"""Longest time for which a frame in flight holds up other partitions."""
+"""Longest time that an in-flight frame may hold up other partitions."""
 
 
 class GroupCommit:
-    """The turns of one process. A turn is open until its first frame has left."""
+    """Groups one process's appends into rounds. A round is open until its first frame is sent."""
 
     def __init__(self) -> None:
         self._in_flight = set[asyncio.Future[int]]()
-        """Acknowledgements that the next turn waits for."""
+        """Acknowledgements that the next round waits for."""
         self._is_open = asyncio.Event()
         self._is_open.set()
         self._timer: asyncio.TimerHandle | None = None
-        """Opens the next turn after GROUP_COMMIT_WAIT_S_MAX; None while a turn is open."""
+        """Opens the next round after GROUP_COMMIT_WAIT_S_MAX; None while a round is open."""
 
     async def join(self) -> None:
-        """Return when a turn is open."""
+        """Wait until a round is open."""
         await self._is_open.wait()
 
     def sent(self, acknowledged: asyncio.Future[int]) -> None:
-        """Note a frame that is in flight until its future is done or has failed."""
+        """Track a frame as in flight until its future completes or fails."""
         self._in_flight.add(acknowledged)
         acknowledged.add_done_callback(self._acknowledged)
-        # Not now: partitions that wake up in this pass of the event loop send their frames too.
+        # Deferred, so that partitions woken in this event loop iteration join the same round.
         asyncio.get_running_loop().call_soon(self._close)
 
     def _acknowledged(self, acknowledged: asyncio.Future[int]) -> None:

@@ -1,6 +1,6 @@
-"""The loop of one partition: stand by, lead while there is a mandate, stand by again.
+"""One partition's lifecycle in a writer: stand by, lead while elected, stand by again.
 
-Each standby makes a new machine from durable data.
+Every return to standby rebuilds the state machine from durable data.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ class PartitionWriter:
     """Writes one partition's journal whenever this process leads the partition."""
 
     def __init__(self, context: PartitionContext) -> None:
-        """Lead while the mandate is granted."""
+        """Start as a standby; `context.leadership` says when to lead."""
         self.partition = context.partition
         self.snapshots = context.snapshots
         self._context = context
@@ -39,9 +39,9 @@ class PartitionWriter:
         return self._leader if self.is_leading.is_set() else None
 
     async def run(self) -> None:
-        """Stand by, and write while there is a mandate, until cancelled.
+        """Alternate between standing by and leading, until cancelled.
 
-        Raise Unfit or FatalBrokerError if the journal can't be trusted.
+        Raise FatalError or FatalBrokerError if the journal can't be trusted.
         """
         try:
             while True:
@@ -50,26 +50,26 @@ class PartitionWriter:
             self.snapshots.stop()
 
     async def _lead_or_recover(self) -> None:
-        """Lead once. After a fault, leave the partition to others for a moment."""
+        """Lead for one epoch. After a recoverable error, resign and back off briefly."""
         try:
             await self._lead_once()
         except FatalBrokerError:
             raise
-        except (BrokerError, CorruptFileError) as fault:
-            # As text: a kept log record would keep the fault, and with it the machine.
-            _log.warning("%s: rebuilding after %s", partition_title(self.partition), repr(fault))
+        except (BrokerError, CorruptFileError) as error:
+            # Logged as text: a retained record would keep the error and the machine alive.
+            _log.warning("%s: rebuilding after %s", partition_title(self.partition), repr(error))
             self._leadership.resign()
         else:
             return
         finally:
             await self._stop_leading()
-            self._leadership.give_back()
-        await asyncio.sleep(_REBUILD_DELAY_S)  # noqa: TID251  # spares a broker in trouble
+            self._leadership.release()
+        await asyncio.sleep(_REBUILD_DELAY_S)  # noqa: TID251  # backoff for a struggling broker
 
     async def _lead_once(self) -> None:
-        """Stand by, and lead until the mandate ends."""
+        """Stand by, then lead until leadership is withdrawn."""
         machine, journal_sequence = await self._standby.until_leadership()
-        if self._leadership.use():  # otherwise it ended while the journal's last frames were read
+        if self._leadership.use():  # unless withdrawn while the journal's tail was replayed
             leader = self._leader = Leader(self._context, machine, journal_sequence)
             if await leader.begin():
                 self.is_leading.set()

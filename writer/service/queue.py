@@ -1,4 +1,4 @@
-"""Reads a partition's queue: frames of commands and of steps, in groups."""
+"""Decodes, validates and groups the command and step frames in a partition's queue."""
 
 import logging
 from collections import deque
@@ -25,12 +25,12 @@ _log = logging.getLogger(__name__)
 
 
 class OncePerSecond(logging.Filter):
-    """Logs one line a second, so that a flood of wrong messages can't fill the disk."""
+    """Rate-limits a logger, so that a flood of invalid messages can't fill the disk."""
 
     _next_s = 0.0
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Return whether the line is logged."""
+        """Return whether to emit the record."""
         passes = record.created >= self._next_s
         if passes:
             self._next_s = record.created + 1.0
@@ -46,9 +46,9 @@ Queued = QueuedFrame | QueuedBatch
 def queued_frames(
     partition: int, messages: list[StoredMessage], *, needs_callers: bool = False
 ) -> Iterator[Queued]:
-    """Yield the frames in the messages; drop every other message, and log some of them.
+    """Yield the valid frames in `messages`. Drop the rest, with rate-limited logging.
 
-    With needs_callers, drop frames with a client's command that doesn't name the caller.
+    With `needs_callers`, also drop frames that contain a client command without a caller.
     """
     for message in messages:
         queued = queued_frame(partition, message)
@@ -71,9 +71,9 @@ def queued_frames(
 
 
 def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
-    """Return the frame in a message, None if no proxy or writer sends such a message.
+    """Return the frame in a message, or None if no proxy or writer would have sent it.
 
-    Steps count only on their own subject, where the broker lets only writers publish.
+    Steps are accepted only on their own subject, to which only writers may publish.
     """
     try:
         if message.subject == step_subject(partition):
@@ -87,18 +87,18 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
             return queued if is_valid else None
     except (FrameDecodeError, InvalidBatchError):
         return None
-    # Other characters could give two transfers one fingerprint, and lose or make money.
+    # Other characters could give two transfers one fingerprint, and so create or destroy money.
     if not has_id_characters("".join(_ids_in(frame))):
         return None
-    if not all(map(_is_possible, frame.commands)):
+    if not all(map(_is_valid, frame.commands)):
         return None
     bytes_max = len(frame.commands) * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
     return QueuedFrame(message.sequence, frame) if len(message.data) <= bytes_max else None
 
 
-def _is_possible(command: Command) -> bool:
+def _is_valid(command: Command) -> bool:
     if isinstance(command, OpenAccount):
-        return command.currency in DECIMALS  # partitions have no room for all other texts
+        return command.currency in DECIMALS  # a partition's currency table is finite
     return not isinstance(command, Transfer) or bool(command.coordination)
 
 
@@ -122,7 +122,7 @@ def _lacks_callers(queued: Queued) -> bool:
 
 
 def next_group(frames: deque[Queued]) -> list[QueuedFrame] | QueuedBatch:
-    """Remove and return a list, or the first frames with GROUP_COMMANDS_MAX messages at most."""
+    """Pop either one batch, or leading frames totalling at most GROUP_COMMANDS_MAX messages."""
     first = frames.popleft()
     if isinstance(first, QueuedBatch):
         return first
@@ -137,7 +137,7 @@ def next_group(frames: deque[Queued]) -> list[QueuedFrame] | QueuedBatch:
 
 
 def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:
-    """Return the transfers of a list in ordinary frames."""
+    """Split a batch into ordinary command frames."""
     sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
     commands: list[Command] = [*transfers_of(queued.frame)]
     size = COMMAND_FRAME_COMMANDS_MAX

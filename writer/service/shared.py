@@ -1,4 +1,4 @@
-"""The parts that the partitions of one writer process use, together and alone."""
+"""Dependencies of a writer's partitions: process-wide and per partition."""
 
 from collections.abc import Callable
 
@@ -15,23 +15,23 @@ from writer.service.steps import StepSender
 
 
 class Shared(Struct, frozen=True):
-    """The objects that all partitions of a writer process use."""
+    """Dependencies shared by all partitions of a writer process."""
 
     writer_id: str
-    """Id of the process. No other process has ever had it."""
+    """Unique id of the process; never reused."""
     broker: Broker
     slots: SlotMap
     steps: StepSender
-    turns: GroupCommit
+    group_commit: GroupCommit
     clock: Clock
     fresh_key: Callable[[], bytes]
     """Returns FINGERPRINT_KEY_BYTES random bytes, for a journal that has no key yet."""
     needs_callers: bool = False
-    """Whether authentication is on. Then clients' commands count only if they name the caller."""
+    """Whether authentication is on, in which case client commands must identify their caller."""
 
 
 class PartitionContext(Struct, frozen=True):
-    """The objects with which one partition is led or stood by for."""
+    """Dependencies of one partition's leader and standby."""
 
     shared: Shared
     partition: int

@@ -1,7 +1,7 @@
-"""Keeps the machine of a partition at the end of its journal, so that this process can lead at once.
+"""Hot standby: keeps a partition's state machine caught up with its journal, for fast failover.
 
-The machine is made from a snapshot and the journal. The hash chain must lead to the newest frame
-that this process has witnessed.
+The machine is rebuilt from a snapshot and the journal. The hash chain must pass through this
+writer's high-water mark.
 """
 
 import asyncio
@@ -15,22 +15,23 @@ from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError, Consumer, StoredMessage
 from infra.broker.verifier import ChainVerifier
 from infra.runtime.journal_check import check_journal, journal_end
-from infra.runtime.waiting import Progress, first_of, progress_bar
+from infra.runtime.waits import Progress, first_of, progress_bar
 from writer.core.machine import Machine
 from writer.service.shared import PartitionContext
 
 _log = logging.getLogger(__name__)
 
 _NEW_S: Final = 10.0
-"""For this long after the journal was read, other writers are preferred. Otherwise a writer that
-always fails would get the partition again at once, and each time replace a leader that works."""
+"""How long after catching up other writers are still preferred. This prevents flapping: a writer
+that always fails would otherwise regain the partition at once and displace a healthy leader.
+"""
 
-STANDSTILL_S_MAX: Final = 5.0
-"""Longest time without a message while the journal has more. Then a new attempt is made."""
+STALL_S_MAX: Final = 5.0
+"""How long the replay may stall before the journal's end until it is restarted."""
 
 
 class Standby:
-    """Follows one partition's journal until there is a mandate to lead it."""
+    """Consumes one partition's journal until this process is granted leadership."""
 
     def __init__(self, context: PartitionContext) -> None:
         self._broker = context.shared.broker
@@ -44,18 +45,18 @@ class Standby:
         """Stream sequence of the last message replayed."""
 
     async def until_leadership(self) -> tuple[Machine, int]:
-        """Replay the journal and follow it until there is a mandate.
+        """Replay the journal and keep consuming it until leadership is granted.
 
         Return the machine at the journal's end, and the stream sequence of the last message.
         """
         self._leadership.note(is_ready=False, is_new=True)
-        mark, what = self._high_water_mark.newest, "this writer's witness file"
+        mark, what = self._high_water_mark.newest, "this writer's high-water mark"
         await check_journal(self._broker, self._partition, mark, what)
         machine, last = await self._snapshots.restore(self._fresh)
         self._position = Progress(last.sequence if last else 0)
         end = await self._end_now()
         chain = ChainVerifier(self._partition, machine.tip, end=end, mark=mark, on_skip=self._skip)
-        consumer = await self._broker.follow(journal_stream(self._partition), after=last)
+        consumer = await self._broker.consume(journal_stream(self._partition), after=last)
         replaying = asyncio.create_task(self._replay_all(machine, chain, consumer))
         try:
             await self._reach(end, replaying)
@@ -76,37 +77,37 @@ class Standby:
         async for messages in consumer:
             for message in messages:
                 for tip, frame, stored in chain.verify(message):
-                    await asyncio.sleep(0)  # noqa: TID251  # partitions that are led here go first
+                    await asyncio.sleep(0)  # noqa: TID251  # yield to the partitions led here
                     machine.apply(frame, tip)
                     self._high_water_mark.record(tip.sequence, tip.hash, stored.sequence)
                     self._snapshots.take_if_due(machine, stored.sequence)
-                # No await since the last frame: a cancelled replay leaves the two in step.
+                # No await since the last frame: on cancellation, machine and position agree.
                 self._position.advance(message.sequence)
 
     async def _end_now(self) -> int:
         return await journal_end(self._broker, self._partition, self._high_water_mark.newest)
 
     async def _reach(self, last: int, replaying: asyncio.Task[None]) -> None:
-        """Return when the journal is replayed up to a stream sequence. Log the progress."""
+        """Wait until the journal is replayed up to stream sequence `last`, logging progress."""
         while (reached := self._position.reached) < last:
-            await _unless_ended(replaying, self._position.reach(last), timeout_s=STANDSTILL_S_MAX)
+            await _unless_ended(replaying, self._position.reach(last), timeout_s=STALL_S_MAX)
             if self._position.reached == reached:
                 raise BrokerError(
                     f"{self._name}: no message after {reached}, though the journal goes to {last}: "
-                    "the copy that is followed may lack its end"
+                    "the replica being read may be lagging"
                 )
             bar = progress_bar(self._position.reached, last)
             _log.info("%s: reading its journal %s", self._name, bar)
 
-    def _skip(self, message: StoredMessage, why: str) -> None:
-        _log.error("%s: journal message %s does not count: %s", self._name, message.sequence, why)
+    def _skip(self, message: StoredMessage, reason: str) -> None:
+        _log.error("%s: journal message %s skipped: %s", self._name, message.sequence, reason)
 
 
 async def _unless_ended(
     work: asyncio.Task[None], event: Coroutine[Any, Any, Any], timeout_s: float | None = None
 ) -> None:
-    """Wait for an event. If the work that it depends on ends first, raise its error."""
+    """Wait for `event`. If the task that it depends on ends first, raise that task's error."""
     await first_of(asyncio.shield(work), event, timeout_s=timeout_s)
     if work.done():
         work.result()
-        raise BrokerError("the journal is no longer followed")
+        raise BrokerError("the journal's consumer was closed")

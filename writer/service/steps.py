@@ -1,7 +1,7 @@
-"""Sends steps to other partitions, for all partitions of one process together.
+"""Sends commit protocol steps to other partitions, on behalf of all partitions of a process.
 
-A partition that this process leads too gets its steps at once. For another partition, all steps of one turn
-of the event loop share a frame.
+Steps for a partition that this process also leads are delivered in memory. For any other partition,
+the steps of one event loop iteration are coalesced into a frame.
 """
 
 import logging
@@ -21,23 +21,23 @@ _log = logging.getLogger(__name__)
 
 
 class StepSender:
-    """Numbers step frames and sends them.
+    """Numbers and sends step frames.
 
-    Steps may get lost. The partition that waits for an answer asks again after a second.
+    Delivery is best effort: a partition that is waiting for a response resends after a second.
     """
 
     def __init__(self, broker: Broker, sender_id: str) -> None:
-        """Send as sender_id, which no other process has ever used."""
+        """Send as `sender_id`, which no other process may ever have used."""
         self._broker = broker
         self._sender_id = sender_id
         self._next_numbers: dict[int, int] = {}
-        """Next step number for each destination, so that its steps are numbered without a gap."""
+        """Next step number for each destination, so that its numbering has no gaps."""
         self._outbox: Outbox[int, StepMessage] = Outbox()
         self.local: dict[int, Callable[[StepFrame], None]] = {}
         """Partition → its handler for steps, while this process leads it."""
 
     def send(self, outgoing: Iterable[Outgoing]) -> None:
-        """Send steps in their order."""
+        """Send steps, preserving their order per destination."""
         by_partition: dict[int, list[StepMessage]] = {}
         for each in outgoing:
             by_partition.setdefault(each.partition, []).append(each.message)
@@ -55,16 +55,16 @@ class StepSender:
 
     def _frames(self, partition: int, steps: list[StepMessage]) -> Iterator[StepFrame]:
         rest = iter(steps)
-        while some := list(islice(rest, STEP_FRAME_STEPS_MAX)):
+        while chunk := list(islice(rest, STEP_FRAME_STEPS_MAX)):
             first = self._next_numbers.get(partition, 1)
-            self._next_numbers[partition] = first + len(some)
-            yield StepFrame(self._sender_id, first, some)
+            self._next_numbers[partition] = first + len(chunk)
+            yield StepFrame(self._sender_id, first, chunk)
 
     async def _publish(self, partition: int, steps: list[StepMessage]) -> None:
         for frame in self._frames(partition, steps):
             try:
                 await self._broker.publish(step_subject(partition), STEP_FRAME.encode(frame))
-            except DisconnectedError as fault:
+            except DisconnectedError as error:
                 _log.warning(
-                    "%s: steps not sent now, but later: %s", partition_title(partition), fault
+                    "%s: steps not sent, will be resent: %s", partition_title(partition), error
                 )

@@ -1,1 +1,1 @@
-"""Subcommands for those who run a wallet, and need its servers or data folder."""
+"""Operator subcommands, which need access to the NATS servers or the data folder."""

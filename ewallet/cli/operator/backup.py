@@ -16,7 +16,13 @@ from ewallet.backup.backup import take_backup
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup, BackupWriter, End, Header, InvalidBackupError
 from ewallet.backup.restore import APPEND_TIMEOUT_S, restore_into
-from ewallet.cli.operator.connection import connected, marks_folder, names_servers, reject, run_work
+from ewallet.cli.operator.connection import (
+    connected,
+    exit_fatal,
+    marks_folder,
+    nats_options,
+    run_command,
+)
 from ewallet.cli.options import setting
 from ewallet.embedded.data_folder import new_private_file
 from infra.broker.slot_map import read_slot_map
@@ -28,24 +34,24 @@ _MIB: Final = 1_024 * 1_024
 
 @click.command()
 @click.argument("target", type=click.Path(path_type=Path, allow_dash=True))
-@names_servers
+@nats_options
 def backup(target: Path, **servers: Any) -> None:
     """Back up a running wallet to TARGET.
 
     TARGET is a new file, a folder, or - for stdout.
     """
-    run_work(_back_up(target, servers))
+    run_command(_back_up(target, servers))
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.option("--check", "only_check", is_flag=True, help="Only check FILE; restore nothing.")
-@names_servers
+@nats_options
 @setting(
     "--replicas",
     type=click.IntRange(1, REPLICAS_MAX),
     default=1,
-    help="Servers of --nats-url that hold a copy of each journal.",
+    help="Number of replicas of each journal on the servers at --nats-url.",
 )
 @setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
 def restore(
@@ -64,7 +70,7 @@ def restore(
     if only_check:
         click.echo(f"{file} is a complete backup.")
     else:
-        run_work(_restore(found, servers, replicas, nats_server))
+        run_command(_restore(found, servers, replicas, nats_server))
 
 
 # --- backup ---
@@ -73,7 +79,7 @@ def restore(
 async def _back_up(target: Path, servers: Mapping[str, Any]) -> None:
     started_s = time.monotonic()
     is_stdout = str(target) == "-"
-    path = target if is_stdout else _place_of(target)
+    path = target if is_stdout else _target_path(target)
     opened: AbstractContextManager[BinaryIO] = (
         nullcontext(sys.stdout.buffer) if is_stdout else new_backup(path)
     )
@@ -88,11 +94,11 @@ async def _back_up(target: Path, servers: Mapping[str, Any]) -> None:
             end = await take_backup(broker, slots, sink, marks_folder(servers))
             file.flush()
     elapsed_s = time.monotonic() - started_s
-    _tell_backup("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
+    _print_summary("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
 
 
-def _place_of(target: Path) -> Path:
-    """Return the path to write: `target`, or a new file if that is a folder. Raise Unfit."""
+def _target_path(target: Path) -> Path:
+    """Return `target`, or a new file in it if it is a folder. Raise FatalError."""
     name = f"ewallet-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.backup"
     path = target / name if target.is_dir() else target
     if path.exists():
@@ -104,9 +110,9 @@ def _place_of(target: Path) -> Path:
 
 @contextmanager
 def new_backup(path: Path) -> Iterator[BinaryIO]:
-    """Open a file that gets its name when it is complete.
+    """Open a file that is renamed to `path` once it is complete.
 
-    Until then it has a name of its own, because another process may be writing to the same path.
+    The temporary name is unique, because another process may be writing to the same path.
     """
     draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
     with new_private_file(draft) as file:
@@ -114,14 +120,14 @@ def new_backup(path: Path) -> Iterator[BinaryIO]:
     draft.rename(path)
 
 
-def _tell_backup(where: str, end: End, byte_count: int, elapsed_s: float) -> None:
+def _print_summary(where: str, end: End, byte_count: int, elapsed_s: float) -> None:
     """Print a summary to stderr, because the backup itself may go to stdout."""
     for name, reached in end.journals.items():
         title = f"coordinator {name}" if name.startswith("c") else f"partition {name}"
         click.echo(f"{title:<15} up to sequence {reached.sequence}", err=True)
     events = sum(reached.sequence for reached in end.journals.values())
     click.echo(
-        f"{where}: {events} events, {end.unfinished} transfers under way,"
+        f"{where}: {events} events, {end.unfinished} transfers in flight,"
         f" {byte_count / _MIB:.1f} MiB in {elapsed_s:.1f} s",
         err=True,
     )
@@ -131,15 +137,15 @@ def _tell_backup(where: str, end: End, byte_count: int, elapsed_s: float) -> Non
 
 
 def _checked(file: Path) -> Backup:
-    """Return a complete backup. Exit if the file is damaged."""
+    """Return the verified backup. Exit if the file is corrupt."""
     started_s = time.monotonic()
     try:
         found = Backup(file)
         found.verify()
     except UnsupportedFormatError as why:
-        reject(f"{file} can't be restored. {why}")
+        exit_fatal(f"{file} can't be restored. {why}")
     except InvalidBackupError as why:
-        reject(f"{file} can't be restored: {why}. Nothing was changed. Take another backup.")
+        exit_fatal(f"{file} can't be restored: {why}. Nothing was changed. Take another backup.")
     click.echo(
         f"checked: backup of {found.header.begun_at}, {found.header.partitions} partitions,"
         f" {time.monotonic() - started_s:.1f} s"

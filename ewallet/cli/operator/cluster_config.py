@@ -42,9 +42,11 @@ _PASSWORD_BYTES = 24
     help="Partitions of this wallet.",
 )
 @ARCHIVE
-@click.option("--tls-cert", help="Certificate of each server: a PEM file's path on the servers.")
-@click.option("--tls-key", help="Key of --tls-cert: a PEM file's path on the servers.")
-@click.option("--tls-ca", help="Authorities of the certificates, if the servers lack them: a path.")
+@click.option("--tls-cert", help="Path of the TLS certificate (PEM) on the servers.")
+@click.option("--tls-key", help="Path of the private key (PEM) on the servers.")
+@click.option(
+    "--tls-ca", help="Path of the CA certificates on the servers, if not already trusted."
+)
 def cluster_config(
     directory: Path,
     *,
@@ -70,15 +72,15 @@ def cluster_config(
             _tls(**tls_files),
             may_truncate=bool(archive),
         )
-    except OSError as fault:
+    except OSError as error:
         raise click.ClickException(
-            f"{directory} can't be written as it is: {fault}. Its subfolders must belong to the "
+            f"{directory} can't be written as it is: {error}. Its subfolders must belong to the "
             "user who runs this, and to no other."
-        ) from fault
+        ) from error
 
 
 def _tls(tls_cert: str | None, tls_key: str | None, tls_ca: str | None) -> dict[str, str]:
-    """Return nats-server's settings for encrypted connections; empty for none."""
+    """Return nats-server's TLS settings, which are empty if TLS is off."""
     if not (tls_cert and tls_key):
         if tls_cert or tls_key or tls_ca:
             raise click.UsageError("TLS needs both --tls-cert and --tls-key")
@@ -96,7 +98,7 @@ def write_files(
     *,
     may_truncate: bool = False,
 ) -> None:
-    """Write all files, which only their owner can read. Raise OSError."""
+    """Write all files, readable only by their owner. Raise OSError."""
     text = render_cluster(
         servers,
         store,
@@ -107,7 +109,7 @@ def write_files(
     )
     write_private(directory / "nats" / "nats-server.conf", text)
     for server in servers:
-        # Without a name in the file, nats-server would not read its configuration again (SIGHUP).
+        # Without a name in the file, nats-server would not reload its configuration on SIGHUP.
         named = f'server_name: "{server}"\ninclude "nats-server.conf"\n'
         write_private(directory / "nats" / f"{server}.conf", named)
 

@@ -1,6 +1,6 @@
-"""Options and connections of subcommands that work on the NATS servers themselves.
+"""Options and connections for subcommands that talk to NATS directly.
 
-Most of them use the writers' password.
+Most of them use the writer role's password.
 """
 
 import asyncio
@@ -35,25 +35,25 @@ _NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
 
 
-def names_servers(command: Function) -> Function:
-    """Add the options that say where the NATS servers are."""
+def nats_options(command: Function) -> Function:
+    """Add the options that locate the NATS servers."""
     add_data_dir = setting(
         "--data-dir",
         type=click.Path(path_type=Path),
         default=_DATA_DIR,
         help="The data folder of an embedded wallet.",
     )
-    add_url = setting("--nats-url", help="nats://host:port,… of servers of your own.")
-    add_password = setting("--nats-password-file", help="Holds the password for --nats-url.")
-    add_ca_file = setting("--nats-ca-file", help="PEM file of the authorities that tls:// trusts.")
+    add_url = setting("--nats-url", help="External NATS servers: nats://host:port,…")
+    add_password = setting("--nats-password-file", help="File with the password for --nats-url.")
+    add_ca_file = setting("--nats-ca-file", help="CA certificates (PEM) to trust for tls://.")
     return add_data_dir(add_url(add_password(add_ca_file(command))))
 
 
 def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
-    """Return the environment of a service, with some options as EWALLET_* variables.
+    """Return a service's environment, with `options` added as EWALLET_* variables.
 
-    If it names no NATS servers, add those of the embedded wallet on the data folder. Raise
-    click.UsageError if none runs there.
+    Without a NATS URL, use the embedded wallet in the data folder. Raise click.UsageError if there
+    is none.
     """
     given = {f"EWALLET_{name.upper()}": str(each) for name, each in options.items() if each}
     environment = {**os.environ, **given}
@@ -64,11 +64,11 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
     try:
         text = folder.nats_configuration.read_text(encoding="utf-8")
         nats_url, monitor_url = read_urls(text, role)
-    except (OSError, ValueError, KeyError) as fault:
+    except (OSError, ValueError, KeyError) as error:
         raise click.UsageError(
             f"No NATS servers are named, and no embedded wallet runs on {root}: set"
             " EWALLET_NATS_URL, or start a wallet with `ewallet up`"
-        ) from fault
+        ) from error
     return environment | {
         "EWALLET_NATS_URL": nats_url,
         "EWALLET_NATS_PASSWORD_FILE": "",
@@ -80,7 +80,7 @@ def environment_of(role: Role, options: Mapping[str, Any]) -> dict[str, str]:
 def marks_folder(servers: Mapping[str, Any]) -> Path | None:
     """Return the data folder whose high-water marks the journals must reach.
 
-    With servers of your own the default folder is not used, because it belongs to another wallet.
+    The default folder is ignored with external servers, because it belongs to another wallet.
     """
     data_dir: Path = servers["data_dir"]
     return None if servers["nats_url"] and data_dir == _DATA_DIR else data_dir.expanduser()
@@ -90,11 +90,10 @@ def marks_folder(servers: Mapping[str, Any]) -> Path | None:
 async def connected(
     name: str, servers: Mapping[str, Any], role: Role = Role.WRITER, **options: Any
 ) -> AsyncIterator[NatsBroker]:
-    """Yield a connection with the rights of a role, and close it.
+    """Yield a connection with a role's permissions, to external servers or the embedded wallet.
 
-    The servers are those at a URL, or those of the embedded wallet in a data folder. `options` are
-    those of `infra.runtime.connection.connect`. Most commands need the role of a writer: no other one may
-    change the list of API keys or read the coordinator's journal.
+    `options` are passed to `infra.runtime.connection.connect`. Most commands need the writer role:
+    no other may change the API keys or read the coordinator's journal.
     """
     settings = read_settings(ServerSettings, environment_of(role, servers))
     broker = await connect_to(settings, name=name, role=role.value, **options)
@@ -104,31 +103,31 @@ async def connected(
         await broker.close()
 
 
-def run_work(work: Coroutine[Any, Any, None]) -> None:
-    """Run a command's work. Print a sentence after a fault."""
+def run_command(work: Coroutine[Any, Any, None]) -> None:
+    """Run a command's coroutine. On an expected error, print its message and exit."""
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(message)s")
     try:
         uvloop.run(work)
-    except (FatalError, FatalBrokerError, UnsupportedFormatError) as rejection:
-        reject(str(rejection))
+    except (FatalError, FatalBrokerError, UnsupportedFormatError) as error:
+        exit_fatal(str(error))
     except BrokenPipeError:  # click ends quietly
         raise
-    except NoResponseError as fault:
+    except NoResponseError as error:
         advice = "Check that a writer runs, and that the password is right for this command."
-        click.echo(f"ewallet: {fault}. {advice}", err=True)
+        click.echo(f"ewallet: {error}. {advice}", err=True)
         sys.exit(1)
-    except (BrokerError, OSError) as fault:
-        click.echo(f"ewallet: {fault}", err=True)
+    except (BrokerError, OSError) as error:
+        click.echo(f"ewallet: {error}", err=True)
         sys.exit(1)
 
 
-def reject(why: str) -> NoReturn:
-    """End the command, because trying again would not help."""
+def exit_fatal(why: str) -> NoReturn:
+    """Exit with EX_CONFIG, for an error that retrying would not fix."""
     click.echo(f"ewallet: {why}", err=True)
     sys.exit(os.EX_CONFIG)
 
 
-# --- commands that only read, with the readers' password ---
+# --- read-only commands, which use the reader role ---
 
 
 def reader_settings(servers: Mapping[str, Any]) -> JournalSettings:
@@ -141,24 +140,26 @@ async def read_as_reader(
     servers: Mapping[str, Any],
     *,
     name: str,
-    go_on: str,
+    restart_hint: str,
 ) -> None:
-    """Read journals with the readers' password, and with a low priority.
+    """Read journals with the reader role's password, at low CPU priority.
 
-    `name` is the connection's name. `go_on` says what to do after a restart of the wallet.
+    `name` is the connection's name. `restart_hint` says what to do if the wallet restarts.
     """
     os.nice(_NICENESS)
     settings = reader_settings(servers)
     async with connected(name, servers, Role.READER) as broker:
-        until_useless = _until_useless(settings, servers, go_on)
-        await run_until(asyncio.Event(), until_useless, read(broker))
+        watchdog = _watch_for_disconnect(settings, servers, restart_hint)
+        await run_until(asyncio.Event(), watchdog, read(broker))
 
 
-async def _until_useless(settings: JournalSettings, servers: Mapping[str, Any], go_on: str) -> None:
-    """Raise BrokenPipeError after the reader of our output has ended, as `head` does.
+async def _watch_for_disconnect(
+    settings: JournalSettings, servers: Mapping[str, Any], restart_hint: str
+) -> None:
+    """Raise BrokenPipeError once stdout is closed by its consumer, such as `head`.
 
-    Raise BrokerError when the connection can't come back. Each `ewallet up` starts NATS with
-    another port and other passwords.
+    Raise BrokerError once reconnecting is impossible: each `ewallet up` starts NATS with a new port
+    and new passwords.
     """
     output = select.poll()
     output.register(_STDOUT, 0)  # reports only errors
@@ -166,5 +167,5 @@ async def _until_useless(settings: JournalSettings, servers: Mapping[str, Any], 
         if output.poll(0):
             raise BrokenPipeError(errno.EPIPE, "the output is no longer read")
         if reader_settings(servers) != settings:
-            raise BrokerError(f"NATS has another address or password now. {go_on}")
+            raise BrokerError(f"NATS has another address or password now. {restart_hint}")
         await asyncio.sleep(_CHECK_S)

@@ -11,10 +11,10 @@ import msgspec
 from ewallet.cli.escaping import escape_json
 from ewallet.cli.operator.connection import (
     marks_folder,
-    names_servers,
+    nats_options,
     read_as_reader,
     reader_settings,
-    run_work,
+    run_command,
 )
 from ewallet.cli.options import setting
 from ewallet.feed.consumer import Cursor, HistoryReplacedError, write_lines
@@ -31,11 +31,11 @@ _CURSOR: Final = msgspec.json.Decoder(Cursor)
     "--resume",
     "earlier",
     type=click.File("rb"),
-    help="File with earlier lines, or - for stdin. Go on after the last line of each partition.",
+    help="File with earlier lines, or - for stdin. Resume after the last line of each partition.",
 )
-@click.option("--until-now", is_flag=True, help="End at the newest event instead of waiting.")
+@click.option("--until-now", is_flag=True, help="Exit at the newest event instead of waiting.")
 @setting("--partitions", type=click.IntRange(min=1), help="Number of partitions of the wallet.")
-@names_servers
+@nats_options
 def follow(
     *,
     from_start: bool,
@@ -45,8 +45,8 @@ def follow(
 ) -> None:
     """Print every event as a line of JSON.
 
-    Each opened account, each transfer and each change is an event. Without --from-start or --resume
-    the command prints only new events. It needs only the readers' password.
+    Events are account openings, account changes and transfers. Without --from-start or --resume,
+    only new events are printed. The command needs only the readers' password.
     """
     if from_start and earlier is not None:
         raise click.UsageError("Give --from-start or --resume, not both.")
@@ -66,13 +66,15 @@ def follow(
                 until_now=until_now,
                 data_dir=marks_folder(servers),
             )
-        except HistoryReplacedError as fault:
+        except HistoryReplacedError as error:
             raise FatalError(
-                f"{fault} Discard what you built from the earlier lines, and use --from-start."
-            ) from fault
+                f"{error} Discard what you built from the earlier lines, and use --from-start."
+            ) from error
 
     with suppress(KeyboardInterrupt):
-        run_work(read_as_reader(read, servers, name="follow", go_on="Go on with --resume"))
+        run_command(
+            read_as_reader(read, servers, name="follow", restart_hint="Continue with --resume")
+        )
 
 
 def _last_cursors(earlier: BinaryIO) -> list[Cursor]:
@@ -97,7 +99,7 @@ class _Output:
         self._lock = asyncio.Lock()
 
     async def write(self, lines: bytes) -> None:
-        """Write whole lines in a thread, because NATS must be answered while a pipe is full."""
+        """Write whole lines in a thread, so that a full pipe does not block the NATS connection."""
         async with self._lock:
             await asyncio.to_thread(_write_all, lines)
 

@@ -1,4 +1,4 @@
-"""`ewallet keys`: make, list and revoke API keys."""
+"""`ewallet keys`: create, list and revoke API keys."""
 
 import asyncio
 import re
@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from ewallet.cli.operator.connection import connected, names_servers, run_work
+from ewallet.cli.operator.connection import connected, nats_options, run_command
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.tables import render_table
 from infra.broker.slot_map import read_slot_map
@@ -24,14 +24,14 @@ _UNITS_S: Final = {"d": 86_400, "h": 3_600, "m": 60}
 _KEY_ID_BYTES: Final = 4
 _SECRET_BYTES: Final = 32
 
-_KNOWN_S: Final = REFRESH_S + 1
-"""After this time every proxy has read the changed list."""
+_PROPAGATION_S: Final = REFRESH_S + 1
+"""How long a key change takes to reach every proxy."""
 
 _HEADER: Final = ("id", "name", "scopes", "created", "expires")
 
 
 class Duration(click.ParamType[int]):
-    """A time such as 90d, 12h or 30m, in seconds."""
+    """A duration such as 90d, 12h or 30m, converted to seconds."""
 
     name = "duration"
 
@@ -41,15 +41,15 @@ class Duration(click.ParamType[int]):
         """Return the seconds."""
         found = _DURATION.fullmatch(str(value))
         if found is None:
-            self.fail(f"{value!r} is no duration such as 90d, 12h or 30m", param, ctx)
+            self.fail(f"{value!r} is not a duration such as 90d, 12h or 30m", param, ctx)
         return int(found[1]) * _UNITS_S[found[2]]
 
 
 @click.group()
 def keys() -> None:
-    """Make, list and revoke API keys.
+    """Create, list and revoke API keys.
 
-    A wallet needs them if it runs with EWALLET_AUTH=1. To replace a key, create a second one with
+    A wallet requires them if it runs with EWALLET_AUTH=1. To rotate a key, create a second one with
     the same name, and revoke the first one later. Backups contain no keys.
     """
 
@@ -62,14 +62,14 @@ def keys() -> None:
     type=click.Choice([scope.value for scope in Scope]),
     multiple=True,
     required=True,
-    help="A right that the key has. Repeat the option for several rights.",
+    help="A scope to grant. Repeat the option for several scopes.",
 )
 @click.option(
     "--expires", type=Duration(), help="Time until it expires, such as 90d; never if unset."
 )
-@names_servers
+@nats_options
 def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **options: Any) -> None:
-    """Make a key for the client NAME, and print it once.
+    """Create a key for the client NAME, and print it once.
 
     \b
     Scopes:
@@ -102,7 +102,7 @@ def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **option
 
 
 @keys.command("list")
-@names_servers
+@nats_options
 def list_keys(**options: Any) -> None:
     """Show all keys, without their secrets."""
 
@@ -111,14 +111,14 @@ def list_keys(**options: Any) -> None:
             rows = [_row(key) for key in await read_keys(broker)]
         click.echo(render_table(_HEADER, rows))
 
-    run_work(show())
+    run_command(show())
 
 
 @keys.command("revoke")
 @click.argument("key_id", metavar="KEY_ID")
-@names_servers
+@nats_options
 def revoke_key(key_id: str, **options: Any) -> None:
-    """End the key KEY_ID, which `ewallet keys list` shows. Its open connections end too."""
+    """Revoke the key KEY_ID (see `ewallet keys list`) and close its connections."""
 
     def remove(known: list[ApiKey]) -> list[ApiKey]:
         left = [key for key in known if key.key_id != key_id]
@@ -131,21 +131,21 @@ def revoke_key(key_id: str, **options: Any) -> None:
 
 
 def _change(change: Callable[[list[ApiKey]], list[ApiKey]], options: dict[str, Any]) -> None:
-    """Change the list, and wait until all proxies know."""
+    """Update the stored keys, and wait for the change to reach every proxy."""
 
     async def work() -> None:
         async with connected("keys", options) as broker:
-            await read_slot_map(broker)  # tells if there is no wallet
+            await read_slot_map(broker)  # raises if there is no wallet
             await change_keys(broker, change)
-        await asyncio.sleep(_KNOWN_S)
+        await asyncio.sleep(_PROPAGATION_S)
 
-    run_work(work())
+    run_command(work())
 
 
 def _row(key: ApiKey) -> tuple[str | None, ...]:
-    expires = None if key.expires_at is None else _moment(key.expires_at)
-    return key.key_id, key.name, " ".join(key.scopes), _moment(key.created_at), expires
+    expires = None if key.expires_at is None else _format_timestamp(key.expires_at)
+    return key.key_id, key.name, " ".join(key.scopes), _format_timestamp(key.created_at), expires
 
 
-def _moment(unix_s: int) -> str:
+def _format_timestamp(unix_s: int) -> str:
     return datetime.fromtimestamp(unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

@@ -1,6 +1,6 @@
-"""`ewallet proxy`, `writer`, `reader`: one service in this process.
+"""`ewallet proxy`, `writer` and `reader`: run one service in this process.
 
-A service has its settings in variables of the environment. Without EWALLET_NATS_URL it joins the
+Services are configured through environment variables. Without EWALLET_NATS_URL, a service joins the
 embedded wallet that runs on the data folder.
 """
 
@@ -17,23 +17,23 @@ from ewallet.nats.permissions import Role
 @click.command()
 def proxy() -> None:
     """Run one proxy. Its settings are in docs/reference/settings.md."""
-    _become(Role.PROXY)
+    _exec_service(Role.PROXY)
 
 
 @click.command()
 def writer() -> None:
     """Run one writer. Its settings are in docs/reference/settings.md."""
-    _become(Role.WRITER)
+    _exec_service(Role.WRITER)
 
 
 @click.command()
 def reader() -> None:
     """Run one reader. Its settings are in docs/reference/settings.md."""
-    _become(Role.READER)
+    _exec_service(Role.READER)
 
 
-def _become(role: Role) -> NoReturn:
-    """Replace this process by the service of a role."""
+def _exec_service(role: Role) -> NoReturn:
+    """Replace this process with the role's service."""
     environment = environment_of(role, {})
     sys.stdout.flush()
     command = [sys.executable, "-P", "-m", role.value]

@@ -1,4 +1,4 @@
-"""`ewallet sql`: questions about accounts, transfers and entries, answered by DuckDB."""
+"""`ewallet sql`: query accounts, transfers and entries with DuckDB."""
 
 import csv
 import os
@@ -19,10 +19,10 @@ from contracts.money import DECIMALS
 from ewallet.cli.escaping import csv_cell, escape_text, json_line
 from ewallet.cli.operator.connection import (
     marks_folder,
-    names_servers,
+    nats_options,
     read_as_reader,
     reader_settings,
-    run_work,
+    run_command,
 )
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
@@ -46,7 +46,7 @@ _EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
     help="Write to this file instead of stdout: atomically, and readable only by its owner.",
 )
 @setting("--partitions", type=click.IntRange(min=1), help="Number of partitions of the wallet.")
-@names_servers
+@nats_options
 def sql(
     *,
     query: str,
@@ -56,11 +56,11 @@ def sql(
     as_json: bool,
     **servers: Any,
 ) -> None:
-    """Answer a QUERY in SQL.
+    """Run an SQL QUERY.
 
-    The tables are accounts, transfers and entries. "describe transfers" lists the columns of a
-    table. The command first copies new events to a DuckDB file.
-    That takes some seconds for each million, and needs only the readers' password.
+    The tables are accounts, transfers and entries; "describe transfers" lists a table's columns.
+    The command first copies new events to a DuckDB file, which takes a few seconds per million
+    events. It needs only the readers' password.
     """
     if as_csv and as_json:
         raise click.UsageError("Give --csv or --json, not both.")
@@ -76,20 +76,20 @@ def sql(
         raise click.UsageError("--output must not be the database file.")
     try:
         with _private_files():
-            run_work(
+            run_command(
                 read_as_reader(
                     lambda broker: copy.catch_up(
                         path, broker, partition_count, marks_folder(servers)
                     ),
                     servers,
                     name="sql",
-                    go_on="Start the command again",
+                    restart_hint="Start the command again",
                 )
             )
             with _opened(output) as stream:
-                show(copy.respond(path, query), stream, as_csv=as_csv, as_json=as_json)
-    except copy.DatabaseError as fault:
-        raise click.ClickException(escape_text(str(fault))) from fault  # it may quote values
+                show(copy.run_query(path, query), stream, as_csv=as_csv, as_json=as_json)
+    except copy.DatabaseError as error:
+        raise click.ClickException(escape_text(str(error))) from error  # it may quote values
 
 
 @contextmanager
@@ -141,7 +141,7 @@ def show(rows: Iterator[tuple[Any, ...]], stream: TextIO, *, as_csv: bool, as_js
 
 
 def _unique(names: Sequence[str]) -> list[str]:
-    """Rename repeated columns as DuckDB does: `amount`, `amount_1`, `amount_2`."""
+    """Rename duplicate columns as DuckDB does: `amount`, `amount_1`, `amount_2`."""
     unique: list[str] = []
     for name in names:
         numbered = (f"{name}_{number}" for number in count(1))
@@ -158,13 +158,13 @@ def _csv_value(value: Any, shown: Any) -> Any:
 
 
 def _texts(names: Sequence[str], row: Sequence[Any]) -> list[Any]:
-    """Return the values of a row. Amounts have the decimals of the currency in it, or else two."""
+    """Format a row. Amounts have the decimals of the row's currency, or two if it has none."""
     currency = str(dict(zip(names, row, strict=True)).get("currency"))
     return [_text(value, DECIMALS.get(currency, 2)) for value in row]
 
 
 def _text(value: Any, decimals: int) -> Any:
-    """Return a value for JSON. Amounts and times have the same form as in the API."""
+    """Return a value for JSON. Amounts and timestamps are formatted as in the API."""
     match value:
         case Decimal():
             # Columns have four decimals, which hardly any currency needs.

@@ -1,4 +1,4 @@
-"""`ewallet up`: its options."""
+"""The `ewallet up` command and its options."""
 
 import os
 import sys
@@ -28,12 +28,12 @@ WRITERS_MAX = 16
     "--http-port",
     type=click.IntRange(0, 65_535),
     default=8080,
-    help="Port that the proxies share; 0 takes a free one.",
+    help="Port that the proxies share; 0 picks a free one.",
 )
 @setting(
     "--partitions",
     type=click.IntRange(1, PARTITION_COUNT_MAX),
-    help="Number of partitions (1 if unset). It is fixed when the data folder is made.",
+    help="Number of partitions (1 if unset). It is fixed when the data folder is created.",
 )
 @setting(
     "--writers",
@@ -48,16 +48,16 @@ WRITERS_MAX = 16
     "--coordination",
     type=COORDINATION,
     default="choreography",
-    help="How transfers between partitions are coordinated.",
+    help="Default commit protocol for cross-partition transfers.",
 )
-@setting("--auth", is_flag=True, help="Let clients in only with an API key or a token.")
+@setting("--auth", is_flag=True, help="Require an API key or a token.")
 @setting(
     "--insecure",
     is_flag=True,
-    help="Listen on an address that other machines reach, without authentication.",
+    help="Allow listening on a non-loopback address without authentication.",
 )
-@setting("--tls-cert", help="PEM file with the certificate of HTTPS and its chain.")
-@setting("--tls-key", help="PEM file with the key of --tls-cert, without a password.")
+@setting("--tls-cert", help="PEM file with the HTTPS certificate and its chain.")
+@setting("--tls-key", help="PEM file with the unencrypted private key for --tls-cert.")
 @ARCHIVE
 @setting("--nats-server", help="Path of the nats-server program, if not the installed one.")
 def up(**options: Any) -> None:
@@ -69,5 +69,5 @@ def up(**options: Any) -> None:
 
 
 def _text(value: object) -> str:
-    """Return an option as its variable's text: 1 or 0 for a switch, nothing if it is unset."""
+    """Return an option as an environment value: 1 or 0 for a flag, empty if unset."""
     return "" if value is None else str(int(value) if isinstance(value, bool) else value)

@@ -89,7 +89,7 @@ def quoted(text: str) -> str:
 
 
 def listed(texts: Sequence[str]) -> str:
-    """Return several texts from a file for an error message."""
+    """Return several values from a file for an error message, quoted and truncated."""
     shown = ", ".join(map(quoted, texts[:_QUOTED_COLUMNS_MAX]))
     return shown + (", …" if len(texts) > _QUOTED_COLUMNS_MAX else "")
 

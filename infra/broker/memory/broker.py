@@ -1,8 +1,8 @@
-"""The broker port in memory, for tests and simulations. It has no network and no clock.
+"""The in-memory broker, for tests and simulations. It uses no real network or clock.
 
-One server has many connections. They can be cut and mended, and a stream can lose its tail, as a
-memory stream of NATS does in a crash. With a `NetworkModel`, everything takes time. Published messages
-may then be lost, late or doubled, and the last messages of a dead process may still arrive.
+One server has many connections, which can be cut and reconnected. A stream can lose its tail, as a
+NATS memory stream does in a crash. With a `NetworkModel` everything takes time, published messages
+may be lost, delayed or duplicated, and a dead process's last messages may still arrive.
 """
 
 import asyncio
@@ -57,31 +57,31 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
     # --- faults, for tests and simulations ---
 
     def cut(self, arriving: int = 0) -> None:
-        """Lose the connection until `mend`. The first `arriving` messages on their way arrive."""
+        """Disconnect until `reconnect`. The first `arriving` messages in transit still arrive."""
         self._is_cut = True
-        self._mended.clear()
+        self._reconnected.clear()
         self.session.end(arriving)
         for consumer in self._consumers:
             consumer.detach()
         for future in list(self._appends):
             self._settle(future, AppendTimeoutError("the connection was lost"))
 
-    def mend(self) -> None:
-        """Reconnect."""
+    def reconnect(self) -> None:
+        """Open a new session after `cut`, and reattach all consumers."""
         self._is_cut = False
         self.session = TcpConnection(self._server.network_model)
         for consumer in self._consumers:
-            self.session.up.send(consumer.attach_again, self.session)
+            self.session.up.send(consumer.reattach, self.session)
         if self.is_connected:
-            self._mended.set()
+            self._reconnected.set()
 
     def die(self, arriving: int = 0) -> None:
-        """End the connection as if its process was killed, without calling any handler.
+        """Drop the connection as if its process were killed, without calling any handler.
 
-        The first `arriving` messages on their way still arrive.
+        The first `arriving` messages in transit still arrive.
         """
         self._closed.set()
-        self._mended.clear()
+        self._reconnected.clear()
         self.session.end(arriving)
         for consumer in self._consumers:
             consumer.detach()
@@ -114,9 +114,9 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         self.session.up.send(self._server.append, subject, data, expected_last_sequence, settle)
         return future
 
-    async def provide_streams(self, partition_count: int) -> None:
+    async def ensure_streams(self, partition_count: int) -> None:
         """See the port."""
-        await self._call(self._provide_streams, partition_count)
+        await self._call(self._ensure_streams, partition_count)
 
     async def restore_queue(self, stream: str) -> None:
         """See the port."""
@@ -128,10 +128,10 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         data: bytes,
         *,
         expected_revision: int | None = None,
-        lasts_s: int | None = None,
+        ttl_s: int | None = None,
     ) -> int:
-        """See the port. Values are kept for ever."""
-        del lasts_s
+        """See the port. Values never expire."""
+        del ttl_s
         bucket = LEASES_STREAM if subject.startswith(LEASES_SUBJECTS[:-1]) else WALLET_STREAM
         return await self._call(self._server.put, bucket, subject, data, expected_revision)
 
@@ -139,7 +139,7 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         """See the port."""
         return await self._call(self._server.value, WALLET_STREAM, subject)
 
-    async def _follow(
+    async def _consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> MemoryConsumer:
         consumer = MemoryConsumer(
@@ -169,13 +169,13 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         return await self._call(self._server.stored_message, stream, sequence)
 
     async def close(self) -> None:
-        """See the port. All messages on their way arrive."""
+        """See the port. All messages in transit arrive."""
         for consumer in list(self._consumers):
             await consumer.close()
         self._server.forget(self)
         self._closed.set()
         self.session.end(len(self.session.up))
-        for task in list(self._dispatcher):
+        for task in list(self._response_tasks):
             task.cancel()
 
     # --- appends ---
@@ -196,13 +196,13 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
     # --- calls of the JetStream API ---
 
     async def _call(self, work: Callable[..., _T], *args: Any) -> _T:
-        """Do some work at the server, and return the result."""
+        """Run `work` on the server and return its result."""
         self._check_reachable()
         if self._server.network_model is None:
             return work(*args)
         loop, session = asyncio.get_running_loop(), self.session
         future: asyncio.Future[_T] = loop.create_future()
-        late = NoResponseError(f"no answer within {_API_TIMEOUT_S} s")
+        late = NoResponseError(f"no response within {_API_TIMEOUT_S} s")
         timer = loop.call_later(_API_TIMEOUT_S, _respond, future, late)
         session.up.send(_do, session, future, work, args)
         try:
@@ -210,7 +210,7 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         finally:
             timer.cancel()
 
-    def _provide_streams(self, partition_count: int) -> None:
+    def _ensure_streams(self, partition_count: int) -> None:
         is_new = not self._server.is_wallet
         for partition in all_partitions(partition_count):
             if is_new:
@@ -226,11 +226,11 @@ def _do(
     work: Callable[..., _T],
     args: tuple[Any, ...],
 ) -> None:
-    """Do the work at the server, and send the result or fault back."""
+    """Run `work` on the server, and send the result or error back."""
     try:
         outcome: _T | BrokerError = work(*args)
-    except BrokerError as fault:
-        outcome = fault
+    except BrokerError as error:
+        outcome = error
     session.down.send(_respond, future, outcome)
 
 

@@ -1,4 +1,4 @@
-"""Following a stream in memory: the consumer at the server, and the buffer at the client."""
+"""A consumer of an in-memory stream: delivery on the server, and a buffer on the client."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -35,7 +35,7 @@ class MemoryConsumer:
         self._sent_sequence = 0
         self._buffer: list[StoredMessage] = []
         self._arrived = asyncio.Event()
-        self._fault: BrokerError | None = None
+        self._error: BrokerError | None = None
         self._is_closed = False
 
     @property
@@ -47,8 +47,8 @@ class MemoryConsumer:
         """See the port."""
         while True:
             while not self._buffer:
-                if self._fault is not None:
-                    raise self._fault
+                if self._error is not None:
+                    raise self._error
                 if self._is_closed:
                     return
                 self._arrived.clear()
@@ -83,40 +83,38 @@ class MemoryConsumer:
             self._last = None
         self._session, self._stream = session, stream
         self._sent_sequence = 0 if self._last is None else self._last.sequence
-        stream.readings.append(self)
+        stream.consumers.append(self)
         self.deliver()
 
-    def attach_again(self, session: TcpConnection) -> None:
-        """Attach after a reconnect. Retry after a fault, but end the iteration if it is unfit."""
+    def reattach(self, session: TcpConnection) -> None:
+        """Attach after a reconnect. Retry on errors, but end the iteration on a fatal one."""
         try:
             self.attach(session)
-        except FatalBrokerError as fault:
-            self._fault = fault
+        except FatalBrokerError as error:
+            self._error = error
             self._arrived.set()
         except BrokerError:
-            asyncio.get_running_loop().call_later(
-                _RETRY_S, session.up.send, self.attach_again, session
-            )
+            asyncio.get_running_loop().call_later(_RETRY_S, session.up.send, self.reattach, session)
 
     def detach(self) -> None:
-        """Stop delivering. Messages that are still on their way don't count."""
+        """Stop delivering. Messages still in transit are ignored."""
         if self._stream is not None:
-            self._stream.readings.remove(self)
+            self._stream.consumers.remove(self)
             self._stream = self._session = None
 
     def deliver(self) -> None:
         """See `StreamConsumer`."""
         if self._stream is None or self._session is None:
             return
-        messages = self._stream.not_read(self._sent_sequence)
+        messages = self._stream.messages_after(self._sent_sequence)
         if messages:
             self._sent_sequence = len(self._stream.messages)
             self._session.down.send(self._arrive, self._session, messages)
 
-    def look_again(self) -> None:
+    def rewind(self) -> None:
         """See `StreamConsumer`."""
         if self._session is not None:
-            self.attach_again(self._session)
+            self.reattach(self._session)
 
     # --- at the client ---
 

@@ -1,8 +1,8 @@
-"""Streams in memory that behave like JetStream's.
+"""In-memory streams that behave like JetStream's.
 
-An append names the last sequence that it expects. Appends that are not durable yet count as well.
-An append is first durable, then readable, then acknowledged. A crash loses memory streams or their
-tails. Of a journal it loses only appends that were never acknowledged.
+An append is conditional on the stream's last sequence, counting appends that are not durable yet.
+It becomes durable, then readable, and is then acknowledged. A crash loses memory streams or their
+tails; a journal loses only appends that were never acknowledged.
 """
 
 import asyncio
@@ -32,8 +32,8 @@ class StreamConsumer(Protocol):
         """Deliver new messages."""
         ...
 
-    def look_again(self) -> None:
-        """Start again after messages were lost."""
+    def rewind(self) -> None:
+        """Reattach after the stream has lost messages."""
         ...
 
 
@@ -44,15 +44,15 @@ class Stream:
     name: str
     subjects: tuple[str, ...]
     disk: DelayedActions
-    """Appends on their way to being durable, in order."""
+    """Appends that are not durable yet, in order."""
     messages: list[StoredMessage] = field(default_factory=list)
     first: int = 1
     """Sequence of the first message that clients get. Those before stay here for audits."""
-    readings: list[StreamConsumer] = field(default_factory=list)
+    consumers: list[StreamConsumer] = field(default_factory=list)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def not_read(self, sequence: int) -> list[StoredMessage]:
-        """Return the messages after a sequence. Of a bucket (no subjects), the last of each key."""
+    def messages_after(self, sequence: int) -> list[StoredMessage]:
+        """Return the messages after a sequence; for a bucket (no subjects), each key's last one."""
         messages = self.messages[sequence:]
         if self.subjects:
             return messages
@@ -104,14 +104,14 @@ class JetStream:
             self._by_subject.update(dict.fromkeys(subjects, stream))
 
     def lose_stream(self, name: str) -> None:
-        """Delete a stream, as a restarted server lacks those in memory."""
+        """Delete a stream, as a server restart does to memory streams."""
         stream = self.streams.pop(name)
         for subject in stream.subjects:
             del self._by_subject[subject]
         stream.notify()
 
     def restore(self, name: str) -> None:
-        """Create a stream again that was there before."""
+        """Recreate a stream that existed before."""
         if name not in self.streams:
             self.add_stream(name, *self._subjects[name])
 
@@ -119,8 +119,8 @@ class JetStream:
         """Delete the last messages of a stream, whose sequences will be used again."""
         stream = self.streams[name]
         del stream.messages[len(stream.messages) - count :]
-        for reading in list(stream.readings):
-            reading.look_again()
+        for consumer in list(stream.consumers):
+            consumer.rewind()
         stream.notify()
 
     @property
@@ -158,12 +158,12 @@ class JetStream:
         )
 
     def truncate(self, name: str, first: int) -> None:
-        """Let a journal begin later."""
+        """Hide a journal's messages before sequence `first`."""
         stream = self.stream(name)
         stream.first = max(stream.first, first)
 
     def crash(self, memory_streams: Iterable[str], network_model: NetworkModel) -> None:
-        """Lose as much as the weather says. Cut the server's connections first."""
+        """Lose the data that the network model dictates. Cut the server's connections first."""
         for stream in list(self.streams.values()):
             stream.disk.close(network_model.survivors(len(stream.disk)))
             stream.disk.finish()
@@ -182,11 +182,11 @@ class JetStream:
 
     def store(self, subject: str, data: bytes) -> None:
         """Store a published message if a stream accepts it."""
-        stream = self._taker(subject)
+        stream = self._accepting_stream(subject)
         if stream is not None:
             self._store(stream, subject, data)
 
-    def _taker(self, subject: str) -> Stream | None:
+    def _accepting_stream(self, subject: str) -> Stream | None:
         """Return the stream that accepts messages on a subject now, if there is one."""
         stream = self._by_subject.get(subject)
         return None if stream is None or stream.name in self.leaderless else stream
@@ -194,31 +194,32 @@ class JetStream:
     def put(self, name: str, subject: str, data: bytes, expected: int | None) -> int:
         """Store the value of a bucket's key, and return its revision.
 
-        Raise AppendRejectedError if the present value doesn't have the expected revision.
+        Raise AppendRejectedError if the current value doesn't have the expected revision.
         """
         stream = self.stream(name)
         if expected is not None:
             found = self.value(name, subject)
-            present = 0 if found is None else found.sequence
-            if present != expected:
-                raise AppendRejectedError(f"{subject}: revision {present}, not {expected}")
+            current = 0 if found is None else found.sequence
+            if current != expected:
+                raise AppendRejectedError(f"{subject}: revision {current}, not {expected}")
         return self._store(stream, subject, data).sequence
 
     def value(self, name: str, subject: str) -> StoredMessage | None:
-        """Return the present value of a bucket's key, None without one."""
+        """Return the current value of a bucket's key, None without one."""
         messages = self.streams[name].messages if name in self.streams else []
         return next((each for each in reversed(messages) if each.subject == subject), None)
 
     def offer(self, subject: str, data: bytes) -> None:
         """Store a published message, or raise NotAcceptedError."""
-        if self._taker(subject) is None:
-            raise NotAcceptedError(f"no stream takes {subject}")
+        if self._accepting_stream(subject) is None:
+            raise NotAcceptedError(f"no stream accepts {subject}")
         self.store(subject, data)
 
     def append(self, subject: str, data: bytes, expected: int, settle: Settle) -> None:
         """Store a message if the stream ends at the expected sequence.
 
-        Call `settle` with a rejection at once, or with the new sequence when the message is durable.
+        Call `settle` immediately with a rejection, or with the new sequence once the message is
+        durable.
         """
         stream = self._by_subject.get(subject)
         if stream is None:
@@ -241,7 +242,7 @@ class JetStream:
         stream.messages.append(message)
         if self.on_stored is not None:
             self.on_stored(stream, message)
-        for reading in list(stream.readings):
-            reading.deliver()
+        for consumer in list(stream.consumers):
+            consumer.deliver()
         stream.notify()
         return message

@@ -1,8 +1,8 @@
-"""The simulated TCP connection between a client and the broker in memory.
+"""The simulated TCP connection between a client and the in-memory broker.
 
-Without a weather, everything arrives within the sender's call. With one, each message takes time,
-and TCP's guarantees hold: messages arrive in order, each once, and all up to some point. All chance
-lies in the `NetworkModel`.
+Without a network model, everything is delivered synchronously within the sender's call. With one,
+each message takes time and TCP's guarantees hold: a prefix of the messages arrives, in order and
+exactly once. All randomness comes from the `NetworkModel`.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ class NetworkModel(Protocol):
         ...
 
     def copies_s(self) -> Sequence[float]:
-        """Return the delay of each copy of a published message. No copy: it is lost."""
+        """Return the delay of each copy of a published message, or nothing if it is lost."""
         ...
 
     def loses_acknowledgement(self) -> bool:
@@ -42,7 +42,7 @@ class NetworkModel(Protocol):
 
 
 class DelayedActions:
-    """Actions in order, each after a delay: one direction of a connection, or a disk."""
+    """A FIFO queue of delayed actions: one direction of a connection, or a disk."""
 
     def __init__(self, network_model: NetworkModel | None) -> None:
         self._network_model = network_model
@@ -55,7 +55,7 @@ class DelayedActions:
         return len(self._sent)
 
     def push(self, delay_s: float, action: Action, *args: Any) -> None:
-        """Let an action happen after a delay and after those before it, unless it is closed."""
+        """Schedule an action after a delay and after all earlier ones. Do nothing once closed."""
         if self._is_closed:
             return
         if self._network_model is None:
@@ -75,7 +75,7 @@ class DelayedActions:
         )
 
     def publish(self, action: Action, *args: Any) -> None:
-        """Send an action that may be lost, late or doubled."""
+        """Send an action that may be lost, delayed or duplicated."""
         if self._network_model is None:
             action(*args)
             return
@@ -90,13 +90,13 @@ class DelayedActions:
         self._delayed_until_s = max(self._delayed_until_s, until_s)
 
     def close(self, arriving: int = 0) -> None:
-        """Accept nothing more. Only the first `arriving` actions on their way still happen."""
+        """Accept no more actions, and drop all but the first `arriving` of those in transit."""
         self._is_closed = True
         while len(self._sent) > arriving:
             self._sent.pop()
 
     def finish(self) -> None:
-        """Let all actions on their way happen now."""
+        """Run all actions in transit now."""
         while self._sent:
             _, action, args = self._sent.popleft()
             action(*args)
@@ -124,7 +124,7 @@ class TcpConnection:
         self.down = DelayedActions(network_model)
 
     def end(self, arriving: int = 0) -> None:
-        """Break it. The first `arriving` messages of the client still reach the server."""
+        """Break the connection. The client's first `arriving` messages still reach the server."""
         self.up.close(arriving)
         self.down.close()
 

@@ -1,4 +1,4 @@
-"""Messages and requests in memory: the server that routes them, and its connections."""
+"""In-memory publish-subscribe and request-reply: the routing server and its connections."""
 
 import asyncio
 import logging
@@ -18,13 +18,13 @@ Responder = Callable[[bytes], Awaitable[bytes | None]]
 
 
 class OpenRequest:
-    """One request, and the answers so far."""
+    """An in-flight request and its responses so far."""
 
     def __init__(self, *, wanted: int | None) -> None:
         self.responses: list[bytes] = []
         self.enough = asyncio.Event()
         self._wanted = wanted
-        """Number of answers to wait for. None: one from each service."""
+        """Number of responses to wait for. None means one from each service."""
 
     def sent_to(self, count: int) -> None:
         """Note the number of services that got the request."""
@@ -32,8 +32,8 @@ class OpenRequest:
         if not count:
             self.enough.set()
 
-    def answered(self, response: bytes) -> None:
-        """Add an answer."""
+    def add_response(self, response: bytes) -> None:
+        """Add a response."""
         self.responses.append(response)
         if len(self.responses) >= (self._wanted or 0):
             self.enough.set()
@@ -41,7 +41,7 @@ class OpenRequest:
 
 @dataclass(eq=False)
 class Subscription:
-    """A handler of the messages on a subject, or of requests that it answers."""
+    """A handler of the messages or requests on a subject."""
 
     connection: "MemoryMessages"
     handler: Callable[[bytes], Any]
@@ -63,7 +63,7 @@ class Exchange(JetStream):
         super().__init__(now_ns, network_model)
         self.subscriptions: dict[str, list[Subscription]] = {}
         self.services: dict[str, list[Subscription]] = {}
-        self._turns: dict[str, int] = {}
+        self._round_robin: dict[str, int] = {}
 
     def publish(self, subject: str, data: bytes) -> None:
         """Store a message if a stream accepts it, and hand it to the subscribers."""
@@ -78,7 +78,7 @@ class Exchange(JetStream):
     def route(
         self, requester: TcpConnection, request: OpenRequest, subject: str, data: bytes
     ) -> None:
-        """Hand a request to the services that answer it."""
+        """Deliver a request to the services that handle its subject."""
         services = self._responders(subject)
         request.sent_to(len(services))
         for service in services:
@@ -98,9 +98,9 @@ class Exchange(JetStream):
             else:
                 chosen.append(service)
         for queue, members in groups.items():
-            turn = self._turns.get(f"{subject} {queue}", 0)
-            self._turns[f"{subject} {queue}"] = turn + 1
-            chosen.append(members[turn % len(members)])
+            position = self._round_robin.get(f"{subject} {queue}", 0)
+            self._round_robin[f"{subject} {queue}"] = position + 1
+            chosen.append(members[position % len(members)])
         return chosen
 
     def forget(self, connection: "MemoryMessages") -> None:
@@ -115,12 +115,12 @@ class MemoryMessages:
     def __init__(self, server: Exchange) -> None:
         self._server = server
         self.session = TcpConnection(server.network_model)
-        """The present TCP connection. Each cut is followed by a new one."""
+        """The current TCP connection, replaced on each reconnect."""
         self._is_cut = False
         self._closed = asyncio.Event()
         self._bug: Exception | None = None
-        self._mended = asyncio.Event()
-        self._dispatcher: dict[asyncio.Task[None], None] = {}
+        self._reconnected = asyncio.Event()
+        self._response_tasks: dict[asyncio.Task[None], None] = {}
 
     @property
     def is_connected(self) -> bool:
@@ -148,19 +148,19 @@ class MemoryMessages:
 
     async def request(self, subject: str, data: bytes, *, timeout_s: float) -> bytes:
         """See the port."""
-        responses = await self._ask(subject, data, timeout_s, wanted=1)
+        responses = await self._request(subject, data, timeout_s, wanted=1)
         if not responses:
-            raise NoResponseError(f"{subject}: no answer")
+            raise NoResponseError(f"{subject}: no response")
         return responses[0]
 
     async def request_all(self, subject: str, data: bytes, *, timeout_s: float) -> list[bytes]:
-        """See the port. Return early when all services have answered."""
-        return await self._ask(subject, data, timeout_s, wanted=None)
+        """See the port. Return early once all services have responded."""
+        return await self._request(subject, data, timeout_s, wanted=None)
 
     async def connected(self) -> None:
         """See the port."""
         while not self.is_connected:
-            await self._mended.wait()
+            await self._reconnected.wait()
 
     async def closed(self) -> None:
         """See the port."""
@@ -170,7 +170,7 @@ class MemoryMessages:
 
     # --- requests ---
 
-    async def _ask(
+    async def _request(
         self, subject: str, data: bytes, timeout_s: float, *, wanted: int | None
     ) -> list[bytes]:
         self._check_reachable()
@@ -184,25 +184,25 @@ class MemoryMessages:
     def start_response(
         self, responder: Responder, requester: TcpConnection, request: OpenRequest, data: bytes
     ) -> None:
-        """Answer a request of another connection in a task of its own."""
+        """Handle another connection's request in a new task."""
         if self._closed.is_set():
             return
         task = asyncio.ensure_future(self._respond(responder, requester, request, data))
-        self._dispatcher[task] = None
-        task.add_done_callback(lambda done: self._dispatcher.pop(done, None))
+        self._response_tasks[task] = None
+        task.add_done_callback(lambda done: self._response_tasks.pop(done, None))
 
     async def _respond(
         self, responder: Responder, requester: TcpConnection, request: OpenRequest, data: bytes
     ) -> None:
         try:
             response = await responder(data)
-        except Exception:  # noqa: BLE001  # as over a network: no answer, and a log line
-            _log.exception("a request was not answered")
+        except Exception:  # noqa: BLE001  # as over a network: no response, and a log line
+            _log.exception("a request handler failed")
             return
         if response is not None and self.is_connected:
-            self.session.up.send(requester.down.send, request.answered, response)
+            self.session.up.send(requester.down.send, request.add_response, response)
 
-    # --- inside ---
+    # --- internals ---
 
     def deliver(self, handler: Handler, data: bytes) -> None:
         """Call a subscriber's handler with a published message."""

@@ -1,8 +1,8 @@
-"""Appends in flight. nats-py's own neither time out nor fail when the connection is lost.
+"""Tracks in-flight appends. nats-py's own neither time out nor fail when the connection is lost.
 
-Each append has its number as the last token of its reply subject. The first of these settles it:
-the server's answer, its deadline, the loss of the connection, or a new leader of its stream. A new
-leader does not answer appends to the old one.
+Each append's number is the last token of its reply subject. It is settled by whichever comes first:
+the server's acknowledgement, its deadline, the loss of the connection, or a leader change on its
+stream. A new leader does not acknowledge appends sent to the old one.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from infra.broker.port import AppendRejectedError, AppendTimeoutError, BrokerErr
 
 EXPECTED_LAST_SEQUENCE: Final = "Nats-Expected-Last-Sequence"
 
-_SUCCESSION_S: Final = 0.3
-"""How long answers may still be on their way after the news of an election."""
+_LEADER_CHANGE_GRACE_S: Final = 0.3
+"""How long acknowledgements may still be in transit after an election is announced."""
 
 
 class _Error(msgspec.Struct):
@@ -36,7 +36,7 @@ _DECODER: Final = msgspec.json.Decoder(_Acknowledgement)
 
 
 class Appends:
-    """The appends of one connection, and the inbox for all their answers."""
+    """The appends of one connection, and the inbox for their acknowledgements."""
 
     def __init__(self, client: Client, *, timeout_s: float) -> None:
         self._client = client
@@ -48,14 +48,14 @@ class Appends:
         """Number → subject, and future stream sequence."""
 
     async def start(self) -> None:
-        """Subscribe to the answers. The client must be connected."""
+        """Subscribe to acknowledgements. The client must be connected."""
         self._inbox = self._client.new_inbox()
-        await self._client.subscribe(f"{self._inbox}.*", cb=self._answered)
+        await self._client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
 
     async def send(
         self, subject: str, data: bytes, expected_last_sequence: int
     ) -> asyncio.Future[int]:
-        """Send now, and return the future stream sequence."""
+        """Send an append now, and return a future of its stream sequence."""
         self._count += 1
         number = self._count
         future: asyncio.Future[int] = self._loop.create_future()
@@ -66,7 +66,7 @@ class Appends:
             timer.cancel()
             del self._in_flight[number]
 
-        # Noted before it is sent, because an answer may come meanwhile.
+        # Register before sending, because the acknowledgement may arrive during the await.
         self._in_flight[number] = subject, future
         future.add_done_callback(forget)
         headers = {EXPECTED_LAST_SEQUENCE: str(expected_last_sequence)}
@@ -80,18 +80,18 @@ class Appends:
         return future
 
     def note_new_leader(self, subject: str) -> None:
-        """Give up the appends to a stream soon, unless they are answered."""
-        lost = AppendTimeoutError("the stream has a new leader, and the former one did not answer")
+        """Time out a stream's in-flight appends unless they are acknowledged soon."""
+        lost = AppendTimeoutError("the stream has a new leader, and the old one did not respond")
         for appended_to, future in self._in_flight.values():
             if appended_to == subject:
-                self._loop.call_later(_SUCCESSION_S, _settle, future, lost)
+                self._loop.call_later(_LEADER_CHANGE_GRACE_S, _settle, future, lost)
 
     def fail_all(self, why: str) -> None:
         """Settle all appends after the connection was lost."""
         for _, future in self._in_flight.values():
             _settle(future, AppendTimeoutError(why))
 
-    async def _answered(self, message: Msg) -> None:
+    async def _on_reply(self, message: Msg) -> None:
         number = int(message.subject.rpartition(".")[2])
         if number in self._in_flight:
             _settle(self._in_flight[number][1], _outcome(message))
@@ -109,7 +109,7 @@ def _settle(future: asyncio.Future[int], outcome: int | Exception) -> None:
 def _outcome(message: Msg) -> int | Exception:
     if not message.data:
         status = (message.headers or {}).get("Status")
-        return AppendRejectedError(f"no server takes it for its stream now (status {status})")
+        return AppendRejectedError(f"no server currently accepts it (status {status})")
     try:
         response = _DECODER.decode(message.data)
     except msgspec.DecodeError as error:
@@ -120,15 +120,15 @@ def _outcome(message: Msg) -> int | Exception:
 
 
 def stored_revision(subject: str, response: bytes) -> int:
-    """Return the sequence at which a bucket stored a key's value.
+    """Return the revision at which a bucket stored a key's value.
 
-    Raise AppendRejectedError if the key's present value is not the expected one, BrokerError for other
-    errors.
+    Raise AppendRejectedError if the key's revision was not the expected one, and BrokerError for
+    other errors.
     """
     try:
         decoded = _DECODER.decode(response)
     except msgspec.DecodeError as error:
-        raise AppendTimeoutError(f"{subject}: answer not understood: {error}") from error
+        raise AppendTimeoutError(f"{subject}: response not understood: {error}") from error
     if decoded.error is None:
         return decoded.seq
     if decoded.error.err_code == WRONG_LAST_SEQUENCE:

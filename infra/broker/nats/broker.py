@@ -1,4 +1,4 @@
-"""The broker port over nats-py: the connection, and its streams."""
+"""The broker port on nats-py: the connection and its streams."""
 
 import asyncio
 import logging
@@ -29,13 +29,13 @@ from infra.broker.nats.monitoring import has_gap
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.nats.streams import (
     check_version,
+    ensure_stream,
+    ensure_streams,
     is_missing,
-    provide_stream,
-    provide_streams,
     stored_message,
     unix_ns,
 )
-from infra.broker.nats.wire import Client, ended_within, trusting
+from infra.broker.nats.wire import Client, run_with_timeout, tls_context
 from infra.broker.port import (
     APPEND_S_MAX,
     BrokerError,
@@ -55,18 +55,19 @@ _CONNECT_TIMEOUT_S: Final = 10.0
 _RECONNECT_WAIT_S: Final = 0.1
 _OFFER_TIMEOUT_S: Final = 0.5
 _FLUSH_S_MAX: Final = 2
-"""Timeout for sending the last messages. If the connection is lost, closing takes this long."""
+"""Timeout for the final flush. Closing a lost connection takes this long."""
 _STORE_FAILED: Final = 10077
 _PING_S: Final = 1
 _PINGS_MAX: Final = 2
-"""The client leaves a server that is silent for 3 s: sooner than the others elect new leaders."""
+"""The client drops a server that is silent for 3 s, before the others have elected new leaders."""
 _ABSENT_RETRY_S: Final = (0.1, 0.4, 1.0, 1.0)
-"""Pauses before a missing message is read again. A former leader may lack it. Within a heartbeat of
-1 s it notices that it was replaced."""
+"""Backoff before rereading a missing message. A deposed leader may lack it, and notices that it was
+replaced within one 1 s heartbeat.
+"""
 
 
 class NatsBroker(ArchivedJournals, NatsMessages):
-    """See the port. `connect` makes one. It reconnects until it is closed."""
+    """A `Broker` on NATS, created by `connect`. It reconnects until it is closed."""
 
     def __init__(self, client: Client, *, replicas: int, append_timeout_s: float) -> None:
         super().__init__(client)
@@ -74,8 +75,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._appends = Appends(client, timeout_s=append_timeout_s)
         self._consumers: set[NatsConsumer] = set()
         self._reconnected = asyncio.Event()
-        self._told = ""
-        """The last error in the log."""
+        self._last_logged = ""
+        """The last client error that was logged."""
         self._queue_configs: dict[str, dict[str, Any]] = {}
 
     @classmethod
@@ -91,20 +92,19 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         ca_file: str | None = None,
         archive: Archive | None = None,
     ) -> Self:
-        """Connect as a role, which has an inbox of its own. Raise BrokerError after some seconds.
+        """Connect as a role, which has its own inbox. Raise BrokerError after 10 s without success.
 
-        `url` has the addresses of one cluster's servers, separated by commas. The role is also the
-        name of the user, unless the addresses hold name and password. `replicas` is the
-        number of copies of each stream that this connection creates. After `append_timeout_s`
-        without an answer, the outcome of an append is unknown. `ca_file` names the authorities of
-        the certificates at tls:// addresses, if they are not the system's. `archive` holds what the
-        journals no longer have.
+        `url` holds the comma-separated addresses of one cluster's servers. The role is also the
+        user name, unless the addresses contain credentials. `replicas` is the replication factor of
+        streams that this connection creates. After `append_timeout_s` without an acknowledgement,
+        an append's outcome is unknown. `ca_file` holds the CA certificates for tls:// addresses, if
+        not the system's. `archive` holds the messages truncated from journals.
         """
         client = Client()
         broker = cls(client, replicas=replicas, append_timeout_s=append_timeout_s)
         broker.archive = archive
         servers = [each.strip() for each in url.split(",")]
-        shuffle(servers)  # here, not after each loss: so a lost server is tried last
+        shuffle(servers)  # once, not on each reconnect, so that a lost server is tried last
         try:
             connecting = client.connect(
                 servers,
@@ -112,7 +112,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 name=name,
                 user=role if password else None,
                 password=password,
-                tls=trusting(ca_file),
+                tls=tls_context(ca_file),
                 inbox_prefix=inbox_prefix(role),
                 pending_size=-1,  # buffer nothing: a deposed writer's frame must not leave late
                 allow_reconnect=True,
@@ -126,13 +126,13 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 reconnected_cb=broker._on_reconnected,
                 closed_cb=broker._on_closed,
             )
-            await ended_within(_CONNECT_TIMEOUT_S, connecting)
+            await run_with_timeout(_CONNECT_TIMEOUT_S, connecting)
         except (OSError, nats.errors.Error, TimeoutError) as error:
             where = ", ".join(urlsplit(each).netloc.rpartition("@")[2] for each in servers)
-            reason = client.last_error or error  # after a timeout, why the last try failed
+            reason = client.last_error or error  # after a timeout, why the last attempt failed
             await client.close()
             raise BrokerError(
-                f"No NATS server answers at {where}, or the password is wrong ({reason!r}). Start"
+                f"No NATS server responds at {where}, or the password is wrong ({reason!r}). Start"
                 " the wallet or its NATS servers, or correct EWALLET_NATS_URL."
             ) from error
         check_version(client.connected_server_version)
@@ -146,15 +146,15 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             raise DisconnectedError(f"not sent to {subject}: there is no connection")
         try:
             response = await self.request(subject, data, timeout_s=_OFFER_TIMEOUT_S)
-        except NoResponseError as fault:
-            if isinstance(fault.__cause__, nats.errors.NoRespondersError):
-                raise NotAcceptedError(f"no stream takes {subject} now") from fault
+        except NoResponseError as failure:
+            if isinstance(failure.__cause__, nats.errors.NoRespondersError):
+                raise NotAcceptedError(f"no stream currently accepts {subject}") from failure
             raise
         error = msgspec.json.decode(response).get("error")
         if error and error.get("err_code") == _STORE_FAILED:  # other servers may have stored it
             raise NoResponseError(f"{subject}: {error.get('description')}")
         if error:
-            raise NotAcceptedError(f"{subject} is not taken now: {error.get('description')}")
+            raise NotAcceptedError(f"{subject} was not accepted: {error.get('description')}")
 
     async def append(
         self, subject: str, data: bytes, *, expected_last_sequence: int
@@ -165,24 +165,24 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         except nats.errors.Error as error:
             raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
 
-    async def provide_streams(self, partition_count: int) -> None:
+    async def ensure_streams(self, partition_count: int) -> None:
         """See the port."""
         is_new = await self.value(SLOT_MAP_SUBJECT) is None
-        self._queue_configs = await provide_streams(
+        self._queue_configs = await ensure_streams(
             self.api, partition_count, self._replicas, is_new=is_new, archive=self.archive
         )
 
     async def restore_queue(self, stream: str) -> None:
         """See the port. A stream in memory doesn't survive a restart of its server."""
-        await provide_stream(self.api, self._queue_configs[stream])
+        await ensure_stream(self.api, self._queue_configs[stream])
 
-    async def _follow(
+    async def _consume(
         self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
     ) -> NatsConsumer:
         if stream.startswith(JOURNAL_STREAM_PREFIX):
             extent = await self.extent(stream)  # raises JournalLostError
             _reject_truncated(stream, extent, 1 if after is None else after.sequence)
-            if extent.has_lost and after is not None:  # a reading from the start finds the gap
+            if extent.has_lost and after is not None:  # a consumer from the start finds the gap
                 raise FatalBrokerError(
                     f"{stream}: the server lost stored messages. Stop it and check its files, or"
                     " restore the newest backup."
@@ -221,7 +221,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         """See the port."""
         response = await self.api(f"STREAM.PURGE.{stream}", {"seq": first})
         if "error" in response:
-            raise BrokerError(f"{stream} is not shortened: {response['error'].get('description')}")
+            raise BrokerError(f"{stream} was not truncated: {response['error'].get('description')}")
 
     async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
         message = await self._message_now(stream, sequence)
@@ -250,12 +250,12 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 raise JournalLostError(stream)
 
     async def _may_be_stale(self, stream: str, sequence: int) -> bool:
-        """Return whether the sequence is after the end of a journal that has other copies."""
+        """Return whether the sequence is beyond the end of a replicated journal."""
         if not stream.startswith(JOURNAL_STREAM_PREFIX):
             return False
         response = await self.api(f"STREAM.INFO.{stream}")
-        has_copies = bool(response.get("cluster", {}).get("replicas"))
-        return has_copies and response["state"]["last_seq"] < sequence
+        has_replicas = bool(response.get("cluster", {}).get("replicas"))
+        return has_replicas and response["state"]["last_seq"] < sequence
 
     async def close(self) -> None:
         """See the port."""
@@ -274,18 +274,18 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     async def _on_leader_elected(self, message: Msg) -> None:
         stream = message.subject.rpartition(".")[2]
         self._appends.note_new_leader(journal_subject_of(stream))
-        self._doubt_memory(stream)
+        self._reset_memory_consumers(stream)
 
-    def _doubt_memory(self, stream: str | None) -> None:
-        """Follow a stream in memory again, or all of them. It may have lost messages."""
+    def _reset_memory_consumers(self, stream: str | None) -> None:
+        """Reset the consumers of one in-memory stream, or of all: it may have lost messages."""
         for consumer in self._consumers:
             if consumer.may_rewind and stream in (None, consumer.stream):
                 consumer.reset()
 
     async def _on_error(self, error: Exception) -> None:
-        if repr(error) != self._told:  # all tries to connect may fail alike, ten in a second
-            self._told = repr(error)
-            _log.warning("the NATS client reports %s", self._told)
+        if repr(error) != self._last_logged:  # the same error may recur ten times a second
+            self._last_logged = repr(error)
+            _log.warning("the NATS client reports %s", self._last_logged)
 
     async def _on_disconnected(self) -> None:
         if not self._client.is_closed:
@@ -295,7 +295,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     async def _on_reconnected(self) -> None:
         _log.warning("connected to NATS again")
         self._reconnected.set()
-        self._doubt_memory(None)
+        self._reset_memory_consumers(None)
 
     async def _on_closed(self) -> None:
         self._closed.set()

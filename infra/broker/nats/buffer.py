@@ -1,7 +1,7 @@
-"""The messages of one following, checked for gaps and buffered until they are read.
+"""The receive buffer of an ordered consumer, with gap detection and backpressure.
 
-It survives its consumers. It asks for another consumer when a message was lost on the way, or when
-the copy that the consumer reads lacks messages.
+The buffer outlives the server-side push consumers that fill it. It requests a new one when a
+message is lost in transit, or when the replica being read lacks messages.
 """
 
 import asyncio
@@ -20,9 +20,10 @@ _log = logging.getLogger(__name__)
 
 _GROUP_MESSAGES_MAX: Final = 64
 _BUFFERED_BYTES_MAX: Final = 16 * 1_024 * 1_024
-_COPIES_TRIED_MAX: Final = 100
-"""Consumers made in a row for a message that their copies lack. Chance decides which server's copy
-each one reads, and a copy may need a minute to catch up."""
+_REPLICA_ATTEMPTS_MAX: Final = 100
+"""Consecutive consumers created for a message that their replicas lack. Each one reads a random
+server's replica, and a replica may need a minute to catch up.
+"""
 
 _PLAIN_ACK_TOKENS: Final = 9
 """Tokens of $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending. A domain and an
@@ -30,7 +31,7 @@ account hash before the stream make it longer."""
 
 
 class OrderedBuffer:
-    """Received messages without a gap, at most _BUFFERED_BYTES_MAX and one message."""
+    """Gapless received messages, limited to _BUFFERED_BYTES_MAX plus one message."""
 
     def __init__(
         self, client: Client, stream: str, *, after: StoredMessage | None, may_rewind: bool
@@ -42,52 +43,52 @@ class OrderedBuffer:
         self.last = after
         """The last message that was received."""
         self._duplicate: StoredMessage | None = None
-        """The message with which a new consumer must begin, as proof that its copy has it."""
+        """The message that a new consumer must deliver first, to prove that its replica has it."""
         self._consumer_sequence = 0
         self.needs_consumer = asyncio.Event()
-        """Set when the present consumer is of no use; its further messages don't count."""
-        self.has_copies = True
-        """Whether another consumer may read another server's copy. Assumed until a server says."""
-        self.copies_left = 0
-        """Copies that were left in a row because they lack a message."""
-        self.lack = ""
-        """A sentence about the first of them, until it is logged."""
+        """Set when the current consumer must be replaced; its further messages are ignored."""
+        self.has_replicas = True
+        """Whether a new consumer may read another replica. Assumed until a server reports it."""
+        self.replicas_skipped = 0
+        """Replicas abandoned in a row because they lack a message."""
+        self.gap_message = ""
+        """Describes the first such replica, until it is logged."""
         self._messages: deque[StoredMessage] = deque()
         self._byte_count = 0
         self._arrived = asyncio.Event()
         self._read = asyncio.Event()
         self._clock = asyncio.get_running_loop().time
-        self.heard_s = 0.0
-        """When the consumer was heard last, by the event loop's clock."""
-        self._heard = asyncio.Event()
-        """Set once the present consumer was heard."""
-        self.fault: BrokerError | None = None
-        """Ends the iteration once the buffer is empty."""
+        self.active_at_s = 0.0
+        """Event loop time of the consumer's last activity."""
+        self._active = asyncio.Event()
+        """Set once anything has arrived from the current consumer."""
+        self.error: BrokerError | None = None
+        """Raised by the iteration once the buffer is empty."""
         self._is_closed = False
 
     def begin(self) -> int:
         """Expect a new consumer, and return the stream sequence with which it must begin."""
-        self._heard.clear()
+        self._active.clear()
         self._consumer_sequence = 0
         self._duplicate = None if self._may_rewind else self.last
         if self.last is None:
             return 1
         return self.last.sequence + (self._duplicate is None)
 
-    def hear(self) -> None:
-        """Note that the consumer lives, or can't be heard now."""
-        self.heard_s = self._clock()
+    def note_activity(self) -> None:
+        """Restart the heartbeat timeout: the consumer is alive, or can't deliver right now."""
+        self.active_at_s = self._clock()
 
-    async def is_heard_within(self, timeout_s: float) -> bool:
-        """Return whether the present consumer is heard in time."""
+    async def is_active_within(self, timeout_s: float) -> bool:
+        """Return whether anything arrives from the current consumer within the timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await self._heard.wait()
-        return self._heard.is_set()
+                await self._active.wait()
+        return self._active.is_set()
 
-    def fail(self, fault: BrokerError) -> None:
-        """End the iteration with a fault."""
-        self.fault = fault
+    def fail(self, error: BrokerError) -> None:
+        """End the iteration with an error."""
+        self.error = error
         self._arrived.set()
 
     def close(self) -> None:
@@ -109,110 +110,111 @@ class OrderedBuffer:
         return self._byte_count >= _BUFFERED_BYTES_MAX
 
     async def groups(self) -> AsyncIterator[list[StoredMessage]]:
-        """Yield some messages at a time, as they come. See `Consumer`."""
+        """Yield groups of messages as they arrive. See `Consumer`."""
         while True:
             while not self._messages:
-                if self.fault is not None:
-                    raise self.fault
+                if self.error is not None:
+                    raise self.error
                 if self._is_closed:
                     return
                 self._arrived.clear()
                 await self._arrived.wait()
-            # Remove only what is yielded now, so that a loop that is left loses nothing.
+            # Remove only what is yielded now, so that breaking out of the loop loses nothing.
             count = min(len(self._messages), _GROUP_MESSAGES_MAX)
             group = [self._messages.popleft() for _ in range(count)]
             self._byte_count -= sum(len(message.data) for message in group)
             self._read.set()
             yield group
             if self._messages:
-                await asyncio.sleep(0)  # other tasks get their turn during a long catch-up
+                await asyncio.sleep(0)  # let other tasks run during a long catch-up
 
     # --- received ---
 
     async def wait_for_capacity(self) -> None:
-        """Wait for room in the buffer. The server waits too, as flow control gets no answer."""
+        """Wait until the buffer has capacity. Flow control then applies backpressure to NATS."""
         while self.is_full and not self._is_closed:
             self._read.clear()
             await self._read.wait()
 
     async def receive(self, message: Msg) -> None:
-        """Take a message of the stream, a heartbeat or flow control from the present consumer."""
-        self.hear()
-        self._heard.set()
+        """Handle a stream message, heartbeat or flow control request of the current consumer."""
+        self.note_activity()
+        self._active.set()
         if not message.reply.startswith("$JS.ACK."):
             await self._control(message)
             return
         stored, consumer_sequence = _stored_message(message)
         if consumer_sequence != self._consumer_sequence + 1:
-            self._leave_consumer(stored.sequence)
+            self._abandon_consumer(stored.sequence)
         elif self._duplicate is not None:
             if (stored.sequence, stored.at_ns) == (self._duplicate.sequence, self._duplicate.at_ns):
                 self._consumer_sequence = 1
                 self._duplicate = None
             else:
-                self._leave_copy(f"message {self._duplicate.sequence}, which was read before,")
+                self._abandon_replica(f"message {self._duplicate.sequence}, which was read before,")
         else:
-            consumer = 1 if self.last is None else self.last.sequence + 1
-            if not self._may_rewind and stored.sequence != consumer:
-                self._leave_copy(f"messages {consumer} to {stored.sequence - 1}")
+            expected = 1 if self.last is None else self.last.sequence + 1
+            if not self._may_rewind and stored.sequence != expected:
+                self._abandon_replica(f"messages {expected} to {stored.sequence - 1}")
             else:
                 self._accept(stored)
 
     def _accept(self, stored: StoredMessage) -> None:
-        self.copies_left = 0
+        self.replicas_skipped = 0
         self._consumer_sequence += 1
         self.last = stored
         self._messages.append(stored)
         self._byte_count += len(stored.data)
         self._arrived.set()
 
-    def _leave_consumer(self, found: object) -> None:
-        """Ask for another consumer. Log the gap once, not for everything that comes after it."""
+    def _abandon_consumer(self, found: object) -> None:
+        """Request a new consumer. Log the gap once, not for every message after it."""
         if not self.needs_consumer.is_set():
             _log.warning(
-                "%s: messages before %s were lost on the way, reading them again",
+                "%s: messages before %s were lost in transit, reading them again",
                 self._stream,
                 found,
             )
         self.needs_consumer.set()
 
-    def _leave_copy(self, missing: str) -> None:
-        """Ask for a consumer on another copy, or end the iteration after too many tries.
+    def _abandon_replica(self, missing: str) -> None:
+        """Request a consumer on another replica, or end the iteration after too many attempts.
 
-        After a flipped bit nats-server may drop what follows in that file, get only newer messages
-        back from other servers, and report itself healthy.
+        After a bit flip, nats-server may drop the rest of that file, fetch only newer messages from
+        its peers, and report itself healthy.
         """
-        if self.needs_consumer.is_set() or self.fault is not None:
+        if self.needs_consumer.is_set() or self.error is not None:
             return
-        self.copies_left += 1
-        lack = f"{self._stream}: {missing} can't be read from this server's copy"
-        if self.copies_left >= (_COPIES_TRIED_MAX if self.has_copies else 1):
+        self.replicas_skipped += 1
+        gap_message = f"{self._stream}: {missing} can't be read from this server's copy"
+        if self.replicas_skipped >= (_REPLICA_ATTEMPTS_MAX if self.has_replicas else 1):
             self.fail(
                 FatalBrokerError(
-                    f"{lack}, tried {self.copies_left} times: the server lost stored messages. "
+                    f"{gap_message}, tried {self.replicas_skipped} times: "
+                    "the server lost stored messages. "
                     "Stop it and check its files, or restore the newest backup."
                 )
             )
             return
-        if self.copies_left == 1:
-            self.lack = lack
+        if self.replicas_skipped == 1:
+            self.gap_message = gap_message
         self.needs_consumer.set()
 
     async def _control(self, message: Msg) -> None:
-        """Answer flow control, and compare the heartbeat's count with ours."""
+        """Respond to flow control, and compare the heartbeat's delivery count with ours."""
         headers = message.headers or {}
         stalled = message.reply or headers.get("Nats-Consumer-Stalled")
         if stalled:
             await self._client.publish(stalled)
         sent = headers.get("Nats-Last-Consumer")
         if sent is not None and int(sent) > self._consumer_sequence:
-            self._leave_consumer("a heartbeat")
+            self._abandon_consumer("a heartbeat")
         elif sent == "0" and self._duplicate is not None:
-            self._leave_copy(f"message {self._duplicate.sequence}, which was read before,")
+            self._abandon_replica(f"message {self._duplicate.sequence}, which was read before,")
 
 
 def _stored_message(message: Msg) -> tuple[StoredMessage, int]:
-    """Return a delivered message and its number among those of its consumer."""
+    """Return a delivered message and its consumer sequence."""
     tokens = message.reply.split(".")
     at = 5 if len(tokens) == _PLAIN_ACK_TOKENS else 7
     sequence, at_ns = int(tokens[at]), int(tokens[at + 2])

@@ -1,7 +1,7 @@
-"""Messages, requests and keys of one connection, over nats-py.
+"""Publish-subscribe, request-reply and key-value access on one nats-py connection.
 
-A key-value bucket is a stream whose subjects are its keys (ADR-8 of NATS). This module uses the
-stream's API, so that a service needs permission for single keys only.
+A key-value bucket is a stream whose subjects are its keys (NATS ADR-8). This module uses the stream
+API directly, so that a service needs permissions for individual keys only.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage,
 _log = logging.getLogger(__name__)
 
 _API_RETRY_S: Final = 0.5
-"""During an election a cluster drops requests, so they are repeated for the new leader."""
+"""A cluster drops requests during an election, so they are retried to reach the new leader."""
 _EXPECTED_REVISION: Final = "Nats-Expected-Last-Subject-Sequence"
 _TTL: Final = "Nats-TTL"
 
@@ -42,7 +42,7 @@ class NatsSubscription:
 
 
 class NatsMessages:
-    """The part of `NatsBroker` that follows no stream."""
+    """The part of `NatsBroker` that consumes no stream."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -70,7 +70,7 @@ class NatsMessages:
         async def received(message: Msg) -> None:
             try:
                 handler(message.data)
-            except Exception as bug:  # noqa: BLE001  # nats-py would only tell `_on_error`
+            except Exception as bug:  # noqa: BLE001  # nats-py would only call `_on_error`
                 self._bug = bug
                 self._closed.set()
 
@@ -82,7 +82,7 @@ class NatsMessages:
         """See the port."""
 
         async def respond(message: Msg) -> None:
-            # NATS lets clients name any reply subject, also one that only this role may write to.
+            # NATS lets clients name any reply subject, even one that only this role may publish to.
             if not message.reply.startswith(REQUESTERS_INBOXES):
                 return
             try:
@@ -90,9 +90,9 @@ class NatsMessages:
                 if data is not None:
                     await message.respond(data)
             except nats.errors.Error as error:
-                _log.warning("%s: answer not sent: %r", subject, error)
-            except Exception:  # noqa: BLE001  # logged whole; the request times out
-                _log.exception("%s: no answer", subject)
+                _log.warning("%s: response not sent: %r", subject, error)
+            except Exception:  # noqa: BLE001  # logged with its traceback; the request times out
+                _log.exception("%s: the request handler failed", subject)
 
         async def received(message: Msg) -> None:
             task = asyncio.create_task(respond(message))
@@ -110,7 +110,7 @@ class NatsMessages:
         headers: Mapping[str, str] | None = None,
     ) -> bytes:
         """See the port."""
-        if not self._client.is_connected:  # nats-py would keep a future for ever
+        if not self._client.is_connected:  # nats-py would leak a future
             raise NoResponseError(f"{subject}: not connected")
         cancellations = _cancellations()
         try:
@@ -125,7 +125,7 @@ class NatsMessages:
 
     async def request_all(self, subject: str, data: bytes, *, timeout_s: float) -> list[bytes]:
         """See the port."""
-        if not self._client.is_connected:  # a subscription made now would stay for ever
+        if not self._client.is_connected:  # a subscription created now would leak
             raise NoResponseError(f"{subject}: not connected")
         responses: list[bytes] = []
 
@@ -151,14 +151,14 @@ class NatsMessages:
         data: bytes,
         *,
         expected_revision: int | None = None,
-        lasts_s: int | None = None,
+        ttl_s: int | None = None,
     ) -> int:
         """See the port."""
         headers = dict[str, str]()
         if expected_revision is not None:
             headers[_EXPECTED_REVISION] = str(expected_revision)
-        if lasts_s is not None:
-            headers[_TTL] = f"{lasts_s}s"
+        if ttl_s is not None:
+            headers[_TTL] = f"{ttl_s}s"
         response = await self.request(subject, data, timeout_s=API_TIMEOUT_S, headers=headers)
         return stored_revision(subject, response)
 
@@ -176,19 +176,19 @@ class NatsMessages:
     async def api(
         self, verb: str, body: dict[str, Any] | None = None, *, timeout_s: float = API_TIMEOUT_S
     ) -> dict[str, Any]:
-        """Return the decoded answer to a JetStream API request, errors included.
+        """Return the decoded response to a JetStream API request, including error responses.
 
-        The request is repeated if no answer comes, so it must be idempotent.
+        The request is retried on timeout, so it must be idempotent.
         """
         data = b"" if body is None else msgspec.json.encode(body)
-        give_up_s = asyncio.get_running_loop().time() + timeout_s
+        deadline_s = asyncio.get_running_loop().time() + timeout_s
         retry_s = min(timeout_s, _API_RETRY_S)
         while True:
             try:
                 response = await self.request(f"$JS.API.{verb}", data, timeout_s=retry_s)
-            except NoResponseError as fault:
-                is_over = asyncio.get_running_loop().time() + retry_s > give_up_s
-                if is_over or not isinstance(fault.__cause__, TimeoutError):
+            except NoResponseError as failure:
+                is_over = asyncio.get_running_loop().time() + retry_s > deadline_s
+                if is_over or not isinstance(failure.__cause__, TimeoutError):
                     raise
             else:
                 decoded: dict[str, Any] = msgspec.json.decode(response)

@@ -1,10 +1,11 @@
-"""Checks of NATS servers at their monitoring addresses: that they sync, work, and lost nothing.
+"""Checks NATS servers through their monitoring endpoints: fsync, health and lost messages.
 
-A wallet on three servers continues without one of them, so its status names a server that fails.
+A wallet on three servers keeps running without one of them, so its status has to report a failing
+server.
 
-A server whose files were damaged may start without some stored messages, get only newer ones back
-from the other servers, and report itself healthy. If it leads the stream one day, the others copy
-its gaps. Only its monitoring address shows them.
+A server with corrupt files may start without some stored messages, fetch only newer ones from its
+peers, and report itself healthy. If it later leads the stream, the others replicate its gaps. Only
+its monitoring endpoint reveals them.
 """
 
 import asyncio
@@ -22,18 +23,18 @@ from infra.broker.port import BrokerError, FatalBrokerError
 _log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 2.0
-_PAUSE_S: Final = 5.0
+_CHECK_INTERVAL_S: Final = 5.0
 """Time between two checks of a server."""
-_DIRECTLY: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""A proxy that `http_proxy` names is for other hosts: it can't reach the wallet's own servers."""
+_DIRECT_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+"""Ignores `http_proxy`, which is meant for other hosts and can't reach the wallet's own servers."""
 
 
 def fetch(url: str) -> dict[str, Any]:
-    """Return the document in a server's answer. Blocks. Raise OSError if it is missing or cut."""
+    """GET a JSON document. Blocks. Raise OSError if the response is missing or truncated."""
     try:
-        with _DIRECTLY.open(url, timeout=_TIMEOUT_S) as response:
+        with _DIRECT_OPENER.open(url, timeout=_TIMEOUT_S) as response:
             return dict(json.load(response))
-    except (http.client.HTTPException, ValueError, TypeError) as error:  # as from a dying server
+    except (http.client.HTTPException, ValueError, TypeError) as error:  # e.g. a dying server
         raise OSError(f"{url}: {error!r}") from error
 
 
@@ -41,12 +42,11 @@ def fetch(url: str) -> dict[str, Any]:
 
 
 async def check_sync_always(monitor_urls: str, replicas: int = 1) -> list[str]:
-    """Check that servers fsync each write before they acknowledge it; return the silent ones.
+    """Check that servers fsync each write before acknowledging it; return the unreachable ones.
 
-    `monitor_urls` are separated by commas. A writer can start while one server of a cluster is
-    down, because that one acknowledges nothing. `watch_health` checks it later. Raise
-    FatalBrokerError for a server that doesn't sync always, or if an address is missing. Raise
-    BrokerError if no server answers.
+    `monitor_urls` is comma-separated. A writer can start while one server of a cluster is down,
+    because that server acknowledges nothing; `watch_health` checks it later. Raise FatalBrokerError
+    if a server doesn't always sync or an address is missing, and BrokerError if no server responds.
     """
     urls = [url.strip() for url in monitor_urls.split(",")]
     if len(urls) < replicas:
@@ -55,24 +55,24 @@ async def check_sync_always(monitor_urls: str, replicas: int = 1) -> list[str]:
             f"{replicas}: name the monitoring address of every server, separated by commas."
         )
     responses = await asyncio.gather(*(_syncs_always(url) for url in urls))
-    silent = [url for url, has_answered in zip(urls, responses, strict=True) if not has_answered]
-    if len(silent) == len(urls):
+    unreachable = [url for url, responded in zip(urls, responses, strict=True) if not responded]
+    if len(unreachable) == len(urls):
         raise BrokerError(
             f"{monitor_urls} does not tell whether the server syncs always. Set "
             "EWALLET_NATS_MONITOR_URL to the monitoring address of nats-server (`http: …`)."
         )
-    return silent
+    return unreachable
 
 
 async def _syncs_always(monitor_url: str) -> bool:
-    """Return whether a server answers that it does. Raise FatalBrokerError if it says otherwise."""
+    """Return whether a server responds. Raise FatalBrokerError if it doesn't always sync."""
     url = f"{monitor_url.rstrip('/')}/varz"
     if not url.startswith("http://"):
         raise FatalBrokerError(f"EWALLET_NATS_MONITOR_URL must be an http:// address, not {url!r}.")
     try:
         document = await asyncio.to_thread(fetch, url)
     except OSError as error:
-        _log.warning("%s does not answer, and is asked again: %s", url, error)
+        _log.warning("%s is not responding and will be retried: %s", url, error)
         return False
     if not document.get("jetstream", {}).get("config", {}).get("sync_always"):
         raise FatalBrokerError(
@@ -86,45 +86,46 @@ async def _syncs_always(monitor_url: str) -> bool:
 
 
 async def watch_health(
-    monitor_urls: str, faults: MutableMapping[str, str], silent: Collection[str] = ()
+    monitor_urls: str, problems: MutableMapping[str, str], unreachable: Collection[str] = ()
 ) -> None:
-    """Check all servers until cancelled. Keep a sentence in `faults` for each that doesn't work.
+    """Check all servers until cancelled, keeping a message in `problems` for each unhealthy one.
 
-    Check also whether the silent ones sync always, once they answer. Raise FatalBrokerError if not.
+    Once an `unreachable` server responds, also check that it always syncs, and raise
+    FatalBrokerError if it doesn't.
     """
     urls = [url.strip() for url in monitor_urls.split(",")]
-    await asyncio.gather(*(_watch(url, faults, syncs=url not in silent) for url in urls))
+    await asyncio.gather(*(_watch(url, problems, syncs=url not in unreachable) for url in urls))
 
 
-async def _watch(url: str, faults: MutableMapping[str, str], *, syncs: bool) -> None:
+async def _watch(url: str, problems: MutableMapping[str, str], *, syncs: bool) -> None:
     while True:
         syncs = syncs or await _syncs_always(url)
-        fault = await asyncio.to_thread(_fault, url.rstrip("/"))
-        if fault is not None and fault != faults.get(url):
-            _log.warning("%s", fault)
-            faults[url] = fault
-        elif fault is None and faults.pop(url, None) is not None:
+        problem = await asyncio.to_thread(_diagnose, url.rstrip("/"))
+        if problem is not None and problem != problems.get(url):
+            _log.warning("%s", problem)
+            problems[url] = problem
+        elif problem is None and problems.pop(url, None) is not None:
             _log.warning("The NATS server at %s works again.", url)
-        await asyncio.sleep(_PAUSE_S)
+        await asyncio.sleep(_CHECK_INTERVAL_S)
 
 
-def _fault(url: str) -> str | None:
-    """Return what is wrong with a server and what to do, or None if it works. Blocks."""
+def _diagnose(url: str) -> str | None:
+    """Return what is wrong with a server and what to do, or None if it is healthy. Blocks."""
     try:
         fetch(f"{url}/healthz")
         damaged = damaged_journals(url)
     except urllib.error.HTTPError as error:
         return (
-            f"The NATS server at {url} is not healthy: {_reason(error)}. If this stays so, look at "
-            "its disk: when it was full, make room and restart the server."
+            f"The NATS server at {url} is not healthy: {_reason(error)}. If this persists, check "
+            "its disk: if it was full, free some space and restart the server."
         )
     except OSError:
-        return f"The NATS server at {url} does not answer. Start it before another one fails."
+        return f"The NATS server at {url} is not responding. Start it before another one fails."
     if not damaged:
         return None
     return (
         f"The NATS server at {url} lost messages of {', '.join(damaged)}, though it calls itself"
-        " healthy. As long as the other servers are whole, nothing is lost: stop it, keep a copy of"
+        " healthy. While the other servers are intact, nothing is lost: stop it, keep a copy of"
         " its store, empty the store, start it again, and it copies everything from them. Stop or"
         " replace no other server before that. If there is no other server, restore the newest"
         " backup into a new folder."
@@ -150,7 +151,7 @@ def has_gap(stream: dict[str, Any]) -> bool:
 
 
 def _reason(error: urllib.error.HTTPError) -> str:
-    """Return the server's own words, or the status if there are none."""
+    """Return the server's error message, or the HTTP status if there is none."""
     try:
         return str(json.load(error)["error"])
     except (OSError, ValueError, KeyError):

@@ -1,11 +1,11 @@
-"""An ordered, gapless reading of one stream over ephemeral push consumers.
+"""An ordered, gapless consumer of one stream, built on ephemeral push consumers.
 
-nats-py's own ordered consumer doesn't notice a stream that lost messages, and answers flow control
-late. So its small protocol is implemented here (ADR-17 of NATS): count the consumer's messages, and
-make a new consumer after a gap or a silence.
+nats-py's own ordered consumer doesn't detect a stream that has lost messages, and responds to flow
+control late. Its small protocol (NATS ADR-17) is therefore implemented here: count the delivered
+messages, and create a new push consumer after a gap or missed heartbeats.
 
-A consumer reads the copy of one server. This module replaces a consumer that is silent or whose
-copy lags. `OrderedBuffer` asks for another one when a message is missing.
+A push consumer reads one server's replica. This module replaces one that is silent or whose replica
+lags, and `OrderedBuffer` requests a replacement when a message is missing.
 """
 
 import asyncio
@@ -26,17 +26,17 @@ _log = logging.getLogger(__name__)
 _SILENCE_S: Final = 3 * HEARTBEAT_S
 _RETRY_S: Final = 0.2
 _LAG_S: Final = 1.0
-"""How long a message may take from the stream's leader. Also the shortest pause between checks."""
+"""Tolerated lag behind the stream's leader, and the shortest interval between lag checks."""
 _LAG_CHECK_S_MAX: Final = 8.0
-"""The longest pause between checks. An idle wallet of many partitions must not keep NATS busy."""
+"""The longest interval between lag checks, so an idle wallet's partitions don't keep NATS busy."""
 
 
 class NatsConsumer:
-    """See the port.
+    """A `Consumer` on NATS.
 
-    After a reconnect, or when the stream has a new leader, the connection calls `reset` only if
-    messages may be lost. Otherwise the consumer is kept, unless its server is gone: making all
-    consumers again at once would overload busy servers.
+    After a reconnect or a leader change, the connection calls `reset` only if messages may have
+    been lost. Otherwise the push consumer is kept unless its server is gone, because recreating all
+    consumers at once would overload busy servers.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class NatsConsumer:
         restore: Callable[[], Awaitable[None]] | None,
         on_close: Callable[["NatsConsumer"], None],
     ) -> None:
-        """Read a stream that must not vanish or rewind, unless `restore` creates it again."""
+        """Consume a stream that must not vanish or rewind, unless `restore` can recreate it."""
         self.stream = stream
         self._api = api
         self._message_now = message_now
@@ -62,22 +62,22 @@ class NatsConsumer:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        """Make the first consumer. Raise BrokerError, and leave nothing behind then."""
+        """Create the first push consumer. On failure, clean up and raise BrokerError."""
         try:
-            await self._find_rewind()
+            await self._detect_rewind()
             await self._consumer.make()
         except BaseException:
             await self._consumer.unsubscribe()
             raise
         works = [self._replace_consumers()]
-        if self._buffer.has_copies:
-            works.append(self._find_lag())
+        if self._buffer.has_replicas:
+            works.append(self._detect_lag())
         self._tasks = [asyncio.create_task(work) for work in works]
         for task in self._tasks:
             task.add_done_callback(self._ended)
 
     def reset(self) -> None:
-        """Make another consumer as soon as possible."""
+        """Replace the push consumer as soon as possible."""
         self._buffer.needs_consumer.set()
 
     @property
@@ -103,26 +103,26 @@ class NatsConsumer:
         await self._consumer.drop()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """End the iteration if a task failed, so that its reader doesn't wait for ever."""
+        """End the iteration if a background task failed, so that the caller doesn't hang."""
         if not task.cancelled() and task.exception() is not None:
-            self._buffer.fail(BrokerError(f"{self.stream} is not followed: {task.exception()!r}"))
+            self._buffer.fail(BrokerError(f"{self.stream} consumer failed: {task.exception()!r}"))
 
     async def _replace_consumers(self) -> None:
-        while self._buffer.fault is None:
-            self._buffer.hear()
+        while self._buffer.error is None:
+            self._buffer.note_activity()
             await self._until_consumer_is_needed()
             await self._replace_consumer()
 
     async def _until_consumer_is_needed(self) -> None:
         while True:
             try:
-                async with asyncio.timeout_at(self._buffer.heard_s + _SILENCE_S):
+                async with asyncio.timeout_at(self._buffer.active_at_s + _SILENCE_S):
                     await self._buffer.needs_consumer.wait()
             except TimeoutError:
-                await asyncio.sleep(0)  # what came while the loop was busy counts as heard
+                await asyncio.sleep(0)  # handle what arrived while the loop was busy
                 if self._buffer.is_full:
-                    self._buffer.hear()  # heartbeats wait until there is room
-                if self._clock() < self._buffer.heard_s + _SILENCE_S:
+                    self._buffer.note_activity()  # backpressure also holds back heartbeats
+                if self._clock() < self._buffer.active_at_s + _SILENCE_S:
                     continue
                 _log.warning("%s: no heartbeat for %s s, reconnecting", self.stream, _SILENCE_S)
             return
@@ -133,29 +133,29 @@ class NatsConsumer:
             try:
                 if self._restore is not None:
                     await self._restore()
-                if self._buffer.copies_left:
+                if self._buffer.replicas_skipped:
                     await asyncio.sleep(_RETRY_S)
                     # Raises JournalTruncatedError if the message was moved to the archive.
                     await self._message_now(self.stream, max(self._read_sequence, 1))
-                    if self._buffer.lack:
-                        _log.error("%s, reading another one", self._buffer.lack)
-                        self._buffer.lack = ""
-                await self._find_rewind()
+                    if self._buffer.gap_message:
+                        _log.error("%s, reading another one", self._buffer.gap_message)
+                        self._buffer.gap_message = ""
+                await self._detect_rewind()
                 await self._consumer.drop()
                 self._buffer.needs_consumer.clear()  # not before: the old one still delivers
                 await self._consumer.make()
-            except FatalBrokerError as fault:
-                self._buffer.fail(fault)
+            except FatalBrokerError as error:
+                self._buffer.fail(error)
                 return
-            except (BrokerError, nats.errors.Error, OSError) as fault:
-                if logged is not type(fault):  # an outage is logged once, not five times a second
-                    logged = type(fault)
-                    _log.warning("%s: can't be followed now: %s", self.stream, fault)
+            except (BrokerError, nats.errors.Error, OSError) as error:
+                if logged is not type(error):  # an outage is logged once, not five times a second
+                    logged = type(error)
+                    _log.warning("%s: can't be consumed now: %s", self.stream, error)
                 await asyncio.sleep(_RETRY_S)
             else:
                 return
 
-    async def _find_rewind(self) -> None:
+    async def _detect_rewind(self) -> None:
         """Start a stream that may rewind from its beginning if the last message read is gone."""
         last = self._buffer.last
         if last is None or self._restore is None:
@@ -166,23 +166,23 @@ class NatsConsumer:
         _log.warning("%s: the last message read is gone, reading from the start", self.stream)
         self._buffer.last = None
 
-    async def _find_lag(self) -> None:
-        """Replace a consumer that gets nothing though the stream's leader has more.
+    async def _detect_lag(self) -> None:
+        """Replace a push consumer that gets nothing although the stream's leader has more.
 
-        nats-server repairs a stalled copy only after 30 s. Until then its consumers send
-        heartbeats. The pauses between checks grow while nothing is missing.
+        nats-server repairs a stalled replica only after 30 s, and its consumers keep sending
+        heartbeats until then. Checks back off exponentially while nothing is missing.
         """
         pause_s = _LAG_S
         while True:
             before = self._progress
             await asyncio.sleep(pause_s)
-            is_due = self._consumer.is_made and not self._buffer.is_full
+            is_due = self._consumer.is_created and not self._buffer.is_full
             if not is_due or self._progress != before:
                 pause_s = _LAG_S
                 continue
             try:
                 leader_has_more = await self._leader_has_more()
-            except BrokerError:  # no leader: copies often lag after an election
+            except BrokerError:  # no leader: replicas often lag after an election
                 pause_s = _LAG_S
                 continue
             if not leader_has_more:

@@ -1,6 +1,6 @@
-"""The ephemeral push consumer of a following, on the server's side.
+"""The ephemeral server-side push consumers behind one ordered consumer.
 
-Each new consumer has its own name and inbox. Late messages of an old consumer don't count.
+Each new push consumer has its own name and inbox, so late messages from an old one are ignored.
 """
 
 import asyncio
@@ -23,9 +23,9 @@ _log = logging.getLogger(__name__)
 HEARTBEAT_S: Final = 0.5
 """How often a consumer sends a heartbeat while it has nothing to deliver."""
 REQUEST_S: Final = 0.5
-"""After this time without an answer, the same consumer is requested again."""
+"""Timeout after which the request for a consumer is retried."""
 _ELECTION_S: Final = 8.0
-"""How long requests may stay without an answer."""
+"""How long requests are retried without getting a response."""
 _TIMEOUT_S: Final = 0.25
 _TIMEOUT_S_MAX: Final = 8.0
 _CONSUMER_EXISTS: Final = 10148
@@ -35,8 +35,8 @@ _CONSUMER_EXISTS: Final = 10148
 def consumer_request(stream: str, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
     """Return the request for a consumer that delivers to an inbox.
 
-    No two requests are equal. So the cluster rejects a repeated one at once, and doesn't place the
-    consumer again, which would cost its servers ten times as much.
+    Each request has a random description, so the cluster rejects a retry immediately instead of
+    placing the consumer again, which would cost its servers ten times as much.
     """
     config = {
         "name": name,
@@ -55,7 +55,7 @@ def consumer_request(stream: str, name: str, inbox: str, first_sequence: int) ->
 
 
 class PushConsumer:
-    """The consumers of one following, one at a time."""
+    """A succession of push consumers that fill one buffer, one at a time."""
 
     def __init__(
         self, client: Client, api: JetStreamApi, stream: str, buffer: OrderedBuffer
@@ -68,30 +68,30 @@ class PushConsumer:
         self._name = client.new_inbox().rpartition(".")[2]
         self.count = 0
         """Consumers that were requested so far."""
-        self.is_made = False
-        """Whether the present consumer delivers, as far as is known."""
+        self.is_created = False
+        """Whether the current consumer is believed to be delivering."""
         self._timeout_s = _TIMEOUT_S
-        """How long a consumer that was accepted may take until it is heard."""
+        """How long an accepted consumer may take to show activity."""
         self._subscription: Subscription | None = None
 
     async def make(self) -> None:
-        """Make a consumer. Raise BrokerError if the servers can't.
+        """Create a consumer. Raise BrokerError if the servers can't.
 
-        NATS may accept a consumer and place it on a dead or an overloaded server. So another one is
-        made if it is not heard, and each gets twice the time of the one before. With the same time
-        for all, overloaded servers get more requests than they can handle, and never recover.
+        NATS may accept a consumer and place it on a dead or overloaded server, so one that shows no
+        activity is replaced, with exponential backoff. With a constant timeout, overloaded servers
+        would get more requests than they can handle and never recover.
         """
-        self.is_made = False
+        self.is_created = False
         while not await self._create():
             await self.unsubscribe()
             if self._timeout_s >= _TIMEOUT_S_MAX:
-                raise NoResponseError(f"{self._stream} can't be followed: no server delivers it")
+                raise NoResponseError(f"{self._stream} can't be consumed: no server delivers it")
             self._timeout_s *= 2
         self._timeout_s = _TIMEOUT_S
-        self.is_made = True
+        self.is_created = True
 
     async def _create(self) -> bool:
-        """Return whether the next consumer was made in time."""
+        """Create the next consumer, and return whether that succeeded in time."""
         inbox = self._client.new_inbox()
         self.count += 1
         count = self.count
@@ -99,45 +99,50 @@ class PushConsumer:
 
         async def received(message: Msg) -> None:
             await self._buffer.wait_for_capacity()
-            if count == self.count:  # else it comes from the consumer before
+            if count == self.count:  # otherwise it comes from a previous consumer
                 await self._buffer.receive(message)
 
         self._subscription = await self._client.subscribe(inbox, cb=received)
         response = await self._request(f"{self._name}_{count}", inbox, first_sequence)
         error = response.get("error")
-        self._buffer.has_copies = error is not None or "cluster" in response  # an error doesn't say
+        self._buffer.has_replicas = (
+            error is not None or "cluster" in response
+        )  # an error doesn't say
         if error is None:
             return True
         if error.get("err_code") != _CONSUMER_EXISTS:
-            raise BrokerError(f"{self._stream} can't be followed: {error}")
-        return await self._buffer.is_heard_within(self._timeout_s)
+            raise BrokerError(f"{self._stream} can't be consumed: {error}")
+        return await self._buffer.is_active_within(self._timeout_s)
 
     async def _request(self, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
-        """Return the answer to a request for a consumer, repeated during an election."""
+        """Request a consumer and return the response, retrying during an election."""
         verb = f"CONSUMER.CREATE.{self._stream}.{name}"
         clock = asyncio.get_running_loop().time
-        give_up_s = clock() + _ELECTION_S
+        deadline_s = clock() + _ELECTION_S
         while True:
             body = consumer_request(self._stream, name, inbox, first_sequence)
             try:
                 return await self._api(verb, body, timeout_s=REQUEST_S)
-            except NoResponseError as fault:
-                if clock() > give_up_s or not isinstance(fault.__cause__, TimeoutError):
-                    # Without the consumer's name, so that callers who try again log it only once.
-                    reason = str(fault).partition(": ")[2]
-                    raise NoResponseError(f"{self._stream} can't be followed: {reason}") from fault
+            except NoResponseError as failure:
+                if clock() > deadline_s or not isinstance(failure.__cause__, TimeoutError):
+                    # Omit the consumer's name, so that callers that retry log this only once.
+                    reason = str(failure).partition(": ")[2]
+                    raise NoResponseError(
+                        f"{self._stream} can't be consumed: {reason}"
+                    ) from failure
 
     async def unsubscribe(self) -> None:
-        """Give up a consumer that may or may not have been made. The server ends it by itself."""
+        """Abandon a consumer that may or may not exist. The server expires it."""
         subscription, self._subscription = self._subscription, None
         if subscription is not None:
             with suppress(nats.errors.Error):
                 await subscription.unsubscribe()
 
     async def drop(self) -> None:
-        """End the present consumer without waiting for an answer.
+        """Delete the current consumer without waiting for a response.
 
-        During an election no server answers, and a writer that hands over must not wait for that.
+        No server responds during an election, and a writer that is handing over must not wait for
+        one.
         """
         if self._subscription is None:
             return

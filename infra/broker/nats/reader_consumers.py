@@ -1,8 +1,9 @@
-"""The consumers of readers, which writers make for them.
+"""Writers create JetStream consumers on behalf of readers.
 
-NATS delivers a consumer's messages to any subject that its creator names, even if the creator may
-not publish there. So a reader could fill journals or overwrite the slot map. Therefore readers ask
-writers for consumers, and writers make only those that deliver to readers' inboxes.
+NATS delivers a consumer's messages to any subject that its creator names, even one that the creator
+may not publish to. A reader that could create consumers could thus fill journals or overwrite the
+slot map. So readers request consumers from writers, which create only those that deliver to a
+reader's inbox.
 """
 
 from typing import Annotated, Final
@@ -41,21 +42,21 @@ class _Request(msgspec.Struct):
 _DECODER: Final = msgspec.json.Decoder(_Request)
 
 
-async def make_consumers_for_readers(broker: NatsMessages) -> None:
-    """Answer readers' requests for consumers until the connection is closed."""
+async def serve_reader_consumers(broker: NatsMessages) -> None:
+    """Serve readers' requests for consumers until the connection is closed."""
 
     async def make(data: bytes) -> bytes | None:
         try:
-            asked = _DECODER.decode(data)
+            request = _DECODER.decode(data)
         except msgspec.DecodeError as error:
-            rejection = f"This is no request of a reader: {error}"
+            rejection = f"Invalid consumer request from a reader: {error}"
             return msgspec.json.encode({"error": {"description": rejection}})
-        stream, config = asked.stream_name, asked.config
+        stream, config = request.stream_name, request.config
         body = consumer_request(stream, config.name, config.deliver_subject, config.opt_start_seq)
         subject = f"$JS.API.CONSUMER.CREATE.{stream}.{config.name}"
         try:
             return await broker.request(subject, msgspec.json.encode(body), timeout_s=REQUEST_S)
         except NoResponseError:
-            return None  # the reader asks again
+            return None  # the reader retries
 
     await broker.serve(consumer_subject("*"), make, queue=WRITER_QUEUE)

@@ -33,13 +33,13 @@ _NO_CLUSTER: Final = 10074
 
 
 JetStreamApi = Callable[..., Awaitable[dict[str, Any]]]
-"""Sends a request to `$JS.API.…`, and returns the answer. See `NatsMessages.api`."""
+"""Sends a request to `$JS.API.…` and returns the response. See `NatsMessages.api`."""
 
 
 def journal_config(partition: int, replicas: int, *, may_truncate: bool = False) -> dict[str, Any]:
     """Return the configuration of a journal: no message expires or is discarded.
 
-    None can be deleted either, unless the old ones may go once they are archived.
+    Messages can't be deleted either, except that `may_truncate` allows purging archived ones.
     """
     return {
         "name": journal_stream(partition),
@@ -51,12 +51,12 @@ def journal_config(partition: int, replicas: int, *, may_truncate: bool = False)
         "num_replicas": replicas,
         "allow_direct": False,  # a direct read may be stale
         "deny_delete": True,
-        "deny_purge": not may_truncate,  # True can't be taken back
+        "deny_purge": not may_truncate,  # setting this to True is irreversible
     }
 
 
 def queue_config(partition: int, replicas: int) -> dict[str, Any]:
-    """Return the configuration of a queue. It is in memory: proxies and writers repeat messages."""
+    """Return the configuration of a queue. It is in memory, because senders resend messages."""
     return {
         "name": queue_stream(partition),
         "subjects": queue_subjects(partition),
@@ -66,7 +66,7 @@ def queue_config(partition: int, replicas: int) -> dict[str, Any]:
         "max_age": COMMAND_AGE_MS_MAX * 1_000_000,
         "max_bytes": COMMAND_QUEUE_BYTES_MAX,
         "max_msg_size": FRAME_BYTES_MAX,
-        "duplicate_window": 100_000_000,  # unused; the least that the server accepts
+        "duplicate_window": 100_000_000,  # unused; the minimum that the server accepts
         "num_replicas": replicas,
         "allow_direct": False,
     }
@@ -106,7 +106,7 @@ def wallet_config(replicas: int) -> dict[str, Any]:
     }
 
 
-async def provide_streams(
+async def ensure_streams(
     api: JetStreamApi,
     partition_count: int,
     replicas: int = 1,
@@ -119,28 +119,29 @@ async def provide_streams(
     Journals are created for a new wallet only. Raise FatalBrokerError if a stream is misconfigured.
     """
     leases = leases_config(replicas)
-    await provide_stream(api, leases)
-    await provide_stream(api, wallet_config(replicas))
+    await ensure_stream(api, leases)
+    await ensure_stream(api, wallet_config(replicas))
     configs = {LEASES_STREAM: leases}
     for partition in all_partitions(partition_count):
         if is_new or not is_missing(await api(f"STREAM.INFO.{journal_stream(partition)}")):
             config = journal_config(partition, replicas, may_truncate=bool(archive))
-            _check_journal(await provide_stream(api, config), archive)
+            _check_journal(await ensure_stream(api, config), archive)
         queue = queue_config(partition, replicas)
-        await provide_stream(api, queue)
+        await ensure_stream(api, queue)
         configs[queue["name"]] = queue
     return configs
 
 
 def is_missing(response: dict[str, Any]) -> bool:
-    """Return whether the answer to a request says that there is no such stream."""
+    """Return whether an API response says that the stream does not exist."""
     return bool(response.get("error", {}).get("err_code") == NO_SUCH_STREAM)
 
 
-async def provide_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, Any]:
+async def ensure_stream(api: JetStreamApi, config: dict[str, Any]) -> dict[str, Any]:
     """Create the stream if it is missing, and return its configuration.
 
-    Raise FatalBrokerError if it has another number of copies, or the servers can't keep as many.
+    Raise FatalBrokerError if it has a different replica count, or the servers can't provide that
+    many replicas.
     """
     response = await api(f"STREAM.INFO.{config['name']}")
     if is_missing(response):
@@ -164,8 +165,8 @@ def _check_journal(config: dict[str, Any], archive: Archive | None) -> None:
     if not (kept and config.get("deny_delete") and (config.get("deny_purge") or archive)):
         raise FatalBrokerError(
             f"Stream {config['name']} is not configured as a journal (file storage, discard new, "
-            "no max_age, deny_delete, deny_purge). If this wallet was made with EWALLET_ARCHIVE, "
-            "set it. If not, correct the stream."
+            "no max_age, deny_delete, deny_purge). If this wallet was created with "
+            "EWALLET_ARCHIVE, set it. If not, correct the stream."
         )
 
 
@@ -195,7 +196,7 @@ def check_version(version: ServerVersion) -> None:
 
 
 def stored_message(response: dict[str, Any], what: str) -> StoredMessage | None:
-    """Return the message in an answer to STREAM.MSG.GET, None without one. Raise BrokerError."""
+    """Return the message in a STREAM.MSG.GET response, or None. Raise BrokerError."""
     error = response.get("error")
     if error is not None:
         if error.get("err_code") == NO_MESSAGE:

@@ -1,8 +1,8 @@
-"""nats-py's client, with secret subjects for answers, and without an error on a broken connection.
+"""nats-py's client, with unguessable reply subjects and safe writes to a broken connection.
 
-nats-py notices a broken connection by reading, a moment after it broke. Sending in between would
-raise the event loop's own errors, which would end the process as a bug. Any message can be lost at
-any time, and callers that must know wait for an answer.
+nats-py detects a broken connection by reading, shortly after it breaks. A write in between would
+raise the event loop's own errors, which would terminate the process as a bug. Dropping the write is
+safe: any message can be lost at any time, and callers that need to know wait for a response.
 
 This is the only module that uses private attributes of nats-py, which has no public hooks for the
 transport, the reply subjects or the server's greeting: `_transport`, `_io_writer`, `_nuid`,
@@ -40,7 +40,7 @@ class Wire(TcpTransport):
         return True
 
     async def connect(self, uri: ParseResult, buffer_size: int, connect_timeout: int) -> None:
-        """Connect. First end a connection that nats-py gave up before it was ready."""
+        """Connect, after aborting any connection that nats-py abandoned before it was ready."""
         if self._io_writer is not None:
             self._io_writer.transport.abort()
         await super().connect(uri, buffer_size, connect_timeout)
@@ -55,9 +55,9 @@ class Wire(TcpTransport):
             self._io_writer.writelines(payload)
 
     async def drain(self) -> None:
-        """Wait until the buffer has room."""
+        """Wait until the write buffer has capacity."""
         if self._io_writer is not None:
-            with suppress(OSError):  # as a ConnectionError, a timeout, or no route
+            with suppress(OSError):  # e.g. a ConnectionError, a timeout, or no route
                 await self._io_writer.drain()
 
     async def connect_tls(
@@ -73,9 +73,9 @@ class Wire(TcpTransport):
             )
 
     async def wait_closed(self) -> None:
-        """Wait for the end of the connection, and enforce it if the server is silent.
+        """Wait for the connection to close, and abort it if the server is unresponsive.
 
-        With TLS that could take 30 s, or for ever after a failed handshake.
+        With TLS, closing could take 30 s, or never finish after a failed handshake.
         """
         try:
             async with asyncio.timeout(_CLOSING_S):
@@ -85,30 +85,30 @@ class Wire(TcpTransport):
                 self._io_writer.transport.abort()
 
 
-class _Secret(NUID):
-    """Makes the last part of the subject on which an answer is awaited.
+class _RandomNuid(NUID):
+    """Generates the last token of reply subjects at random.
 
-    nats-py counts up instead. A reader learns such a subject from each question to it. So with a
-    reader's password, an attacker could answer before NATS when a proxy reads the API keys.
+    nats-py uses a counter instead, and a reader sees a reply subject with every query. An attacker
+    with a reader's password could then respond ahead of NATS when a proxy reads the API keys.
     """
 
     def next(self) -> bytearray:
-        """Return a text that can't be guessed."""
+        """Return an unguessable token."""
         return bytearray(secrets.token_hex(TOTAL_LENGTH // 2), "ascii")
 
 
 class Client(nats.aio.client.Client):
-    """A client that sends over a Wire, and whose answers others can't forge."""
+    """A client that sends over a Wire, and whose responses can't be forged by others."""
 
     def __init__(self) -> None:
         super().__init__()
         self._transport = Wire()
-        self._nuid = _Secret()
+        self._nuid = _RandomNuid()
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:  # noqa: FBT001, FBT002
         """Reject a server at a tls:// address that offers no TLS.
 
-        nats-py would send it the password without encryption. An attacker on the way would get it.
+        nats-py would send it the password in plain text, exposing it to an on-path attacker.
         """
         server = self._current_server
         is_plain = initial_connection and not info.get("tls_required")
@@ -117,10 +117,10 @@ class Client(nats.aio.client.Client):
         await super()._process_info(info, initial_connection)
 
 
-async def ended_within(seconds: float, work: Coroutine[Any, Any, None]) -> None:
-    """Do work that may swallow a cancellation, as nats-py does while it connects.
+async def run_with_timeout(seconds: float, work: Coroutine[Any, Any, None]) -> None:
+    """Run work that may swallow a cancellation, as nats-py does while it connects.
 
-    Raise TimeoutError if it takes too long.
+    Raise TimeoutError after `seconds`.
     """
     task = asyncio.create_task(work)
     try:
@@ -134,13 +134,13 @@ async def ended_within(seconds: float, work: Coroutine[Any, Any, None]) -> None:
     task.result()
 
 
-def trusting(ca_file: str | None) -> ssl.SSLContext | None:
-    """Return TLS settings that trust only the authorities in a PEM file. None: the system's."""
+def tls_context(ca_file: str | None) -> ssl.SSLContext | None:
+    """Return a TLS context that trusts only the CAs in a PEM file, or None for the system's CAs."""
     if ca_file is None:
         return None
     try:
         return ssl.create_default_context(cafile=ca_file)
-    except OSError as fault:
+    except OSError as error:
         raise FatalBrokerError(
-            f"EWALLET_NATS_CA_FILE names {ca_file}, which holds no certificate authority: {fault}."
-        ) from fault
+            f"EWALLET_NATS_CA_FILE names {ca_file}, which holds no certificate authority: {error}."
+        ) from error

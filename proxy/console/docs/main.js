@@ -1,12 +1,12 @@
-// The API reference. Scalar shows /openapi.json, and makes the calls that people try.
+// The API reference. Scalar shows /openapi.json, and sends the requests that users try.
 
 import "../vendor/scalar/standalone.js";
 
 const TRANSACTION_ID = "order-4711";
 
-const answer = await fetch("/openapi.json");
-const text = await answer.text();
-// A transaction id names one transfer for ever, so each visit tries a new one.
+const response = await fetch("/openapi.json");
+const text = await response.text();
+// An idempotency key is consumed permanently, so each visit uses a new one.
 const content = text.replaceAll(TRANSACTION_ID, `try-${Date.now().toString(36)}`);
 
 globalThis.Scalar.createApiReference("#reference", {

@@ -2,9 +2,9 @@
 
 import { html } from "../vendor/lit-html/lit-html.js";
 
-/** Return the button and its dialog. `fields` are the content of the form, and `onClose` forgets what it
- * `says`. */
-export function formDialog({ title, button, fields, says, onSubmit, onClose }) {
+/** Return the button and its dialog. `fields` are the form's content, and `onClose` clears its
+ * `feedback`. */
+export function formDialog({ title, button, fields, feedback, onSubmit, onClose }) {
   const open = (event) => event.target.nextElementSibling.showModal();
   const close = (event) => event.target.closest("dialog").close();
   const forget = (event) => {
@@ -14,7 +14,7 @@ export function formDialog({ title, button, fields, says, onSubmit, onClose }) {
   return html`<button class="quiet" type="button" @click=${open}>${title}</button>
     <dialog aria-label=${title} @close=${forget}><form autocomplete="off" @submit=${onSubmit}>
       <h2>${title}</h2>${fields}
-      <p class="says" role="status">${says}</p>
+      <p class="feedback" role="status">${feedback}</p>
       <p class="actions"><button>${button}</button>
         <button class="quiet" type="button" @click=${close}>Close</button></p></form></dialog>`;
 }

@@ -1,8 +1,9 @@
-// The fields of forms, with the rules that the wallet has for them.
+// Form fields, with the wallet's validation rules.
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
-/** A field for an id. It `suggests` accounts, and the element `about` tells more. */
+/** An id field. It optionally `suggests` accounts, and is described by the element with the id
+ * `about`. */
 export function idField({ label, name, value = "", suggests = false, about = nothing }) {
   return html`<label>${label} <input name=${name} .value=${value} required maxlength="64"
     pattern="[A-Za-z0-9_\\-]{1,64}" title="letters, digits, _ and -"

@@ -1,4 +1,4 @@
-// Texts for people. Amounts are texts and stay texts: no float ever holds money.
+// Display formatting. Amounts are strings and stay strings: no float ever holds money.
 
 import { html } from "../vendor/lit-html/lit-html.js";
 
@@ -19,13 +19,13 @@ export function change({ direction, amount: text }) {
 
 export const count = (value) => value.toLocaleString("en");
 
-/** Return numbers as texts that are short enough for the axis of a chart. */
+/** Format numbers compactly for a chart axis. */
 export function short(values) {
   const notation = values.every((each) => Math.abs(each) < 10_000) ? "standard" : "compact";
   return values.map((each) => each.toLocaleString("en", { notation }).replace("-", MINUS));
 }
 
-/** Return how many things happen in a second. */
+/** Format a rate per second. */
 export const rate = (value) => (value < 1 && value > 0 ? value.toFixed(1) : count(Math.round(value)));
 
 /** Return a duration with its unit. */
@@ -42,21 +42,21 @@ const exactClock = (date) => `${clock(date)}.${String(date.getMilliseconds()).pa
 
 const day = (date, year) => date.toLocaleDateString("en-GB", { day: "numeric", month: "short", year });
 
-/** Return a moment in local time: to the millisecond today, and else with its day. */
-export function momentText(date) {
+/** Format a timestamp in local time: with milliseconds if it is today, otherwise with its date. */
+export function timestampText(date) {
   const now = new Date();
   if (date.toDateString() === now.toDateString()) return exactClock(date);
   const year = date.getFullYear() === now.getFullYear() ? undefined : "numeric";
   return `${day(date, year)}, ${clock(date)}`;
 }
 
-export function moment(text) {
+export function timestamp(text) {
   const at = new Date(text);
-  return html`<time datetime=${text} title=${text}>${momentText(at)}</time>`;
+  return html`<time datetime=${text} title=${text}>${timestampText(at)}</time>`;
 }
 
-/** Return a moment with its day and milliseconds. */
-export function exactMoment(text) {
+/** Format a timestamp with its date and milliseconds. */
+export function exactTimestamp(text) {
   const at = new Date(text);
   return html`<time datetime=${text} title=${text}>${day(at, "numeric")}, ${exactClock(at)}</time>`;
 }

@@ -1,26 +1,26 @@
-// Says in a sentence whether the wallet works, and since when it does not.
+// Summarises in one sentence whether the wallet is healthy, and if not, since when.
 
 import { html } from "../vendor/lit-html/lit-html.js";
 import { clock, count, duration } from "./format.js";
 
 const OLD_MS = 10_000;
-/** Faults that stop the transfers of a partition, and what to do. */
+/** Problems that stop a partition's transfers, and what to do about them. */
 const STOPPING = {
-  no_writer: ["no writer", "Check that a writer runs."],
-  no_reader: ["no reader", "Check that a reader runs."],
-  rejected: ["a damaged journal", "The writers' logs say what to do."],
+  no_writer: ["no writer", "Check that a writer is running."],
+  no_reader: ["no reader", "Check that a reader is running."],
+  quarantined: ["a damaged journal", "The writers' logs say what to do."],
 };
 
-/** Return the faults in a report, each with the time when it was first seen. That is null for faults in the
- * first report, because they may be older. */
-export function noteFaults(known, { at, missing }, isFirst) {
+/** Return the problems in a report, each with the time it was first seen. That is null for the first
+ * report, whose problems may be older. */
+export function trackProblems(known, { at, missing }, isFirst) {
   return new Map(missing.map(({ field, code }) => {
     const name = `${field} ${code}`;
     return [name, known.has(name) ? known.get(name) : isFirst ? null : at];
   }));
 }
 
-/** Return the heading that tells the health of the wallet. */
+/** Return the heading that states the wallet's health. */
 export function healthLine(status) {
   const { tone, title, detail } = health(status);
   const words = html`${title} <small>${detail}</small>`;
@@ -28,18 +28,18 @@ export function healthLine(status) {
 }
 
 /** Return `tone` (good, warn, bad or wait), a title and a detail. */
-function health({ report, state, faults }) {
+function health({ report, state, problems }) {
   if (state === "lost") {
     const detail = report === null ? "" : "This is the last known state.";
-    return { tone: "bad", title: "The wallet does not answer", detail };
+    return { tone: "bad", title: "The wallet is not responding", detail };
   }
-  if (report === null) return { tone: "wait", title: "Looking at the wallet …", detail: "" };
-  return stopped(report, faults) ?? impaired(report) ?? {
+  if (report === null) return { tone: "wait", title: "Checking the wallet …", detail: "" };
+  return stopped(report, problems) ?? impaired(report) ?? {
     tone: "good", title: "Working normally", detail: strength(report.partitions),
   };
 }
 
-function stopped({ missing, is_connected: isConnected, partitions }, faults) {
+function stopped({ missing, is_connected: isConnected, partitions }, problems) {
   if (!isConnected) {
     return { tone: "bad", title: "Transfers have stopped", detail: missing[0].detail };
   }
@@ -50,7 +50,7 @@ function stopped({ missing, is_connected: isConnected, partitions }, faults) {
   const alike = stops.filter((each) => each.code === code);
   const names = alike.map((each) => each.field.replace("partition.", "")).join(", ");
   const where = alike.length > 1 ? `partitions ${names} have` : `partition ${names} has`;
-  const since = faults.get(`${field} ${code}`);
+  const since = problems.get(`${field} ${code}`);
   const when = since ? ` since ${clock(new Date(since)).slice(0, 5)}` : "";
   const who = new Set(stops.map((each) => each.field)).size === partitions.length
     ? "Transfers" : "Some transfers";
@@ -65,14 +65,14 @@ function impaired(report) {
   const { at, missing, partitions } = report;
   if (missing.length > 0) {
     const detail = missing.map((each) => `${each.field}: ${each.detail}`).join(" ");
-    return { tone: "warn", title: "Working, with a fault", detail };
+    return { tone: "warn", title: "Working, but degraded", detail };
   }
   const starts = partitions.map((each) => Date.parse(each.oldest_unfinished_at ?? at));
   const oldest = Date.parse(at) - Math.min(...starts);
   if (oldest < OLD_MS) return null;
   const detail = `${count(unfinishedIn(report))} unfinished, the oldest for ${duration(oldest)}. `
-    + "System shows what they wait for.";
-  return { tone: "warn", title: "Working, but some transfers wait", detail };
+    + "See System for what they are waiting on.";
+  return { tone: "warn", title: "Working, but some transfers are delayed", detail };
 }
 
 function strength(partitions) {

@@ -1,8 +1,8 @@
-// A list that is read page by page. Its first page can be read again whenever the wallet changes.
+// A paginated list whose first page can be reloaded whenever the wallet changes.
 //
-// That waits while a person points at the list or has the focus in it. So no row moves away from a click.
+// Reloading pauses while the list is hovered or focused, so that no row moves away from a click.
 
-import { ask, problemText, untilAnswered } from "../api.js";
+import { request, problemText, retryUntilResponse } from "../api.js";
 
 const BETWEEN_MS = 1000; // people can't read rows that change faster
 const HELD = ".list:is(:hover, :focus-within)";
@@ -31,17 +31,17 @@ export class PagedList {
     this.#isOpen = false;
   }
 
-  /** Read the first page, and read it again whenever the version is another one. */
-  async follow(version) {
+  /** Load the first page, and reload it whenever the version changes. */
+  async refresh(version) {
     this.#wanted = version;
     if (this.#isReading) return;
     this.#isReading = true;
     try {
       while (this.#isOpen && !this.#isLong && this.#read !== this.#wanted) {
         if (this.items === null || !document.querySelector(HELD)) {
-          const asked = this.#wanted;
-          await this.#readPage(this.#path(asked), []);
-          this.#read = asked;
+          const requested = this.#wanted;
+          await this.#readPage(this.#path(requested), []);
+          this.#read = requested;
         }
         await new Promise((done) => setTimeout(done, BETWEEN_MS));
       }
@@ -50,7 +50,7 @@ export class PagedList {
     }
   }
 
-  /** Add the next page. The list no longer follows the wallet. */
+  /** Append the next page. From then on the list is no longer refreshed. */
   async more() {
     this.#isLong = true;
     const path = this.#path(this.#read);
@@ -58,18 +58,18 @@ export class PagedList {
   }
 
   async #readPage(path, before) {
-    const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
-    if (!this.#isOpen || !answer) return;
-    this.problem = answer.ok ? null : answer.body;
-    if (answer.ok) {
-      this.items = [...before, ...answer.body[this.#name]];
-      this.next = answer.body.next_page_token;
+    const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
+    if (!this.#isOpen || !response) return;
+    this.problem = response.ok ? null : response.body;
+    if (response.ok) {
+      this.items = [...before, ...response.body[this.#name]];
+      this.next = response.body.next_page_token;
     }
     this.#onChange();
   }
 
-  /** Why there is no list, as a text. */
-  get says() {
+  /** The error that prevented loading, as text. */
+  get feedback() {
     return this.problem ? problemText(this.problem) : "";
   }
 }

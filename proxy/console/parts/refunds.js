@@ -1,7 +1,7 @@
-// Finds the entries of a statement that belong to rejected transfers: the payer paid, the payee's
-// partition rejected, and the payer got the amount back.
+// Finds the statement entries of rejected transfers: the payer was debited, the payee's partition
+// rejected the credit, and the payer was refunded.
 
-import { ask, transferPath, Unreachable } from "../api.js";
+import { request, transferPath, UnreachableError } from "../api.js";
 
 export class Refunds {
   #accountId;
@@ -18,7 +18,7 @@ export class Refunds {
     return this.#codes.get(id) ?? null;
   }
 
-  /** Ask about each credit that looks like the return of a debit. */
+  /** Look up each credit that looks like the refund of a debit. */
   async check(entries) {
     const isReturn = (entry) => entry.direction === "credit" && entries.some((other) =>
       other.direction === "debit" && other.transaction_id === entry.transaction_id
@@ -28,11 +28,11 @@ export class Refunds {
       this.#codes.set(id, null);
       try {
         const path = transferPath({ from_account_id: this.#accountId, transaction_id: id });
-        const { body } = await ask("GET", path);
+        const { body } = await request("GET", path);
         if (body.status === "rejected") this.#codes.set(id, body.code);
-      } catch (fault) {
-        if (!(fault instanceof Unreachable)) throw fault;
-        this.#codes.delete(id); // the next check asks again
+      } catch (error) {
+        if (!(error instanceof UnreachableError)) throw error;
+        this.#codes.delete(id); // the next check retries
       }
       this.#onChange();
     }

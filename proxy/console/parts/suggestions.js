@@ -1,14 +1,14 @@
 // Suggests accounts while someone types. All fields with `list="known-accounts"` share one list.
 
-import { ask } from "../api.js";
+import { request } from "../api.js";
 import { html, render } from "../vendor/lit-html/lit-html.js";
 import { money } from "./format.js";
 
 const SHOWN = 8;
 const LIST = document.getElementById("known-accounts");
 
-/** Return the path of the accounts whose ids begin with a text. */
-export const beginningWith = (text, limit) => `/wallet/accounts?limit=${limit}`
+/** Return the path that lists the accounts with an id prefix. */
+export const accountsWithPrefix = (text, limit) => `/wallet/accounts?limit=${limit}`
   + (text ? `&prefix=${encodeURIComponent(text)}` : "");
 
 let newest = null;
@@ -18,11 +18,11 @@ async function suggest({ target }) {
   newest?.abort();
   const { signal } = newest = new AbortController();
   try {
-    const answer = await ask("GET", beginningWith(target.value.trim(), SHOWN), { signal });
-    if (!answer.ok) return;
-    render(answer.body.accounts.map((each) => html`
+    const response = await request("GET", accountsWithPrefix(target.value.trim(), SHOWN), { signal });
+    if (!response.ok) return;
+    render(response.body.accounts.map((each) => html`
       <option value=${each.account_id}>${money(each.balance, each.currency)}</option>`), LIST);
-  } catch { /* Without an answer there is nothing to suggest, and typing goes on. */ }
+  } catch { /* Suggestions are optional, so ignore errors. */ }
 }
 
 export function startSuggesting() {

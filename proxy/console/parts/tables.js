@@ -1,12 +1,12 @@
 // The tables of transfers and accounts, which several views show.
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { money, moment } from "./format.js";
-import { reason } from "./words.js";
+import { money, timestamp } from "./format.js";
+import { reason } from "./labels.js";
 
 export function outcome({ status, code }) {
   if (status === "completed") return html`<span class="tag good">Completed</span>`;
-  if (status === "pending") return html`<span class="tag warn">On its way</span>`;
+  if (status === "pending") return html`<span class="tag warn">Pending</span>`;
   return html`<span class="tag bad" title=${code}>${reason(code)}</span>`;
 }
 
@@ -20,7 +20,7 @@ export function transferTable(label, transfers) {
       <th class="widest">Transaction<th>Outcome</tr></thead>
     <tbody>${transfers.map((each) => html`<tr>
       <td class="when"><a href=${transferAddress(each)}
-        aria-label="Receipt of ${each.transaction_id}">${moment(each.at)}</a></td>
+        aria-label="Receipt of ${each.transaction_id}">${timestamp(each.at)}</a></td>
       <td class="from">${each.from_account_id}</td>
       <td class="to">${each.to_account_id}</td>
       <td class="num">${money(each.amount, each.currency)}</td>
@@ -36,8 +36,8 @@ export function accountStatus({ status }) {
 
 /** The end of a list: why it is empty, or a button for the next page. */
 export function listEnd(list, emptyText) {
-  if (list.problem) return html`<p class="note" role="status">${list.says}</p>`;
-  if (list.items === null) return html`<p class="note">Reading …</p>`;
+  if (list.problem) return html`<p class="note" role="status">${list.feedback}</p>`;
+  if (list.items === null) return html`<p class="note">Loading …</p>`;
   if (list.items.length === 0) return html`<p class="note">${emptyText}</p>`;
   if (list.next === null) return nothing;
   return html`<button class="quiet" type="button" @click=${() => list.more()}>Show more</button>`;

@@ -1,5 +1,5 @@
-// Lines over time. People select a moment with the pointer, a finger or arrow keys, and read its values in
-// words.
+// A time series chart. Users select a point with the pointer, a finger or the arrow keys to read its
+// values.
 
 import { html, render } from "../vendor/lit-html/lit-html.js";
 import uPlot from "../vendor/uplot/uPlot.esm.js";
@@ -9,45 +9,45 @@ const HEIGHT = 168;
 const LABEL_PX = 56;
 const SHORTEST_S = 60;
 const DAY_S = 86_400;
-const SPIKE = 3; // how many times above a lasting height a line leaves the chart
-const LASTING = 30; // a height lasts if half of so many values in a row reach it,
-const NEWEST = 5; // or half of the newest ones, if there are so many: they may be more than a spike
+const SPIKE = 3; // values this many times above the sustained level are clipped
+const LASTING = 30; // a level is sustained if half of this many consecutive values reach it,
+const NEWEST = 5; // or half of a shorter run at the end, at least this long: it may be more than a spike
 
-/** Return the top of a scale for these lines. A spike leaves the chart, so that it does not flatten the
+/** Return the top of the scale for these series. Spikes are clipped so that they don't flatten the
  * rest. */
 export function scaleTop(lines) {
   const most = Math.max(0, ...lines.flat());
-  return Math.min(1.15 * most, SPIKE * Math.max(...lines.map(lastingHeight)) || Infinity) || 10;
+  return Math.min(1.15 * most, SPIKE * Math.max(...lines.map(sustainedLevel)) || Infinity) || 10;
 }
 
-/** Return the greatest height that lasted, or 0 if none did. Seconds without a transfer don't count. */
-function lastingHeight(line) {
+/** Return the highest sustained value, or 0 if there is none. Seconds without transfers are ignored. */
+function sustainedLevel(line) {
   const known = line.filter((each) => each > 0);
   const begins = known.slice(0, 1 - NEWEST).keys();
-  return Math.max(0, ...[...begins].map((begin) => middle(known.slice(begin, begin + LASTING))));
+  return Math.max(0, ...[...begins].map((begin) => median(known.slice(begin, begin + LASTING))));
 }
 
-const middle = (values) => values.sort((one, other) => one - other)[Math.floor(values.length / 2)];
+const median = (values) => values.sort((one, other) => one - other)[Math.floor(values.length / 2)];
 
 /** A scale that shows every balance, and zero. */
 export function wholeScale(values) {
   const known = values.filter((each) => each !== null);
   const low = known.reduce((least, each) => Math.min(least, each), 0);
   const high = known.reduce((most, each) => Math.max(most, each), 0);
-  const room = (high - low || 10) * 0.1;
-  return [low < 0 ? low - room : 0, high > 0 || low === 0 ? high + room : 0];
+  const margin = (high - low || 10) * 0.1;
+  return [low < 0 ? low - margin : 0, high > 0 || low === 0 ? high + margin : 0];
 }
 
 class TimeChart extends HTMLElement {
   #content = null;
   #plot = null;
-  #index = null; // of the selected moment
+  #index = null; // of the selected point
   #size = new ResizeObserver(() => this.#plot?.setSize(this.#measure()));
   #scheme = matchMedia("(prefers-color-scheme: dark)");
 
-  /** Show `{ name, isTitled, note, data, range, series, describe }`. `range` has the lowest and the
-   * greatest value on the scale. `series` has the color of each line, a property of the page, and
-   * whether it `isFilled` or `isStepped`. `describe(index)` returns the words for a moment. */
+  /** Show `{ name, isTitled, note, data, range, series, describe }`. `range` is the scale's minimum and
+   * maximum. `series` has each line's color (a CSS custom property), and whether it `isFilled` or
+   * `isStepped`. `describe(index)` returns the readout for a point. */
   set content(content) {
     if (content === this.#content) return; // drawing costs more than all else on the page
     this.#content = content;
@@ -67,7 +67,7 @@ class TimeChart extends HTMLElement {
   }
 
   #show() {
-    this.#tell();
+    this.#renderReadout();
     if (!this.#plot) return this.#draw();
     this.#plot.setData(this.#content.data);
     const last = this.#content.data[0].length - 1;
@@ -75,8 +75,8 @@ class TimeChart extends HTMLElement {
     return undefined;
   }
 
-  /** Write the values of the selected moment. */
-  #tell() {
+  /** Render the readout for the selected point. */
+  #renderReadout() {
     const { name, isTitled, note, data: [times], describe } = this.#content;
     const last = Math.max(times.length - 1, 0);
     const index = this.#index === null ? null : Math.min(this.#index, last);
@@ -84,7 +84,7 @@ class TimeChart extends HTMLElement {
     const readout = html`<span class="readout">${text}</span>`;
     render(html`${isTitled ? html`<h2>${name} ${readout}</h2>` : ""}
       <div class="plot"><input type="range" min="0" max=${last} .value=${String(index ?? last)}
-        aria-label="${name}: moment" aria-valuetext=${text}
+        aria-label="${name}: time" aria-valuetext=${text}
         @input=${(event) => this.#moveTo(Number(event.target.value))}
         @blur=${() => this.#select(null)}></div>
       ${isTitled ? "" : readout}`, this);
@@ -99,7 +99,7 @@ class TimeChart extends HTMLElement {
   #select(index) {
     if (index === this.#index) return;
     this.#index = index;
-    this.#tell();
+    this.#renderReadout();
   }
 
   #measure() {
@@ -108,8 +108,8 @@ class TimeChart extends HTMLElement {
 
   #draw = () => {
     this.#plot?.destroy();
-    const place = this.querySelector(".plot");
-    this.#plot = new uPlot({ ...this.#measure(), ...this.#options() }, this.#content.data, place);
+    const target = this.querySelector(".plot");
+    this.#plot = new uPlot({ ...this.#measure(), ...this.#options() }, this.#content.data, target);
     const { over } = this.#plot;
     over.onpointerdown = over.onpointermove = ({ offsetX: left, offsetY: top }) => {
       this.#plot.setCursor({ left, top });
@@ -147,7 +147,7 @@ class TimeChart extends HTMLElement {
       hooks: { draw: [(plot) => markCuts(plot, color("--warn"))] },
       series: [{}, ...series.map((each) => ({
         stroke: color(each.color), width: 1.75,
-        points: { show: false, filter: (plot, number) => lonely(plot.data[number]), size: 4 },
+        points: { show: false, filter: (plot, number) => isolated(plot.data[number]), size: 4 },
         fill: each.isFilled ? `${color(each.color)}1a` : undefined,
         paths: each.isStepped ? uPlot.paths.stepped({ align: 1 }) : undefined,
       }))],
@@ -155,34 +155,34 @@ class TimeChart extends HTMLElement {
   }
 }
 
-/** Mark at the upper edge where a line is beyond it. */
+/** Mark clipped values at the top edge. */
 function markCuts(plot, color) {
   const { data: [times, ...lines], bbox: { top }, ctx } = plot;
   const size = 4 * devicePixelRatio;
   ctx.fillStyle = color;
-  for (const [place, at] of times.entries()) {
-    const isCut = lines.some((line) => line[place] > plot.scales.y.max);
+  for (const [index, at] of times.entries()) {
+    const isCut = lines.some((line) => line[index] > plot.scales.y.max);
     if (isCut) ctx.fillRect(plot.valToPos(at, "x", true) - size / 2, top, size, size);
   }
 }
 
-/** Return the first and the last moment of a chart. */
+/** Return the first and last timestamp of a chart. */
 export function timeRange(times) {
   const last = times.at(-1) ?? Date.now() / 1000;
   return [Math.min(times[0] ?? last, last - SHORTEST_S), last];
 }
 
-/** Return the newest point at or before a moment. Its value was still true then. */
+/** Return the latest point at or before a timestamp, whose value still applied then. */
 const before = (times, near, at) => (times[near] > at && near > 0 ? near - 1 : near);
 
-/** Return the places of values between gaps. No line goes through them, so they are drawn as points. */
-function lonely(values) {
-  const isGap = (place) => (values[place] ?? null) === null;
+/** Return the indexes of isolated values. No line passes through them, so they are drawn as points. */
+function isolated(values) {
+  const isGap = (index) => (values[index] ?? null) === null;
   return [...values.keys()].filter(
-    (place) => !isGap(place) && isGap(place - 1) && isGap(place + 1));
+    (index) => !isGap(index) && isGap(index - 1) && isGap(index + 1));
 }
 
-/** Return the words below the chart: seconds, minutes or days, as far as they differ. */
+/** Return the time axis labels: seconds, minutes or days, depending on the step. */
 function axisTimes(plot, times, __, ___, stepS) {
   const form = stepS < 60 ? { timeStyle: "medium" } : stepS < DAY_S ? { timeStyle: "short" }
     : { day: "numeric", month: "short", ...(stepS > 27 * DAY_S && { year: "numeric" }) };

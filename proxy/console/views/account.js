@@ -1,16 +1,16 @@
 // One account: its balance as it changes, its balance over time, and its statement.
 
-import { AccountLine } from "../account_line.js";
-import { accountPath, ask, problemText, Unreachable, untilSettled } from "../api.js";
-import { BalanceLine, RANGES, rangeSince } from "../parts/balance_line.js";
+import { AccountSubscription } from "../account_subscription.js";
+import { accountPath, request, problemText, UnreachableError, retryUntilSettled } from "../api.js";
+import { BalanceHistory, RANGES, rangeSince } from "../parts/balance_history.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField } from "../parts/fields.js";
-import { amount, change, moment, momentText, money } from "../parts/format.js";
+import { amount, change, timestamp, timestampText, money } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
 import { Refunds } from "../parts/refunds.js";
 import { accountStatus, listEnd } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
-import { reason } from "../parts/words.js";
+import { reason } from "../parts/labels.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 20;
@@ -22,44 +22,44 @@ export class AccountView {
   #account = null; // its newest state
   #isLive = false;
   #problem = null;
-  #line;
+  #subscription;
   #statement;
   #balances;
   #refunds;
-  #past = "Any moment, to the millisecond."; // or the answer about one
-  #changeSays = "";
+  #past = "Any time, to the millisecond."; // or the result of a lookup
+  #changeFeedback = "";
 
   constructor(app, accountId) {
     this.title = this.#id = accountId;
     this.#app = app;
-    this.#line = new AccountLine(
-      accountId, (message) => this.#take(message), (state) => this.#become(state));
-    this.#balances = new BalanceLine(accountId, app.update);
+    this.#subscription = new AccountSubscription(
+      accountId, (message) => this.#apply(message), (state) => this.#setState(state));
+    this.#balances = new BalanceHistory(accountId, app.update);
     this.#refunds = new Refunds(accountId, app.update);
     this.#statement = new PagedList(
       (sequence) => `${accountPath(accountId)}/entries?limit=${PAGE}&min_sequence=${sequence}`,
-      "entries", () => this.#tookStatement());
+      "entries", () => this.#onStatementLoaded());
   }
 
   setVisible(isVisible) {
-    this.#line.want(isVisible && this.#problem === null);
+    this.#subscription.want(isVisible && this.#problem === null);
   }
 
   close() {
-    this.#line.want(false);
-    this.#app.tell("account", null);
+    this.#subscription.want(false);
+    this.#app.reportState("account", null);
     this.#statement.close();
     this.#balances.close();
   }
 
-  #become(state) {
+  #setState(state) {
     if (state !== "up") this.#isLive = false;
-    this.#app.tell("account", state);
+    this.#app.reportState("account", state);
     this.#app.update();
   }
 
-  /** Take a `state` or a `change`. Missed changes come before the state. */
-  #take(message) {
+  /** Handle a `state` or `change` message. Missed changes arrive before the state. */
+  #apply(message) {
     if (message.type === "error") {
       this.#problem = message;
       this.close();
@@ -69,12 +69,12 @@ export class AccountView {
       if (message.type === "state") this.#isLive = true;
       this.#balances.add(message.at, message.balance);
       if (isAgain && this.#balances.range !== null) this.#balances.read(this.#balances.range);
-      this.#statement.follow(message.sequence);
+      this.#statement.refresh(message.sequence);
     }
     this.#app.update();
   }
 
-  #tookStatement() {
+  #onStatementLoaded() {
     const { items } = this.#statement;
     if (items !== null) {
       if (this.#balances.range === null) {
@@ -91,7 +91,7 @@ export class AccountView {
       return html`<h1>${this.#id}</h1><p role="status">${problemText(this.#problem)}</p>
         <p><a href="#/accounts">All accounts</a></p>`;
     }
-    if (this.#account === null) return html`<h1>${this.#id}</h1><p class="note">Reading …</p>`;
+    if (this.#account === null) return html`<h1>${this.#id}</h1><p class="note">Loading …</p>`;
     const { currency, owner } = this.#account;
     return html`<div class="head">
         <h1>${this.#id} <small>${accountStatus(this.#account)} · ${currency}
@@ -108,7 +108,7 @@ export class AccountView {
       <p class="total" aria-live="polite">${amount(balance)} <small>${currency}</small></p>
       <dl><div><dt>Available</dt><dd>${amount(available)}</dd></div>
         <div><dt>Held for transfers</dt><dd>${amount(held)}</dd></div>
-        <div><dt>May go below zero by</dt><dd>${amount(limit)}</dd></div></dl>
+        <div><dt>Overdraft limit</dt><dd>${amount(limit)}</dd></div></dl>
       ${this.#app.session.may("transfer") ? html`<p class="actions">
         <a class="button" href="#/new/${this.#id}">Send from here</a></p>` : nothing}</section>`;
   }
@@ -117,11 +117,11 @@ export class AccountView {
     const { currency } = this.#account;
     const { range } = this.#balances;
     const { data, balances } = this.#balances.columns();
-    const told = (index) =>
-      `${momentText(new Date(data[0][index] * 1000))} · ${money(balances[index], currency)}`;
+    const describePoint = (index) =>
+      `${timestampText(new Date(data[0][index] * 1000))} · ${money(balances[index], currency)}`;
     return html`<section class="card" aria-label="Balance over time">
       <time-chart .content=${{
-        name: "Balance over time", isTitled: true, note: "point at any moment", describe: told,
+        name: "Balance over time", isTitled: true, note: "hover for details", describe: describePoint,
         data, range: wholeScale(data[1]), series: [{ color: "--accent", isStepped: true }],
       }}></time-chart>
       <div class="row">
@@ -133,18 +133,18 @@ export class AccountView {
         <output>${this.#past}</output></div></section>`;
   }
 
-  /** Ask the wallet for the balance at a past moment. */
+  /** Fetch the balance at a point in time. */
   async #lookAt(at) {
     if (Number.isNaN(at.getTime())) return;
     try {
-      const answer = await ask("GET", `${accountPath(this.#id)}?at=${at.toISOString()}`);
-      const { balance, currency, sequence, code } = answer.body;
-      if (answer.ok) this.#past = html`<b>${money(balance, currency)}</b> after event ${sequence}`;
-      else if (at > new Date()) this.#past = "This moment is in the future.";
-      else this.#past = code === "account_not_yet_open" ? "Not open yet." : problemText(answer.body);
-    } catch (fault) {
-      if (!(fault instanceof Unreachable)) throw fault;
-      this.#past = `${fault.message} Choose the moment again.`;
+      const response = await request("GET", `${accountPath(this.#id)}?at=${at.toISOString()}`);
+      const { balance, currency, sequence, code } = response.body;
+      if (response.ok) this.#past = html`<b>${money(balance, currency)}</b> after event ${sequence}`;
+      else if (at > new Date()) this.#past = "This time is in the future.";
+      else this.#past = code === "account_not_yet_open" ? "Not open yet." : problemText(response.body);
+    } catch (error) {
+      if (!(error instanceof UnreachableError)) throw error;
+      this.#past = `${error.message} Choose the time again.`;
     }
     this.#app.update();
   }
@@ -157,7 +157,7 @@ export class AccountView {
         <thead><tr><th>Time<th>With<th class="wide">Reference<th class="widest">Transaction
           <th class="num">Amount<th class="num">Balance</tr></thead>
         <tbody>${list.items.map((each) => this.#entry(each))}</tbody></table>` : ""}
-      ${listEnd(list, "No money has come or gone yet.")}</section>`;
+      ${listEnd(list, "No entries yet.")}</section>`;
   }
 
   #entry(entry) {
@@ -165,13 +165,13 @@ export class AccountView {
     const isDebit = direction === "debit";
     const rejection = this.#refunds.codeOf(entry);
     const payer = isDebit || rejection ? this.#id : other;
-    const rejected = isDebit ? "Rejected, see its return" : `Returned: ${reason(rejection ?? "")}`;
+    const rejected = isDebit ? "Rejected, see its refund" : `Refunded: ${reason(rejection ?? "")}`;
     // A payee may not be allowed to read the payer's record, so the link also names its own entry.
     const own = payer === this.#id || this.#app.session.may("every-account")
       ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
     return html`<tr>
       <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
-        ${moment(entry.at)}</a></td>
+        ${timestamp(entry.at)}</a></td>
       <td class="with">${other}</td>
       ${rejection ? html`<td class="refund"><span class="tag warn">${rejected}</span></td>`
         : html`<td class="wide">${entry.reference}</td>`}
@@ -183,10 +183,10 @@ export class AccountView {
   #changeForm() {
     const { overdraft_limit: limit, status, owner } = this.#account;
     return formDialog({
-      title: "Change account", button: "Change", says: this.#changeSays, onSubmit: this.#change,
-      onClose: () => this.#tellChange(""),
+      title: "Change account", button: "Change", feedback: this.#changeFeedback, onSubmit: this.#change,
+      onClose: () => this.#showChangeFeedback(""),
       fields: html`
-        ${amountField({ label: "May go below zero by", name: "overdraft_limit", value: limit })}
+        ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: limit })}
         <label>Status <select name="status">${["open", "frozen", "closed"].map((each) => html`
           <option ?selected=${each === status}>${each}</option>`)}</select></label>
         <label>Owner <input name="owner" maxlength="256" value=${owner}></label>`,
@@ -196,14 +196,14 @@ export class AccountView {
   #change = async (event) => {
     event.preventDefault();
     const body = Object.fromEntries(new FormData(event.target));
-    const answer = await untilSettled(() => ask("PATCH", accountPath(this.#id), { body }),
-      (text) => this.#tellChange(text));
-    if (answer.ok) event.target.closest("dialog").close();
-    else this.#tellChange(problemText(answer.body));
+    const response = await retryUntilSettled(() => request("PATCH", accountPath(this.#id), { body }),
+      (text) => this.#showChangeFeedback(text));
+    if (response.ok) event.target.closest("dialog").close();
+    else this.#showChangeFeedback(problemText(response.body));
   };
 
-  #tellChange(text) {
-    this.#changeSays = text;
+  #showChangeFeedback(text) {
+    this.#changeFeedback = text;
     this.#app.update();
   }
 }

@@ -1,11 +1,11 @@
 // All accounts, or those whose ids begin with what is typed into the search field.
 
-import { accountPath, ask, problemText, untilSettled } from "../api.js";
+import { accountPath, request, problemText, retryUntilSettled } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField, currencyField, idField } from "../parts/fields.js";
 import { amount, money } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
-import { beginningWith } from "../parts/suggestions.js";
+import { accountsWithPrefix } from "../parts/suggestions.js";
 import { accountStatus, listEnd } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
@@ -16,39 +16,39 @@ export class AccountsView {
   area = "accounts";
   #app;
   #list;
-  beginning; // of the ids that are shown
-  #says = "";
+  prefix; // of the ids that are shown
+  #feedback = "";
 
-  constructor(app, beginning = "") {
+  constructor(app, prefix = "") {
     this.#app = app;
-    this.filter(beginning);
+    this.filter(prefix);
   }
 
   close() {
     this.#list.close();
   }
 
-  follow() {
-    this.#list.follow(this.#app.status.tips);
+  refresh() {
+    this.#list.refresh(this.#app.status.tips);
   }
 
   /** Show only ids that begin with a text. */
-  filter(beginning) {
+  filter(prefix) {
     this.#list?.close();
-    this.beginning = beginning;
+    this.prefix = prefix;
     this.#list = new PagedList(
-      () => beginningWith(beginning, PAGE), "accounts", this.#app.update);
-    this.follow();
+      () => accountsWithPrefix(prefix, PAGE), "accounts", this.#app.update);
+    this.refresh();
   }
 
   template() {
     const list = this.#list;
-    const empty = this.beginning ? "None. Ids are case-sensitive. Transfers have their own search." : "There are no accounts yet.";
+    const empty = this.prefix ? "None. Ids are case-sensitive. Transfers have their own search." : "There are no accounts yet.";
     return html`<div class="head"><h1>Accounts</h1>
       ${this.#app.session.may("open") ? this.#form() : nothing}</div>
       <section class="card list" aria-labelledby="all">
-        ${this.beginning
-          ? html`<h2 id="all">Accounts that begin with “${this.beginning}”
+        ${this.prefix
+          ? html`<h2 id="all">Accounts that begin with “${this.prefix}”
             <a href="#/accounts">All accounts</a></h2>`
           : html`<h2 id="all">All accounts <span>by id</span></h2>`}
         ${list.items?.length ? accountTable(list.items) : ""}
@@ -57,12 +57,12 @@ export class AccountsView {
 
   #form() {
     return formDialog({
-      title: "Open an account", button: "Open", says: this.#says, onSubmit: this.#open,
-      onClose: () => this.#tell(""),
+      title: "Open an account", button: "Open", feedback: this.#feedback, onSubmit: this.#open,
+      onClose: () => this.#showFeedback(""),
       fields: html`${idField({ label: "Account id", name: "account_id" })}
         ${currencyField()}
         ${this.#app.session.may("issue") ? html`
-        ${amountField({ label: "May go below zero by", name: "overdraft_limit", value: "0" })}
+        ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: "0" })}
         <p class="note">Money enters the wallet through an account that may go below zero, such as a
           bank's. Leave 0 for all others.</p>` : nothing}`,
     });
@@ -71,11 +71,11 @@ export class AccountsView {
   #open = async (event) => {
     event.preventDefault();
     const { account_id: accountId, ...body } = Object.fromEntries(new FormData(event.target));
-    this.#tell(`Opening ${accountId} …`);
-    const answer = await untilSettled(
-      () => ask("PUT", accountPath(accountId), { body }), (text) => this.#tell(text));
-    if (answer.ok) location.hash = `#/accounts/${accountId}`;
-    else this.#tell(this.#whyNot(answer.body, accountId));
+    this.#showFeedback(`Opening ${accountId} …`);
+    const response = await retryUntilSettled(
+      () => request("PUT", accountPath(accountId), { body }), (text) => this.#showFeedback(text));
+    if (response.ok) location.hash = `#/accounts/${accountId}`;
+    else this.#showFeedback(this.#whyNot(response.body, accountId));
   };
 
   #whyNot(problem, accountId) {
@@ -83,8 +83,8 @@ export class AccountsView {
     return html`${problemText(problem)} <a href="#/accounts/${accountId}">Look at ${accountId}</a>`;
   }
 
-  #tell(text) {
-    this.#says = text;
+  #showFeedback(text) {
+    this.#feedback = text;
     this.#app.update();
   }
 }

@@ -1,11 +1,11 @@
 // The first step in a new wallet: three accounts and a transfer, with one click.
 //
-// All ids are known beforehand. So a second click, even after a reload, repeats the same requests, and the
+// All ids are deterministic, so a second click, even after a reload, retries the same requests and the
 // money moves once.
 
-import { accountPath, ask, problemText, untilAnswered, untilSettled } from "../api.js";
+import { accountPath, request, problemText, retryUntilResponse, retryUntilSettled } from "../api.js";
 import { transferAddress } from "../parts/tables.js";
-import { forget, send } from "../sending.js";
+import { forget, send } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const ACCOUNTS = { bank: "1000.00", alice: "0", bob: "0" }; // and how far each may go below zero
@@ -15,7 +15,7 @@ export const isCompleted = (transfer) => transfer.status === "completed";
 
 /** Return whether no transfer was ever completed. One of the newest usually was, so few are read first. */
 export async function hasMovedNothing(limit = 8) {
-  const { ok, body } = await untilAnswered(() => ask("GET", `/wallet/transfers?limit=${limit}`));
+  const { ok, body } = await retryUntilResponse(() => request("GET", `/wallet/transfers?limit=${limit}`));
   if (!ok || body.transfers.some(isCompleted)) return false;
   return body.next_page_token === null || (limit < READ_MAX && hasMovedNothing(READ_MAX));
 }
@@ -23,7 +23,7 @@ export async function hasMovedNothing(limit = 8) {
 export class FirstSteps {
   #mayTry;
   #update;
-  #says = "";
+  #feedback = "";
 
   constructor(session, update) {
     this.#mayTry = ["open", "issue", "transfer"].every((scope) => session.may(scope));
@@ -37,29 +37,29 @@ export class FirstSteps {
         from account to account, and all balances together are always zero.</p>
       ${this.#mayTry ? html`<button type="button" @click=${() => this.#run()}>
         Try it: create bank, alice and bob, and send 10 USD</button>` : nothing}
-      <p class="note" role="status">${this.#says}</p></section>`;
+      <p class="note" role="status">${this.#feedback}</p></section>`;
   }
 
   async #run() {
     const ids = [];
     for (const [name, limit] of Object.entries(ACCOUNTS)) {
       const { ok, body } = await this.#open(name, limit);
-      if (!ok) return this.#tell(problemText(body));
+      if (!ok) return this.#showFeedback(problemText(body));
       ids.push(body.account_id);
     }
-    this.#tell("Sending 10 USD …");
+    this.#showFeedback("Sending 10 USD …");
     location.hash = transferAddress(await this.#pay(...ids)); // a rejection is explained there too
   }
 
-  /** Open an account, with a number after its name if that is taken. Return the answer. */
+  /** Open an account, appending a number if its name is taken. Return the response. */
   async #open(name, limit) {
     const body = { currency: "USD", overdraft_limit: limit };
     for (let number = 1; ; number += 1) {
       const accountId = number === 1 ? name : `${name}-${number}`;
-      this.#tell(`Opening ${accountId} …`);
-      const answer = await untilSettled(
-        () => ask("PUT", accountPath(accountId), { body }), (text) => this.#tell(text));
-      if (answer.body.code !== "account_exists") return answer;
+      this.#showFeedback(`Opening ${accountId} …`);
+      const response = await retryUntilSettled(
+        () => request("PUT", accountPath(accountId), { body }), (text) => this.#showFeedback(text));
+      if (response.body.code !== "account_exists") return response;
     }
   }
 
@@ -70,14 +70,14 @@ export class FirstSteps {
         from_account_id: payer, to_account_id: payee, amount: "10.00", currency: "USD",
         transaction_id: `first-to-${payee}-${number}`, reference: "The first money",
       };
-      const { ok, headers } = await send(transfer, { onDelay: (text) => this.#tell(text) });
+      const { ok, headers } = await send(transfer, { onDelay: (text) => this.#showFeedback(text) });
       forget(transfer); // it is shown next, or was rejected earlier
       if (ok || !headers.has("Idempotent-Replayed")) return transfer;
     }
   }
 
-  #tell(text) {
-    this.#says = text;
+  #showFeedback(text) {
+    this.#feedback = text;
     this.#update();
   }
 }

@@ -1,15 +1,15 @@
-// The form that makes a transfer. One click sends one transfer, and its receipt takes the form's place.
+// The transfer form. One click sends one transfer, and its receipt replaces the form.
 
-import { accountPath, ask, problemText, untilAnswered } from "../api.js";
+import { accountPath, request, problemText, retryUntilResponse } from "../api.js";
 import { amountField, currencyField, idField } from "../parts/fields.js";
 import { money } from "../parts/format.js";
 import { transferAddress } from "../parts/tables.js";
-import { advice, CHOICES, reason } from "../parts/words.js";
-import { forget, newTransactionId, send, showUnseen } from "../sending.js";
+import { advice, CHOICES, reason } from "../parts/labels.js";
+import { forget, newTransactionId, send, showUnseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAYER = "from_account_id";
-const USUAL_MS = 2000; // a transfer that takes longer needs a word
+const USUAL_MS = 2000; // a transfer that takes longer gets a notice
 
 export class NewTransferView {
   title = "New transfer";
@@ -19,7 +19,7 @@ export class NewTransferView {
   #payer = null; // the payer's account, as soon as it is known
   #isSending = false; // stays true after a success, so that a double click sends nothing more
   #isOpen = true;
-  #says = null; // why the transfer is late, or was rejected
+  #feedback = null; // why the transfer is late, or was rejected
 
   constructor({ update }, payer = "", payee = "", amount = "", currency = "USD") {
     showUnseen();
@@ -46,18 +46,18 @@ export class NewTransferView {
         </div>
         <!-- No maxlength: it counts an emoji twice and silently truncates pasted text. -->
         <label>Reference, for both statements <input name="reference"></label>
-        <details><summary>More choices</summary>
-          <label>If the accounts live in different partitions, keep them in step by
-            <select name="way"><option value="">what the wallet is set to</option>
-              ${Object.entries(CHOICES).map(([way, words]) => html`
-                <option value=${way}>${words}</option>`)}
+        <details><summary>More options</summary>
+          <label>Commit protocol, if the accounts are in different partitions
+            <select name="protocol"><option value="">the wallet's default</option>
+              ${Object.entries(CHOICES).map(([protocol, words]) => html`
+                <option value=${protocol}>${words}</option>`)}
             </select></label>
         </details>
         <button aria-disabled=${this.#isSending}>${this.#isSending ? "Sending …" : "Send"}</button>
-        <div class="says" role="status">${this.#says ?? nothing}</div>
+        <div class="feedback" role="status">${this.#feedback ?? nothing}</div>
       </form>
       <section class="note" aria-label="What happens">
-        <p>One click sends one transfer. If the connection breaks, this page asks again with the same
+        <p>One click sends one transfer. If the connection breaks, this page retries with the same
           id, so the money moves once.</p>
         <p>Money enters the wallet through an account that may go below zero, such as a bank's.</p>
       </section></div>`;
@@ -67,16 +67,16 @@ export class NewTransferView {
     this.#isOpen = false;
   }
 
-  /** Read what the payer has, and take the currency from there. */
+  /** Fetch the payer's available balance, and adopt its currency. */
   async #lookUp(accountId) {
     this.#payer = null;
     this.#given.payer = accountId;
     const isWanted = () => this.#isOpen && this.#given.payer === accountId;
-    const answer = accountId
-      && await untilAnswered(() => ask("GET", accountPath(accountId)), undefined, isWanted);
-    if (answer?.ok && isWanted()) {
-      this.#payer = answer.body;
-      this.#given.currency = answer.body.currency;
+    const response = accountId
+      && await retryUntilResponse(() => request("GET", accountPath(accountId)), undefined, isWanted);
+    if (response?.ok && isWanted()) {
+      this.#payer = response.body;
+      this.#given.currency = response.body.currency;
     }
     this.#update();
   }
@@ -87,29 +87,29 @@ export class NewTransferView {
     // something since this form was opened.
     if (this.#isSending || showUnseen()) return;
     this.#isSending = true;
-    this.#tell(null);
-    const late = setTimeout(() => this.#says ?? this.#tell(
+    this.#showFeedback(null);
+    const late = setTimeout(() => this.#feedback ?? this.#showFeedback(
       html`<p>This takes longer than usual. This page waits for the outcome.</p>`), USUAL_MS);
-    const { way, ...form } = Object.fromEntries(new FormData(event.target));
+    const { protocol, ...form } = Object.fromEntries(new FormData(event.target));
     const transfer = { ...form, transaction_id: newTransactionId() };
-    const answer = await send(transfer, { way, onDelay: (text) => this.#tell(html`<p>${text}</p>`) });
+    const response = await send(transfer, { protocol, onDelay: (text) => this.#showFeedback(html`<p>${text}</p>`) });
     clearTimeout(late);
-    if (!this.#isOpen) return; // the person has opened another view meanwhile
+    if (!this.#isOpen) return; // the user has opened another view meanwhile
     forget(transfer);
-    if (answer.ok) location.replace(transferAddress(transfer));
-    else this.#reject(answer.body, transfer);
+    if (response.ok) location.replace(transferAddress(transfer));
+    else this.#reject(response.body, transfer);
   };
 
   #reject(problem, transfer) {
     const help = advice(problem.code, transfer);
     this.#isSending = false;
-    this.#tell(help
+    this.#showFeedback(help
       ? html`<p class="bad"><b>${reason(problem.code)}.</b> No money moved.</p><p>${help}</p>`
       : html`<p class="bad">${problemText(problem)}</p>`);
   }
 
-  #tell(says) {
-    this.#says = says;
+  #showFeedback(feedback) {
+    this.#feedback = feedback;
     this.#update();
   }
 }

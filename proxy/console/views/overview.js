@@ -1,4 +1,4 @@
-// The wallet in one look: its health, its metrics, its partitions and what happened last.
+// The wallet at a glance: health, metrics, partitions and recent transfers.
 
 import { clock, count, duration, rate } from "../parts/format.js";
 import { healthLine } from "../parts/health.js";
@@ -9,7 +9,7 @@ import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { FirstSteps, hasMovedNothing, isCompleted } from "./first_steps.js";
 
 const SHOWN = 8;
-const STEPS = 400; // a chart has little more pixels
+const STEPS = 400; // roughly a chart's width in pixels
 
 export class OverviewView {
   title = "Overview";
@@ -18,7 +18,7 @@ export class OverviewView {
   #recent = null; // the newest transfers, for those who may see all
   #firstSteps;
   #isNew = false; // whether money had never moved when this view was opened
-  #drawnS = 0; // the newest moment in the charts
+  #drawnS = 0; // the latest timestamp in the charts
   #charts = [];
 
   constructor({ status, session, update }) {
@@ -37,18 +37,18 @@ export class OverviewView {
     this.#recent?.close();
   }
 
-  follow() {
-    this.#recent?.follow(this.#status.tips);
-    this.#followPace();
+  refresh() {
+    this.#recent?.refresh(this.#status.tips);
+    this.#refreshCharts();
   }
 
-  /** Draw the charts again once they have moved by a pixel. Those of an hour cost the most here. */
-  #followPace() {
-    const { paces } = this.#status;
-    const [first, last] = [paces[0][0], paces[0].at(-1)];
+  /** Redraw the charts only once they have moved by a pixel: an hour of data is costly to draw. */
+  #refreshCharts() {
+    const { samples } = this.#status;
+    const [first, last] = [samples[0][0], samples[0].at(-1)];
     if (last < this.#drawnS + (last - first) / STEPS) return;
     this.#drawnS = last ?? 0;
-    this.#charts = [paceChart(paces), latencyChart(paces)];
+    this.#charts = [throughputChart(samples), latencyChart(samples)];
   }
 
   template() {
@@ -69,14 +69,14 @@ export class OverviewView {
       ? `${(100 * now.rejected_per_s / (now.completed_per_s + now.rejected_per_s)).toFixed(1)} %` : "";
     return html`<div class="card">
       <div class="figures">
-        ${figure("accent", "Transfers a second", now && rate(now.completed_per_s))}
-        ${figure("red", "Rejected a second", now && rate(now.rejected_per_s), share)}
+        ${figure("accent", "Transfers per second", now && rate(now.completed_per_s))}
+        ${figure("red", "Rejected per second", now && rate(now.rejected_per_s), share)}
       </div>
       <time-chart .content=${this.#charts[0]}></time-chart></div>`;
   }
 
   #latency() {
-    const { paces: [times, , , median, slow] } = this.#status;
+    const { samples: [times, , , median, slow] } = this.#status;
     const last = median.findLastIndex((each) => each !== null);
     const state = last === times.length - 1 ? "" : "stale";
     const unknown = last < 0 && times.length > 0 ? "none seen yet" : "";
@@ -92,11 +92,11 @@ export class OverviewView {
 const hasNoAccounts = (report) => report !== null
   && report.partitions.every((each) => each.writer?.accounts === 0);
 
-function paceChart([times, completed, rejected]) {
+function throughputChart([times, completed, rejected]) {
   return {
-    name: "Transfers a second", ...scaled(times, [completed, rejected], rate),
+    name: "Transfers per second", ...scaled(times, [completed, rejected], rate),
     series: [{ color: "--accent", isFilled: true }, { color: "--bad" }],
-    describe: (index) => told(times[index], completed[index] === null ? "not seen"
+    describe: (index) => readout(times[index], completed[index] === null ? "not seen"
       : `${rate(completed[index])} done, ${rate(rejected[index])} rejected`),
   };
 }
@@ -105,12 +105,12 @@ function latencyChart([times, , , median, slow]) {
   return {
     name: "Latency in ms", ...scaled(times, [median, slow], duration),
     series: [{ color: "--accent", isFilled: true }, { color: "--muted" }],
-    describe: (index) => told(times[index], median[index] === null ? "no transfers"
+    describe: (index) => readout(times[index], median[index] === null ? "no transfers"
       : `median ${duration(median[index])}, 99 % within ${duration(slow[index])}`),
   };
 }
 
-/** Return lines with their scale. If a spike leaves it, the note tells how far. */
+/** Return series with their scale. If a spike is clipped, the note gives the peak. */
 function scaled(times, lines, inWords) {
   const [peak, top] = [Math.max(...lines.flat()), scaleTop(lines)];
   const note = seen(times) + (peak > top ? `, peak ${inWords(peak)}` : "");
@@ -130,7 +130,7 @@ function seen(times) {
   return `last ${duration(Math.max(1000 * (times.at(-1) - times[0]), 1000)).replace(/\.\d/, "")}`;
 }
 
-const told = (seconds, text) => `${clock(new Date(seconds * 1000))} · ${text}`;
+const readout = (seconds, text) => `${clock(new Date(seconds * 1000))} · ${text}`;
 
 const accountsOf = ({ accounts }) => (accounts === 1 ? "1 account" : `${count(accounts)} accounts`);
 
@@ -144,9 +144,9 @@ function recentTransfers(list) {
 function partitionTiles(partitions) {
   return html`<section class="tiles" aria-label="Partitions">${partitions.map((each) => {
     const { partition, writer, standbys, readers } = each;
-    const fault = !writer ? "No writer" : readers.length === 0 ? "No reader" : "";
-    return html`<a class="card tile ${fault ? "bad" : "good"}" href="#/system">
+    const problem = !writer ? "No writer" : readers.length === 0 ? "No reader" : "";
+    return html`<a class="card tile ${problem ? "bad" : "good"}" href="#/system">
       <h2>Partition ${partition} <span>${writer ? accountsOf(writer) : ""}</span></h2>
-      <p>${fault || (standbys.length > 0 ? "Leader and standby" : "Leader, no standby")}</p></a>`;
+      <p>${problem || (standbys.length > 0 ? "Leader and standby" : "Leader, no standby")}</p></a>`;
   })}</section>`;
 }

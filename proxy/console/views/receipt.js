@@ -1,12 +1,12 @@
-// One transfer: its receipt, and its way through the wallet.
+// One transfer: its receipt and its timeline.
 
-import { ask, problemText, transferPath, untilAnswered } from "../api.js";
-import { count, exactMoment, money } from "../parts/format.js";
+import { request, problemText, transferPath, retryUntilResponse } from "../api.js";
+import { count, exactTimestamp, money } from "../parts/format.js";
 import { outcome } from "../parts/tables.js";
-import { advice, WAYS } from "../parts/words.js";
-import { answerTo, forget, send, unseen } from "../sending.js";
+import { advice, PROTOCOLS } from "../parts/labels.js";
+import { responseTo, forget, send, unseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { sides, stageBars, stepBars } from "./journey.js";
+import { legs, stageBars, stepBars } from "./timeline.js";
 
 const PAUSE_MS = 1000;
 
@@ -22,14 +22,14 @@ export class ReceiptView {
   #named;
   #transfer;
   #incoming; // the payee's entry, if the payer's record is not visible to this caller
-  #says = "Reading …";
+  #feedback = "Loading …";
   #isOpen = true;
 
   constructor({ update }, payer, id, payee, at) {
     this.#update = update;
     this.#named = { from_account_id: payer, transaction_id: id };
-    const answer = answerTo(this.#named);
-    this.#transfer = answer?.ok ? answer.body : null;
+    const response = responseTo(this.#named);
+    this.#transfer = response?.ok ? response.body : null;
     this.#read(this.#named, payee, at);
   }
 
@@ -37,24 +37,24 @@ export class ReceiptView {
     this.#isOpen = false;
   }
 
-  /** Read the outcome with its steps, and look again each second if there is none yet. */
+  /** Fetch the outcome with its steps, polling every second while it is pending. */
   async #read(named, payee, at) {
     const path = transferPath(named);
     for (;;) {
-      const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
-      if (!this.#isOpen || !answer) return;
-      if (payee && answer.body.code === "transfer_not_visible") {
+      const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
+      if (!this.#isOpen || !response) return;
+      if (payee && response.body.code === "transfer_not_visible") {
         this.#incoming = await this.#readEntry(payee, at);
         if (!this.#isOpen) return;
       }
-      const sent = answerTo(named);
-      if (answer.ok) {
-        this.#transfer = answer.body;
+      const sent = responseTo(named);
+      if (response.ok) {
+        this.#transfer = response.body;
         forget(named);
       } else if (sent && !sent.ok) { // rejected for what was typed, so the wallet keeps no record
-        this.#says = `Rejected: ${problemText(sent.body)}`;
+        this.#feedback = `Rejected: ${problemText(sent.body)}`;
         forget(named);
-      } else this.#says = advice(answer.body.code, named) || problemText(answer.body);
+      } else this.#feedback = advice(response.body.code, named) || problemText(response.body);
       this.#update();
       if (this.#transfer ? this.#transfer.status !== "pending" : !unseen(named)) return;
       await new Promise((done) => setTimeout(done, PAUSE_MS));
@@ -67,9 +67,9 @@ export class ReceiptView {
     const query = new URLSearchParams({ from: at, until: at, limit: 500 });
     for (;;) { // the entries of a batch share one time, and may fill several pages
       const path = `/wallet/accounts/${encodeURIComponent(payee)}/entries?${query}`;
-      const answer = await untilAnswered(() => ask("GET", path), undefined, () => this.#isOpen);
-      if (!answer?.ok) return null;
-      const { entries, currency, next_page_token: token } = answer.body;
+      const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
+      if (!response?.ok) return null;
+      const { entries, currency, next_page_token: token } = response.body;
       const entry = entries.find((each) => each.direction === "credit"
         && each.counterparty_id === payer && each.transaction_id === id);
       if (entry) return { ...entry, ...this.#named, to_account_id: payee, currency };
@@ -82,10 +82,10 @@ export class ReceiptView {
     if (this.#incoming) return html`<h1>Receipt</h1>${received(this.#incoming)}`;
     if (this.#transfer) {
       return html`<h1>Receipt</h1>
-        <div class="two">${this.#receipt()}${this.#journey()}</div>`;
+        <div class="two">${this.#receipt()}${this.#timeline()}</div>`;
     }
     const sent = unseen(this.#named);
-    return html`<h1>Receipt</h1>${sent ? unknown(sent) : html`<p role="status">${this.#says}</p>`}`;
+    return html`<h1>Receipt</h1>${sent ? unknown(sent) : html`<p role="status">${this.#feedback}</p>`}`;
   }
 
   #receipt() {
@@ -94,18 +94,18 @@ export class ReceiptView {
     const at = transfer.completed_at ?? transfer.rejected_at ?? transfer.started_at;
     const rows = {
       Outcome: outcome(transfer),
-      Time: exactMoment(at),
+      Time: exactTimestamp(at),
       Reference: transfer.reference || null,
       [`New balance of ${payer}`]: status === "completed" ? money(transfer.balance, currency) : null,
-      "Kept in step by": WAYS[transfer.coordination] ?? null,
+      "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
       [status === "pending" ? "Started by" : "Decided by"]:
         `event ${count(transfer.sequence)} of partition ${transfer.partition}`,
       Transaction: html`<span class="id">${transfer.transaction_id}</span>`,
     };
-    return html`<section class="card" aria-label="Receipt">${terms(transfer)}
+    return html`<section class="card" aria-label="Receipt">${summary(transfer)}
       ${facts(rows)}
       ${status === "rejected"
-        ? html`<p class="says">No money moved. ${advice(transfer.code, transfer)}</p>` : nothing}
+        ? html`<p class="feedback">No money moved. ${advice(transfer.code, transfer)}</p>` : nothing}
       <p class="actions"><a class="button" href="#/new">New transfer</a>${this.#next()}</p></section>`;
   }
 
@@ -117,14 +117,14 @@ export class ReceiptView {
     return html`<a class="button quiet" href="#/new/${from}/${to}/${amount}/${currency}">${words}</a>`;
   }
 
-  #journey() {
+  #timeline() {
     const { steps = [], status, coordination } = this.#transfer;
-    const timed = answerTo(this.#named);
+    const timed = responseTo(this.#named);
     const isTimed = timed?.headers.has("Server-Timing")
       && !timed.headers.has("Idempotent-Replayed"); // then another request moved the money
-    return html`<section class="card" aria-labelledby="way">
-      <h2 id="way">Its way through the wallet</h2>
-      ${sides(this.#transfer)}
+    return html`<section class="card" aria-labelledby="timeline">
+      <h2 id="timeline">Timeline</h2>
+      ${legs(this.#transfer)}
       ${isTimed ? stageBars(timed) : nothing}
       ${steps.length > 0 ? stepBars(this.#transfer) : nothing}
       <p class="note">${coordination === "none" ? EVENTS[status] : ""} ${isTimed ? ""
@@ -133,7 +133,7 @@ export class ReceiptView {
   }
 }
 
-function terms({ from_account_id: payer, to_account_id: payee, amount, currency }) {
+function summary({ from_account_id: payer, to_account_id: payee, amount, currency }) {
   return html`<p class="total">${money(amount, currency)}</p>
     <p class="who"><a href="#/accounts/${payer}">${payer}</a> →
       <a href="#/accounts/${payee}">${payee}</a></p>`;
@@ -146,19 +146,19 @@ function facts(rows) {
 
 /** Show an incoming payment from the payee's entry, which says nothing of the payer's balance. */
 function received(entry) {
-  return html`<section class="card" aria-label="Receipt">${terms(entry)}${facts({
+  return html`<section class="card" aria-label="Receipt">${summary(entry)}${facts({
     Outcome: outcome({ status: "completed" }),
-    Time: exactMoment(entry.at),
+    Time: exactTimestamp(entry.at),
     Reference: entry.reference || null,
     [`New balance of ${entry.to_account_id}`]: money(entry.balance, entry.currency),
     Transaction: html`<span class="id">${entry.transaction_id}</span>`,
   })}</section>`;
 }
 
-/** Tell of a transfer that this browser has sent, and that the wallet does not know yet. */
+/** Show a transfer that this browser has sent but the wallet has no record of yet. */
 function unknown(transfer) {
-  return html`<section class="card" aria-label="Receipt">${terms(transfer)}
-    <p class="says" role="status">You sent this, and it has no outcome yet. This page waits for it. If that
+  return html`<section class="card" aria-label="Receipt">${summary(transfer)}
+    <p class="feedback" role="status">You sent this, and it has no outcome yet. This page waits for it. If that
       takes long, send it again: the money moves once. A new transfer could pay twice.</p>
     <p class="actions">
       <button type="button" @click=${() => send(transfer)}>Send it again</button>

@@ -1,11 +1,10 @@
-// The parts of the wallet, for its operators: partitions with their chains, coordinators, and transfers
-// that have no outcome yet.
+// The operator's view: partitions with their hash chains, coordinators, and unfinished transfers.
 
-import { count, duration, money, moment } from "../parts/format.js";
+import { count, duration, money, timestamp } from "../parts/format.js";
 import { healthLine, unfinishedIn } from "../parts/health.js";
 import { PagedList } from "../parts/paged_list.js";
 import { transferAddress } from "../parts/tables.js";
-import { stepWords, WAYS } from "../parts/words.js";
+import { stepLabel, PROTOCOLS } from "../parts/labels.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 export class SystemView {
@@ -26,8 +25,8 @@ export class SystemView {
     this.#unfinished?.close();
   }
 
-  follow() {
-    this.#unfinished?.follow(this.#status.report?.at);
+  refresh() {
+    this.#unfinished?.refresh(this.#status.report?.at);
   }
 
   template() {
@@ -39,27 +38,27 @@ export class SystemView {
 
   #parts(report) {
     return html`
-      ${card("Partitions", "one writer leads each, and readers follow it", ["Partition", "Leader",
-        "Standing by", "#Epoch", "#Event", "Reader", "#Read to", "#Lag", "#Stored to", "Chain"],
+      ${card("Partitions", "one writer leads each, and readers consume its journal", ["Partition", "Leader",
+        "Standbys", "#Epoch", "#Event", "Reader", "#Read to", "#Lag", "#Stored to", "Chain"],
       report.partitions.flatMap(partitionRows))}
-      ${card("Coordinators", "they drive some transfers between partitions", ["Coordinator", "Leader",
-        "Standing by", "#Epoch", "#Event", "#In hand"], report.coordinators.map((each) => [
+      ${card("Coordinators", "they drive some cross-partition transfers", ["Coordinator", "Leader",
+        "Standbys", "#Epoch", "#Event", "#In progress"], report.coordinators.map((each) => [
         each.name, each.writer, each.standbys.join(", ") || "none", count(each.epoch),
         count(each.sequence), count(each.unfinished)]))}
       ${unfinishedCard(report, this.#unfinished)}`;
   }
 }
 
-/** A table in a card, or `empty` if it has no rows. Heads with `#` are of numbers. */
+/** A table in a card, or `empty` if it has no rows. Headings that start with `#` mark numeric columns. */
 function card(title, note, heads, rows, empty = "None.") {
   const isNumber = heads.map((head) => head.startsWith("#"));
   return html`<section class="card" aria-label=${title}><h2>${title} <span>${note}</span></h2>
     ${rows.length === 0 ? html`<p class="note">${empty}</p>` : html`
     <div class="scroll" tabindex="0" role="region" aria-label="${title}, table"><table>
-      <thead><tr>${heads.map((head, place) => html`
-        <th class=${isNumber[place] ? "num" : ""}>${head.replace("#", "")}</th>`)}</tr></thead>
-      <tbody>${rows.map((cells) => html`<tr>${cells.map((cell, place) => html`
-        <td class=${isNumber[place] ? "num" : ""}>${cell}</td>`)}</tr>`)}</tbody>
+      <thead><tr>${heads.map((head, index) => html`
+        <th class=${isNumber[index] ? "num" : ""}>${head.replace("#", "")}</th>`)}</tr></thead>
+      <tbody>${rows.map((cells) => html`<tr>${cells.map((cell, index) => html`
+        <td class=${isNumber[index] ? "num" : ""}>${cell}</td>`)}</tr>`)}</tbody>
     </table></div>`}</section>`;
 }
 
@@ -80,8 +79,8 @@ function chain(writer, reader) {
   const dropped = reader.unchained_frames;
   const at = `at ${reader.tip_hash.slice(0, 8)}`
     + (dropped ? `, ${count(dropped)} frames dropped that did not chain` : "");
-  if (writer?.sequence !== reader.sequence) return `follows, ${at}`;
-  if (writer.tip_hash === reader.tip_hash) return `whole, ${at}`;
+  if (writer?.sequence !== reader.sequence) return `catching up, ${at}`;
+  if (writer.tip_hash === reader.tip_hash) return `intact, ${at}`;
   return bad(`writer at ${writer.tip_hash.slice(0, 8)}, reader ${at}: they differ`);
 }
 
@@ -90,10 +89,10 @@ function unfinishedCard(report, list) {
   const transfers = list?.items ?? [];
   const note = all === 0 ? "" : `${count(all)} in all${transfers.length ? ", the oldest first" : ""}`;
   return card("Unfinished transfers", note, ["Started", "#Age", "From", "To", "#Amount", "Last step",
-    "Kept in step by"], transfers.map((each) => [
-    html`<a href=${transferAddress(each)}>${moment(each.started_at)}</a>`, duration(each.age_ms),
+    "Commit protocol"], transfers.map((each) => [
+    html`<a href=${transferAddress(each)}>${timestamp(each.started_at)}</a>`, duration(each.age_ms),
     each.from_account_id, each.to_account_id, money(each.amount, each.currency),
-    stepWords({ name: each.last_step }, each.coordination), WAYS[each.coordination]]),
+    stepLabel({ name: each.last_step }, each.coordination), PROTOCOLS[each.coordination]]),
   whyEmpty(report, list));
 }
 
@@ -102,5 +101,5 @@ function whyEmpty(report, list) {
   if (report.partitions.some((each) => each.readers.length === 0)) {
     return "Not shown: a partition has no reader.";
   }
-  return list.items === null || unfinishedIn(report) > 0 ? "Reading …" : "None.";
+  return list.items === null || unfinishedIn(report) > 0 ? "Loading …" : "None.";
 }

@@ -1,4 +1,4 @@
-// All transfers, the newest first, and a way to find one by its id.
+// All transfers, newest first, with a lookup by id.
 
 import { count } from "../parts/format.js";
 import { unfinishedIn } from "../parts/health.js";
@@ -23,8 +23,8 @@ export class TransfersView {
     this.#list.close();
   }
 
-  follow() {
-    this.#list.follow(this.#status.tips);
+  refresh() {
+    this.#list.refresh(this.#status.tips);
   }
 
   template() {
@@ -44,7 +44,7 @@ export class TransfersView {
   }
 }
 
-/** Those without an outcome are not in the list yet. */
+/** Unfinished transfers are not in the list yet. */
 function unfinishedLink(report) {
   return report ? html`<a href="#/system">Unfinished: ${count(unfinishedIn(report))}</a>` : nothing;
 }

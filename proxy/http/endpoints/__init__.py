@@ -1,1 +1,1 @@
-"""The calls of the API, from which the routes and the OpenAPI document are made."""
+"""The API's endpoints, from which the routes and the OpenAPI document are generated."""

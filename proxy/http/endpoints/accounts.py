@@ -1,31 +1,31 @@
-"""The calls that open accounts, change them and show them."""
+"""Endpoints that open, update and retrieve accounts."""
 
 from typing import Final
 
 from contracts.messages.queries import AccountQuery, AccountResponse, EntriesResponse
 from proxy import problems
+from proxy.access.authorization import check_change, check_opening, check_reads_all
 from proxy.access.identity import Scope
-from proxy.access.rights import check_change, check_opening, check_reads_all
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
 from proxy.http.endpoints.endpoint import (
     CHANGED_HEADERS,
-    DONE_HEADERS,
     PENDING,
     PENDING_HEADERS,
+    SUCCESS_HEADERS,
     Endpoint,
     EndpointGroup,
     Reply,
 )
-from proxy.http.responses import WholeResponse, json_response
-from proxy.http.submission import ask, submit
+from proxy.http.submission import query_reader, submit
+from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import invalid
 from proxy.requests.parameters import (
+    AccountIdParameters,
     AccountParameters,
     AccountsParameters,
     EntriesParameters,
-    NamedAccount,
     accounts_query,
     entries_query,
 )
@@ -50,8 +50,8 @@ from proxy.responses.representations import (
 async def open_account(app: App, request: Request) -> WholeResponse:
     """Open an account.
 
-    A repeated request gets the first answer again. An overdraft limit above 0 needs the scope
-    `issue`, and another owner than you needs `every-account`.
+    Idempotent: a retry replays the original response. An overdraft limit above 0 requires the
+    `issue` scope, and an owner other than you requires `every-account`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     command = parse_account(request.values["account_id"], body, request.identity.caller)
@@ -60,51 +60,54 @@ async def open_account(app: App, request: Request) -> WholeResponse:
 
 
 async def change_account(app: App, request: Request) -> WholeResponse:
-    """Change the owner, the overdraft limit or the status of an account.
+    """Update an account's owner, overdraft limit or status.
 
-    Fields that the body leaves out don't change. Another owner than you needs the scope
-    `every-account`. Raising the overdraft limit, or changing the owner of an account that has one,
-    needs `issue`.
+    Omitted fields are left unchanged. An owner other than you requires the `every-account` scope.
+    Raising the overdraft limit, or changing the owner of an account that has one, requires `issue`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     account_id = request.values["account_id"]
     query = AccountQuery(account_id, owner=request.identity.owner)
-    known = await ask(app, query, AccountResponse)
+    known = await query_reader(app, query, AccountResponse)
     command = parse_change(account_id, body, known, request.identity.caller)
     check_change(command, known, request.identity)
     return await submit(app, request, command)
 
 
 async def accounts(app: App, request: Request) -> WholeResponse:
-    """List accounts in the order of their ids.
+    """List accounts, ordered by id.
 
-    Without the scope `every-account`, the list holds only your own accounts.
+    Without the `every-account` scope, only your own accounts are returned.
     """
     own, wanted = request.identity.owner, request.values["owner"]
     if wanted not in {None, own}:
         check_reads_all(request.identity)
     found = await app.gateway.accounts(accounts_query(request.values, own or wanted))
     prefix = request.values["prefix"] or ""
-    found = {each: account for each, account in found.items() if each.startswith(prefix)}
+    found = {
+        account_id: account
+        for account_id, account in found.items()
+        if account_id.startswith(prefix)
+    }
     return json_response(200, account_list(found, request.values["limit"]))
 
 
 async def account(app: App, request: Request) -> WholeResponse:
-    """Show an account, now or at a past moment."""
+    """Retrieve an account, now or at a point in time."""
     query = AccountQuery(**request.values, owner=request.identity.owner)
     if query.at_ms is not None and query.at_sequence is not None:
         raise Problem(INVALID_REQUEST, errors=[invalid("conflicting_fields").of("sequence")])
-    response = await ask(app, query, AccountResponse)
+    response = await query_reader(app, query, AccountResponse)
     return json_response(200, account_state(query.account_id, response))
 
 
 async def entries(app: App, request: Request) -> WholeResponse:
-    """Show an account's statement, newest entries first."""
+    """List an account's statement entries, newest first."""
     query = entries_query(request.values, request.identity.owner)
-    return json_response(200, statement(query, await ask(app, query, EntriesResponse)))
+    return json_response(200, statement(query, await query_reader(app, query, EntriesResponse)))
 
 
-_PAST_QUERIES: Final = (
+_POINT_IN_TIME_PROBLEMS: Final = (
     problems.ACCOUNT_NOT_FOUND,
     problems.SEQUENCE_NOT_REACHED,
     problems.ACCOUNT_NOT_YET_OPEN,
@@ -113,7 +116,7 @@ _PAST_QUERIES: Final = (
 
 ACCOUNTS: Final = EndpointGroup(
     "Accounts",
-    "Open the accounts `bank` and `alice` first. Then all other examples work on a new wallet."
+    "Open the accounts `bank` and `alice` first, so that the other examples work on a new wallet."
     " Money enters the wallet through accounts with an overdraft limit, such as `bank`.",
     (
         Endpoint(
@@ -121,7 +124,7 @@ ACCOUNTS: Final = EndpointGroup(
             "/wallet/accounts/{account_id}",
             open_account,
             Scope.OPEN,
-            parameters=NamedAccount,
+            parameters=AccountIdParameters,
             body=OpenAccountRequest,
             examples={
                 "bank": {"currency": "USD", "overdraft_limit": "1000.00"},
@@ -129,7 +132,7 @@ ACCOUNTS: Final = EndpointGroup(
             },
             headers=("Prefer",),
             replies=(
-                Reply(201, "The account is open.", (AccountOpened,), DONE_HEADERS),
+                Reply(201, "The account is open.", (AccountOpened,), SUCCESS_HEADERS),
                 Reply(202, PENDING, (AccountPending,), PENDING_HEADERS),
             ),
             problems=(problems.ACCOUNT_EXISTS,),
@@ -139,7 +142,7 @@ ACCOUNTS: Final = EndpointGroup(
             "/wallet/accounts/{account_id}",
             change_account,
             Scope.OPERATE,
-            parameters=NamedAccount,
+            parameters=AccountIdParameters,
             body=ChangeAccountRequest,
             examples={"alice": {"overdraft_limit": "50.00"}},
             headers=("Prefer",),
@@ -149,7 +152,7 @@ ACCOUNTS: Final = EndpointGroup(
             ),
             problems=(
                 problems.ACCOUNT_NOT_FOUND,
-                problems.NOT_YOUR_ACCOUNT,
+                problems.ACCOUNT_NOT_OWNED,
                 problems.ACCOUNT_CHANGED,
                 problems.ACCOUNT_IN_USE,
             ),
@@ -169,7 +172,7 @@ ACCOUNTS: Final = EndpointGroup(
             Scope.READ,
             parameters=AccountParameters,
             replies=(Reply(200, "The account.", (AccountState,)),),
-            problems=_PAST_QUERIES,
+            problems=_POINT_IN_TIME_PROBLEMS,
         ),
         Endpoint(
             "GET",
@@ -178,7 +181,7 @@ ACCOUNTS: Final = EndpointGroup(
             Scope.READ,
             parameters=EntriesParameters,
             replies=(Reply(200, "A page of entries.", (Statement,)),),
-            problems=(*_PAST_QUERIES, problems.HISTORY_REPLACED),
+            problems=(*_POINT_IN_TIME_PROBLEMS, problems.HISTORY_REPLACED),
         ),
     ),
 )

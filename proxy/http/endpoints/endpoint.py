@@ -1,4 +1,4 @@
-"""A call of the API, and what several calls have in common."""
+"""Endpoint definitions, and the response descriptions that several endpoints share."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
@@ -15,54 +15,55 @@ Handler = Callable[[App, Request], Awaitable[web.StreamResponse]]
 
 
 class Reply(Struct, frozen=True):
-    """A successful answer."""
+    """A success response of an endpoint, as documented in OpenAPI."""
 
     status: int
     description: str
     kinds: tuple[type, ...] = ()
-    """Types of its JSON body, which is one of them."""
+    """Possible types of the JSON body."""
     headers: tuple[str, ...] = ()
 
 
 class Endpoint(Struct, frozen=True):
-    """A method of an address. The name and the docstring of its handler describe it to clients."""
+    """A method and path. The handler's name and docstring appear in the API reference."""
 
     method: str
     path: str
     handler: Handler
     scope: Scope | None = None
-    """The right that a client needs; None for a call that is open to all."""
+    """The required scope; None for a public endpoint."""
     replies: tuple[Reply, ...] = ()
     parameters: type[Struct] = NoParameters
-    """Fields that the path names are path parameters. All others are query parameters."""
+    """Fields that appear in `path` are path parameters. The others are query parameters."""
     problems: tuple[ProblemKind, ...] = ()
-    """Errors of this call. Those that any call can end in are left out."""
+    """Errors specific to this endpoint, excluding those that any endpoint can return."""
     body: type[Struct] | None = None
     is_batch: bool = False
-    """Whether body and answer are lists: JSON arrays, lines of JSON, or Arrow streams."""
+    """Whether the request and response are batches: JSON arrays, NDJSON or Arrow streams."""
     is_websocket: bool = False
-    """Whether its handler lasts as long as the connection, and so is not a request in flight."""
+    """Whether the handler lasts as long as the connection, and so doesn't count as in flight."""
     headers: tuple[str, ...] = ()
     """Names of the request headers that it reads."""
     examples: Mapping[str, Mapping[str, str]] = {}
-    """Bodies that work on a new wallet, each with a name. If the address has an account in it, the
-    name is its id."""
+    """Example bodies by name, which work on a new wallet. If the path contains an account id, the
+    name is used as that id.
+    """
 
     @property
     def name(self) -> str:
-        """Its `operationId`, which generated clients use as the name of a function."""
+        """The `operationId`, which generated clients use as a function name."""
         return self.handler.__name__
 
 
 class EndpointGroup(Struct, frozen=True):
-    """Calls below one heading of the API reference."""
+    """The endpoints under one heading of the API reference."""
 
     name: str
     introduction: str
-    calls: tuple[Endpoint, ...]
+    endpoints: tuple[Endpoint, ...]
 
 
 CHANGED_HEADERS: Final = ("Location", "Server-Timing")
-DONE_HEADERS: Final = (*CHANGED_HEADERS, "Idempotent-Replayed")
-PENDING: Final = "The outcome is not known yet. Ask for it at the address in `Location`."
+SUCCESS_HEADERS: Final = (*CHANGED_HEADERS, "Idempotent-Replayed")
+PENDING: Final = "The outcome is not known yet. Poll the URL in `Location`."
 PENDING_HEADERS: Final = ("Location",)

@@ -1,17 +1,17 @@
-"""The calls that show how the wallet is."""
+"""Health and monitoring endpoints."""
 
 from typing import Final
 
 from contracts.messages.queries import UnfinishedQuery, UnfinishedResponse
 from proxy import problems
+from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
-from proxy.access.rights import check_reads_all
 from proxy.http.app import App, Request
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
-from proxy.http.responses import WholeResponse, json_response
+from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import NOT_READY, Problem
-from proxy.requests.instants import format_instant
 from proxy.requests.parameters import UnfinishedParameters
+from proxy.requests.timestamps import format_timestamp
 from proxy.responses.overview import (
     GatewayStatus,
     Healthy,
@@ -26,36 +26,36 @@ from proxy.responses.recorded import UnfinishedTransfers, unfinished_list
 
 
 async def unfinished_transfers(app: App, request: Request) -> WholeResponse:
-    """Show the oldest transfers between partitions that have no outcome yet.
+    """List the oldest cross-partition transfers that have no outcome yet.
 
-    The list is about all accounts, so it also needs the scope `every-account`.
+    The result covers all accounts, so the `every-account` scope is also required.
     """
     check_reads_all(request.identity)
     limit = request.values["limit"]
-    responses = await app.gateway.ask_everywhere(UnfinishedQuery(limit), UnfinishedResponse)
+    responses = await app.gateway.query_all_partitions(UnfinishedQuery(limit), UnfinishedResponse)
     return json_response(200, unfinished_list(responses, limit=limit, now_ms=app.now_ms()))
 
 
 async def status(app: App, _: Request) -> WholeResponse:
-    """Show the writer and the readers of each partition, and how far they are."""
+    """Retrieve the writer and readers of each partition, and their progress."""
     found = await app.gateway.status()
     now_ms = app.now_ms()
-    shown: StatusResponse = {
+    body: StatusResponse = {
         **_overview(app, found),
-        "at": format_instant(now_ms),
+        "at": format_timestamp(now_ms),
         "metrics": app.meter.measure(found.proxies, now_ms),
     }
-    return json_response(200, shown)
+    return json_response(200, body)
 
 
 async def health(_app: App, _: Request) -> WholeResponse:
-    """Say whether this proxy process runs."""
+    """Check that this proxy process is alive."""
     healthy: Healthy = {"status": "ok"}
     return json_response(200, healthy)
 
 
 async def readiness(app: App, _: Request) -> WholeResponse:
-    """Say whether transfers can be made."""
+    """Check that the wallet can process transfers."""
     overview = _overview(app, await app.gateway.status())
     missing = overview["missing"]
     if not app.authenticator.is_off:
@@ -74,7 +74,7 @@ def _overview(app: App, found: GatewayStatus) -> Overview:
 
 HEALTH: Final = EndpointGroup(
     "Health",
-    "See whether the wallet works, and what waits for what.",
+    "Monitor the wallet's health and its unfinished transfers.",
     (
         Endpoint(
             "GET",
@@ -82,7 +82,7 @@ HEALTH: Final = EndpointGroup(
             unfinished_transfers,
             Scope.MONITOR,
             parameters=UnfinishedParameters,
-            replies=(Reply(200, "The oldest ones of all partitions.", (UnfinishedTransfers,)),),
+            replies=(Reply(200, "The oldest across all partitions.", (UnfinishedTransfers,)),),
         ),
         Endpoint(
             "GET",
@@ -91,12 +91,14 @@ HEALTH: Final = EndpointGroup(
             Scope.MONITOR,
             replies=(Reply(200, "The wallet as this proxy sees it.", (StatusResponse,)),),
         ),
-        Endpoint("GET", "/healthz", health, replies=(Reply(200, "It runs.", (Healthy,)),)),
+        Endpoint(
+            "GET", "/healthz", health, replies=(Reply(200, "The process is alive.", (Healthy,)),)
+        ),
         Endpoint(
             "GET",
             "/readyz",
             readiness,
-            replies=(Reply(200, "Transfers can be made. `missing` lists other faults.", (Ready,)),),
+            replies=(Reply(200, "Ready. `missing` lists any non-blocking problems.", (Ready,)),),
             problems=(problems.NOT_READY,),
         ),
     ),

@@ -1,7 +1,7 @@
-"""The calls with which browsers sign in and out.
+"""Session endpoints, with which browsers sign in and out.
 
-A browser exchanges an API key for a cookie that no script can read. The cookie holds the key
-itself. So every proxy knows it, and it ends when the key is revoked.
+A browser exchanges an API key for an HttpOnly cookie. The cookie holds the key itself, so sessions
+are stateless: they work on every proxy and end when the key is revoked.
 """
 
 from typing import Annotated, Final, TypedDict
@@ -16,7 +16,7 @@ from proxy.access.identity import Identity
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
-from proxy.http.responses import HeaderLines, WholeResponse, json_response
+from proxy.http.whole_response import HeaderLines, WholeResponse, json_response
 from proxy.problems import Problem
 from proxy.requests.schemas import SignInRequest, parse_sign_in
 
@@ -27,54 +27,56 @@ _TOO_LONG: Final = "This token does not fit in a browser's cookie (4 KB). Sign i
 
 
 class Session(TypedDict):
-    """The name and the rights of a client."""
+    """A client's name and scopes."""
 
     name: Annotated[str | None, Meta(description="Null if the wallet has no authentication.")]
     scopes: list[str]
 
 
 async def session(app: App, request: Request) -> WholeResponse:
-    """Show who you are and what you may do."""
-    return _respond(await app.authenticator.client_of(request.http))
+    """Retrieve your name and scopes."""
+    return _respond(await app.authenticator.identity_of(request.http))
 
 
 async def sign_in(app: App, request: Request) -> WholeResponse:
-    """Sign in with a browser.
+    """Sign in from a browser.
 
-    The cookie lasts until the browser ends or the key is revoked. Only pages of the wallet itself
-    can use it. Other programs send their key with each request.
+    The cookie lasts until the browser closes or the key is revoked, and only the wallet's own pages
+    can use it. Other clients send their key with each request.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s, bytes_max=HEADER_BYTES_MAX)
     key = parse_sign_in(body)
     if len(f"{COOKIE}={key}") > _COOKIE_BYTES_MAX:
         raise Problem(problems.BODY_TOO_LARGE, _TOO_LONG)
     identity = await app.authenticator.authenticate(key)
-    # Without authentication no key is checked, so this text could hold anything.
+    # Without authentication the key is unvalidated input, so it must not go into a header.
     is_checked = not app.authenticator.is_off
     return _respond(identity, [("Set-Cookie", _cookie(request.http, key))] if is_checked else ())
 
 
 async def sign_out(_: App, request: Request) -> WholeResponse:
-    """Sign out with a browser."""
-    gone: Session = {"name": None, "scopes": []}
-    return json_response(200, gone, [("Set-Cookie", _cookie(request.http, "") + "; Max-Age=0")])
+    """Sign out from a browser."""
+    signed_out: Session = {"name": None, "scopes": []}
+    return json_response(
+        200, signed_out, [("Set-Cookie", _cookie(request.http, "") + "; Max-Age=0")]
+    )
 
 
 def _respond(identity: Identity, headers: HeaderLines = ()) -> WholeResponse:
-    shown: Session = {"name": identity.name, "scopes": sorted(identity.scopes)}
-    return json_response(200, shown, headers)
+    body: Session = {"name": identity.name, "scopes": sorted(identity.scopes)}
+    return json_response(200, body, headers)
 
 
 def _cookie(request: web.BaseRequest, value: str) -> str:
-    """Return a cookie that lasts until the browser ends, and that only our own pages send."""
-    is_secret = request.secure or request.headers.get("X-Forwarded-Proto", "").startswith("https")
-    secure = "; Secure" if is_secret else ""
+    """Return the `Set-Cookie` value for an HttpOnly, same-site session cookie."""
+    is_https = request.secure or request.headers.get("X-Forwarded-Proto", "").startswith("https")
+    secure = "; Secure" if is_https else ""
     return f"{COOKIE}={value}; Path=/; HttpOnly; SameSite=Strict{secure}"
 
 
 SESSIONS: Final = EndpointGroup(
     "Sessions",
-    "Browsers sign in to the console with these calls.",
+    "Browsers use these endpoints to sign in to the console.",
     (
         Endpoint(
             "GET",

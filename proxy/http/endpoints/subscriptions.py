@@ -1,4 +1,4 @@
-"""The call that pushes every change of accounts, and takes transfers on the same connection."""
+"""The WebSocket endpoint, which pushes account changes and also accepts transfers."""
 
 from functools import partial
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from contracts.limits import WAIT_MS_DEFAULT
-from proxy.access.hosts import is_own_page
+from proxy.access.hosts import is_same_origin
 from proxy.access.identity import Identity, Scope
 from proxy.access.quota import Quota
 from proxy.http.app import App, Request
@@ -31,16 +31,16 @@ _UPGRADE: Final = (("Upgrade", "websocket"), ("Connection", "Upgrade"))
 
 
 async def subscribe(app: App, request: Request) -> web.StreamResponse:
-    """Watch accounts over WebSocket.
+    """Subscribe to accounts over WebSocket.
 
-    The client first gets the present state of each account, then every change, once and in order.
-    After a disconnection it sends the last sequence that it saw, and gets all changes since. If
-    there are too many, or if it reads too slowly, it gets the present state with `conflated: true`.
-    It can also send transfers, whose outcomes come in any order. The wallet closes the connection
-    with 4008 if the client reads nothing, and with 1001 if the server stops.
+    The client receives each account's current state, then every change, exactly once and in order.
+    To resume after a disconnect, it sends the last sequence it saw and receives all later changes.
+    If there are too many, or if it reads too slowly, it receives the current state with `conflated:
+    true` instead. It can also send transfers, whose outcomes may arrive in any order. The close
+    code is 4008 if the client stops reading, and 1001 if the server shuts down.
     """
     http = request.http
-    if hdrs.ORIGIN in http.headers and not is_own_page(http):  # only browsers send it
+    if hdrs.ORIGIN in http.headers and not is_same_origin(http):  # only browsers send it
         raise Problem(ORIGIN_NOT_ALLOWED)
     websocket = web.WebSocketResponse(
         compress=False, max_msg_size=MESSAGE_BYTES_MAX, heartbeat=HEARTBEAT_S
@@ -57,19 +57,19 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
         http.transport, app.watches, request.identity, request.quota, make_transfer
     )
     connection.listener = listener
-    app.watching.add(listener)
+    app.websockets.add(listener)
     try:
         await listener.serve(websocket)
     finally:
         connection.listener = None
-        app.watching.discard(listener)
+        app.websockets.discard(listener)
     return websocket
 
 
 async def _make_transfer(
     app: App, quota: Quota, message: bytes, identity: Identity
 ) -> TransferOutcome:
-    """Make the transfer in a message, and return its outcome."""
+    """Submit the transfer in a WebSocket message, and return its outcome."""
     if Scope.TRANSFER not in identity.scopes:
         return rejection_of(transaction_id_in(message), Problem(INSUFFICIENT_SCOPE))
     try:
@@ -84,9 +84,9 @@ async def _make_transfer(
 _FROM_CLIENT: Final = (Subscribe, Unsubscribe, SendTransfer, Ping)
 _FROM_WALLET: Final = (StateMessage, ChangeMessage, Unsubscribed, Transferred, Pong, LiveError)
 
-WATCHING: Final = EndpointGroup(
+SUBSCRIPTIONS: Final = EndpointGroup(
     "Live balances",
-    "Watch accounts, and learn of every change within milliseconds.",
+    "Subscribe to accounts, and receive every change within milliseconds.",
     (
         Endpoint(
             "GET",
@@ -97,8 +97,8 @@ WATCHING: Final = EndpointGroup(
             replies=(
                 Reply(
                     101,
-                    "The connection becomes a WebSocket. Its messages are JSON texts. Messages of"
-                    " the client have an `op`, and messages of the wallet have a `type`.",
+                    "The connection is upgraded to a WebSocket that carries JSON text messages."
+                    " Client messages have an `op`, and server messages have a `type`.",
                     (*_FROM_CLIENT, *_FROM_WALLET),
                 ),
             ),

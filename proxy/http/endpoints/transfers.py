@@ -1,4 +1,4 @@
-"""The calls that make transfers, and show them."""
+"""Endpoints that create and retrieve transfers."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -15,21 +15,21 @@ from contracts.messages.queries import (
     TransfersQuery,
 )
 from proxy import problems
+from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
-from proxy.access.rights import check_reads_all
 from proxy.http.app import App, Request
 from proxy.http.batches import submit_batch
 from proxy.http.bodies import read_body
 from proxy.http.endpoints.endpoint import (
-    DONE_HEADERS,
     PENDING,
     PENDING_HEADERS,
+    SUCCESS_HEADERS,
     Endpoint,
     EndpointGroup,
     Reply,
 )
-from proxy.http.responses import WholeResponse, json_response
-from proxy.http.submission import ask, credit_steps, submit
+from proxy.http.submission import credit_steps, query_reader, submit
+from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import TRANSFER_NOT_EXECUTED, TRANSFER_NOT_FOUND, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.parameters import (
@@ -51,12 +51,12 @@ from proxy.responses.representations import TransferCompleted, TransferPending
 
 
 async def transfer(app: App, request: Request) -> WholeResponse:
-    """Move an amount from one account to another.
+    """Transfer an amount from one account to another.
 
-    Repeats are safe: if an answer gets lost, send the same request again. The payer and the
-    transaction id name the transfer for ever. A repeat moves nothing and gets the first answer,
-    completed or rejected, with `Idempotent-Replayed: true`. If the accounts live in different
-    partitions, `Wallet-Coordination` tells how they were coordinated.
+    Retries are safe: if a response is lost, send the same request again. The payer and the
+    transaction id form a permanent idempotency key. A retry moves no money and replays the original
+    response, completed or rejected, with `Idempotent-Replayed: true`. For a cross-partition
+    transfer, `Wallet-Coordination` names the commit protocol that was used.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     coordination = _coordination(app, request.http)
@@ -64,25 +64,24 @@ async def transfer(app: App, request: Request) -> WholeResponse:
 
 
 async def transfer_batch(app: App, request: Request) -> WholeResponse:
-    """Make thousands of transfers with one request.
+    """Submit a batch of transfers.
 
-    The body is a JSON array of up to 10,000 transfers, or has a line for each
-    (`application/x-ndjson`). The answer has the same form, and the outcomes are in the same order.
-    Each transfer is made or rejected on its own. Repeats are safe: a transfer that was sent before,
-    here or alone, gets its first outcome.
+    The body holds up to 10,000 transfers, as a JSON array or one per line (`application/x-ndjson`).
+    The response uses the same format and lists the outcomes in request order. A batch is not
+    atomic: each transfer is completed or rejected independently. Retries are safe: a transfer that
+    was already submitted, alone or in a batch, returns its original outcome.
 
-    An Arrow stream may have 100,000 transfers and is quicker. Instead of `amount` it has
-    `amount_minor` (int64), such as cents. The answer has the columns `transaction_id`, `status` and
-    `code`.
+    An Arrow stream is faster and holds up to 100,000 transfers. It replaces `amount` with
+    `amount_minor` (int64), in minor units such as cents. The response has the columns
+    `transaction_id`, `status` and `code`.
     """
     return await submit_batch(app, request, _coordination(app, request.http))
 
 
 async def transfers(app: App, request: Request) -> WholeResponse:
-    """List the transfers of all accounts, the newest first.
+    """List the transfers of all accounts, newest first.
 
-    The list holds every transfer that was completed or rejected. It needs the scope
-    `every-account`.
+    Returns completed and rejected transfers. Requires the `every-account` scope.
     """
     check_reads_all(request.identity)
     query = TransfersQuery(**request.values)
@@ -90,15 +89,16 @@ async def transfers(app: App, request: Request) -> WholeResponse:
 
 
 async def recorded_transfer(app: App, request: Request) -> WholeResponse:
-    """Show the outcome of a transfer, and its steps.
+    """Retrieve a transfer's outcome and steps.
 
-    The owner of the payer's account may read it, and so may the owner at the time of the transfer.
+    Available to the current owner of the payer's account, and to its owner at the time of the
+    transfer.
     """
     query = TransferQuery(**request.values, owner=request.identity.owner)
     if query.at_ms is not None and query.at_ms > app.now_ms():
-        query = replace(query, at_ms=None)  # it may still happen
+        query = replace(query, at_ms=None)  # it may still execute
     try:
-        response = await ask(app, query, TransferResponse)
+        response = await query_reader(app, query, TransferResponse)
     except Problem as problem:
         if problem.kind is TRANSFER_NOT_FOUND and query.at_ms is not None:
             raise Problem(TRANSFER_NOT_EXECUTED) from None
@@ -113,7 +113,7 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
 
 
 def _coordination(app: App, request: web.BaseRequest) -> Coordination:
-    """Return the way that the client has chosen, or that of the wallet."""
+    """Return the commit protocol that the client chose, or the wallet's default."""
     headers = request.headers
     if COORDINATION_HEADER not in headers:
         return app.coordination
@@ -121,7 +121,7 @@ def _coordination(app: App, request: web.BaseRequest) -> Coordination:
 
 
 _REJECTED_TRANSFERS: Final = (
-    problems.NOT_YOUR_ACCOUNT,
+    problems.ACCOUNT_NOT_OWNED,
     problems.FROM_ACCOUNT_NOT_FOUND,
     problems.TO_ACCOUNT_NOT_FOUND,
     problems.FROM_ACCOUNT_NOT_OPEN,
@@ -137,8 +137,8 @@ _REJECTED_TRANSFERS: Final = (
 
 TRANSFERS: Final = EndpointGroup(
     "Transfers",
-    "Send the same request again until you know the outcome: the money moves once. The Python"
-    " client does this by itself (`from ewallet_client import WalletClient`).",
+    "Retry the same request until you know the outcome: the money moves at most once. The Python"
+    " client retries automatically (`from ewallet_client import WalletClient`).",
     (
         Endpoint(
             "POST",
@@ -159,9 +159,9 @@ TRANSFERS: Final = EndpointGroup(
             replies=(
                 Reply(
                     201,
-                    "The payee has the amount, durably.",
+                    "The payee has been durably credited.",
                     (TransferCompleted,),
-                    (*DONE_HEADERS, COORDINATION_HEADER),
+                    (*SUCCESS_HEADERS, COORDINATION_HEADER),
                 ),
                 Reply(202, PENDING, (TransferPending,), PENDING_HEADERS),
             ),

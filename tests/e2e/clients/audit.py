@@ -1,4 +1,4 @@
-"""Check that the wallet has every outcome that its clients got, and only once."""
+"""Checks that the wallet recorded every outcome that its clients received, exactly once."""
 
 import asyncio
 from collections.abc import Awaitable, Iterable
@@ -7,34 +7,34 @@ from typing import Any, Final
 import aiohttp
 
 from tests.e2e.clients.costs import IdempotencyKey
-from tests.e2e.clients.history import Line, Statement, Told, Transfer
+from tests.e2e.clients.history import Line, Outcome, Statement, Transfer
 from tests.e2e.clients.load import CLIENTS, PacedBank
 from tests.e2e.clients.order import violations
 from tests.system.bank import ACCOUNTS, RETRY_S, minor
 
 PAGE: Final = 500
-REPEATS: Final = 100
-"""Transfers of a load that are sent once more."""
+RETRIES: Final = 100
+"""Number of transfers per load that are retried after they finished."""
 SHOWN_MAX: Final = 20
 LAG_S_MAX: Final = 10.0
-"""How long a reader may not have a record yet that another one has."""
+"""How long one reader may lag behind another."""
 RECORD_S_MAX: Final = 120.0
-"""Ends an audit that hangs."""
+"""Hang guard."""
 
 
 async def check(session: aiohttp.ClientSession, bank: PacedBank) -> None:
-    """Check every account, and each transfer of the present load."""
+    """Check every account, and each transfer of the current load."""
     await check_load(session, bank)
     assert bank.cost.lost == 0
     await check_order(session, bank)
 
 
 async def check_load(session: aiohttp.ClientSession, bank: PacedBank) -> None:
-    """Repeat the transfers that clients gave up, and compare all records with the answers."""
+    """Retry the abandoned transfers, and compare all records with the responses."""
     await few_at_a_time(find_out(session, bank, transfer) for transfer in bank.left)
-    new = sorted(bank.told_in_this_load())
+    new = sorted(bank.resolved_in_this_load())
     await few_at_a_time(check_recorded(session, bank, name) for name in new)
-    await few_at_a_time(check_repeat(session, bank, name) for name in new[-REPEATS:])
+    await few_at_a_time(check_retry(session, bank, name) for name in new[-RETRIES:])
     for _, cost in bank.costs:
         cost.resolved = len(cost.unsure & bank.verified)
         open_ended = sorted(cost.unsure - bank.verified)
@@ -42,7 +42,7 @@ async def check_load(session: aiohttp.ClientSession, bank: PacedBank) -> None:
 
 
 async def check_order(session: aiohttp.ClientSession, bank: PacedBank) -> None:
-    """Check that all answers fit one order in real time, and that no money was lost."""
+    """Check that all responses fit one order in real time, and that no money was lost."""
     for account in ACCOUNTS:
         bank.history.statements[account] = await whole_statement(session, bank, account)
     found = violations(bank.history)
@@ -56,18 +56,18 @@ async def check_order(session: aiohttp.ClientSession, bank: PacedBank) -> None:
 
 
 async def find_out(session: aiohttp.ClientSession, bank: PacedBank, transfer: Transfer) -> None:
-    """Repeat a transfer that its client gave up, until it has an outcome."""
+    """Retry an abandoned transfer until it has an outcome."""
     body, protocol = bank.sent[transfer.name]
     async with asyncio.timeout(RECORD_S_MAX):
-        outcome = await bank.repeat(session, body, protocol)
+        outcome = await bank.retry(session, body, protocol)
     bank.note(transfer, outcome)
-    bank.told[transfer.name] = outcome
+    bank.reported[transfer.name] = outcome
 
 
 async def find_record(
     session: aiohttp.ClientSession, bank: PacedBank, name: IdempotencyKey
 ) -> dict[str, Any] | None:
-    """Return a transfer's record, or None. Ask again while no reader answers."""
+    """Return a transfer's record, or None. Retry while no reader responds."""
     path, clock = f"/wallet/accounts/{name[0]}/transfers/{name[1]}", asyncio.get_running_loop().time
     lag_ends_s = clock() + LAG_S_MAX
     async with asyncio.timeout(RECORD_S_MAX):
@@ -81,10 +81,10 @@ async def find_record(
             await asyncio.sleep(RETRY_S)
 
 
-def told_by(record: dict[str, Any]) -> Told:
+def outcome_of(record: dict[str, Any]) -> Outcome:
     """Return the outcome that a finished transfer's record names."""
     is_accepted = record["status"] == "completed"
-    return Told(
+    return Outcome(
         is_accepted=is_accepted,
         partition=record["partition"],
         sequence=record["sequence"],
@@ -96,32 +96,32 @@ def told_by(record: dict[str, Any]) -> Told:
 async def check_recorded(
     session: aiohttp.ClientSession, bank: PacedBank, name: IdempotencyKey
 ) -> None:
-    """Check that the record of a transfer equals the answer to its client."""
-    told = bank.told[name]
+    """Check that the record of a transfer equals the response to its client."""
+    reported = bank.reported[name]
     recorded = await find_record(session, bank, name) or {}
-    if told["http"] == 201:
+    if reported["http"] == 201:
         members = ("status", "balance", "sequence", "partition", "completed_at")
-        is_kept = all(recorded.get(member) == told[member] for member in members)
+        is_kept = all(recorded.get(member) == reported[member] for member in members)
     else:
-        is_kept = (recorded.get("status"), recorded.get("code")) == ("rejected", told["code"])
-        if is_kept:  # the answer names no sequence
-            bank.history.transfers[name].told = told_by(recorded)
+        is_kept = (recorded.get("status"), recorded.get("code")) == ("rejected", reported["code"])
+        if is_kept:  # the response names no sequence
+            bank.history.transfers[name].reported = outcome_of(recorded)
     if is_kept:
         bank.verified.add(name)
     else:
         bank.cost.lost += 1
-        bank.errors[f"lost {name}: told {told}, recorded {recorded}"] += 1
+        bank.errors[f"lost {name}: reported {reported}, recorded {recorded}"] += 1
 
 
-async def check_repeat(
+async def check_retry(
     session: aiohttp.ClientSession, bank: PacedBank, name: IdempotencyKey
 ) -> None:
-    """Check that a repeated transfer gets the first answer again.
+    """Check that a retry replays the original response.
 
-    `to_sequence` may be null in one of them, if the payee's reader was late.
+    `to_sequence` may be null in either response, if the payee's reader was lagging.
     """
     body, protocol = bank.sent[name]
-    responses = [bank.told[name], await bank.repeat(session, body, protocol)]
+    responses = [bank.reported[name], await bank.retry(session, body, protocol)]
     if None in [each.get("to_sequence") for each in responses]:
         responses = [each | {"to_sequence": None} for each in responses]
     first, again = responses
@@ -131,7 +131,7 @@ async def check_repeat(
 async def whole_statement(
     session: aiohttp.ClientSession, bank: PacedBank, account: str
 ) -> Statement:
-    """Return an account's statement, as new as the newest answer that any client got."""
+    """Return an account's statement, as new as the newest response that any client got."""
     shown = await get(session, f"{bank.url}/wallet/accounts/{account}")
     known = bank.known.get(shown["partition"], 0)
     lines = await statement(session, bank.url, account, min_sequence=known)
@@ -176,10 +176,10 @@ async def get(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
 
 async def few_at_a_time(checks: Iterable[Awaitable[None]]) -> None:
     """Await all checks, as many at a time as there are clients."""
-    room = asyncio.Semaphore(CLIENTS)
+    semaphore = asyncio.Semaphore(CLIENTS)
 
     async def one(check: Awaitable[None]) -> None:
-        async with room:
+        async with semaphore:
             await check
 
     await asyncio.gather(*map(one, checks))

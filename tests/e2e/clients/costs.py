@@ -20,20 +20,20 @@ HEADINGS = (
 
 @dataclass
 class Cost:
-    """The cost of one fault. Each repeat of a transfer is a request, and so is each read."""
+    """The cost of one fault. Every retry of a transfer and every read counts as a request."""
 
     requests: int = 0
     failed: int = 0
     """Requests that certainly did nothing: rejected with 503, not connected, or timed out."""
     unsure: set[IdempotencyKey] = field(default_factory=set)
-    """Transfers of which at least one request ended without saying what became of it."""
+    """Transfers for which at least one request ended with an unknown outcome."""
     resolved: int = 0
-    """Transfers without an answer, which were sent again and have the right record."""
+    """Transfers that got no response, were retried, and have the correct record."""
     longest_s: float = 0.0
-    """The longest that a client waited for a transfer's outcome, repeats included."""
+    """The longest wait for a transfer's outcome, including retries."""
     longest_read_s: float = 0.0
     lost: int = 0
-    """Transfers whose record does not say what their client was told."""
+    """Transfers whose record contradicts the response to their client."""
     errors: Counter[str] = field(default_factory=Counter)
     """How requests ended that brought no outcome, or one that the fault caused."""
 
@@ -65,12 +65,12 @@ def terminal(costs: Sequence[tuple[str, Cost]]) -> list[str]:
     """Return the lines of the table for a terminal, with the errors that clients got."""
     rows = [HEADINGS, *(cost.cells(fault) for fault, cost in costs)]
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
-    errors = ["errors", *(_told(cost.errors) for _, cost in costs)]
+    errors = ["errors", *(_format_errors(cost.errors) for _, cost in costs)]
     return [
-        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) + "  " + told
-        for row, told in zip(rows, errors, strict=True)
+        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) + "  " + text
+        for row, text in zip(rows, errors, strict=True)
     ]
 
 
-def _told(errors: Counter[str]) -> str:
+def _format_errors(errors: Counter[str]) -> str:
     return ", ".join(f"{error}: {count}" for error, count in sorted(errors.items())) or "none"

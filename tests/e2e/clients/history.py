@@ -1,7 +1,7 @@
-"""The requests and answers of a wallet's clients on one clock. Pure: instants go in.
+"""A history of client requests and responses on one clock. Pure: times are passed in.
 
-The wallet did what a client asked for at some moment between the request and the answer. If there
-was no answer, it may have done so at any moment after the request.
+Each operation took effect at some point between its request and its response. Without a response,
+it may have taken effect at any time after the request.
 """
 
 from dataclasses import dataclass, field
@@ -12,20 +12,20 @@ NEVER: Final = float("inf")
 
 @dataclass(frozen=True)
 class Interval:
-    """The time from the first request to the last answer, in seconds of one monotonic clock."""
+    """The time from the first request to the last response, in seconds of one monotonic clock."""
 
-    asked_s: float
-    told_s: float = NEVER
+    requested_s: float
+    responded_s: float = NEVER
 
     @property
     def length_s(self) -> float:
         """Return how long the client waited."""
-        return self.told_s - self.asked_s
+        return self.responded_s - self.requested_s
 
 
 @dataclass(frozen=True)
-class Told:
-    """The outcome of a transfer in the answer to its client."""
+class Outcome:
+    """The outcome of a transfer in the response to its client."""
 
     is_accepted: bool
     partition: int = -1
@@ -45,8 +45,8 @@ class Transfer:
     transaction_id: str
     amount_minor: int
     at: Interval
-    told: Told | None = None
-    """None: the client gave up, or still waits."""
+    reported: Outcome | None = None
+    """None if the client gave up or is still waiting."""
 
     @property
     def name(self) -> tuple[str, str]:
@@ -56,7 +56,7 @@ class Transfer:
 
 @dataclass(frozen=True)
 class Read:
-    """The answer to a client that read an account."""
+    """The response to a client that read an account."""
 
     account: str
     at: Interval
@@ -64,7 +64,7 @@ class Read:
     sequence: int
     balance_minor: int
     demanded: int | None = None
-    """The `min_sequence` that was asked for. None: the read may be as old as its reader."""
+    """The requested `min_sequence`. If None, the read may be as stale as its reader."""
 
 
 @dataclass(frozen=True)

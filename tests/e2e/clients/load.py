@@ -1,4 +1,4 @@
-"""Clients of the cluster. They record every answer, and how long it took."""
+"""Clients of the cluster. They record every response, and how long it took."""
 
 import asyncio
 import random
@@ -11,17 +11,17 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 
 from tests.e2e.clients.costs import Cost, IdempotencyKey
-from tests.e2e.clients.history import History, Interval, Read, Told, Transfer
+from tests.e2e.clients.history import History, Interval, Outcome, Read, Transfer
 from tests.system.bank import ACCOUNTS, RETRY_S, Bank, minor
 
 CLIENTS: Final = 8
 READING_CLIENTS: Final = 2
 PAUSE_S: Final = 0.1
-"""Between a client's transfers: the load is there to be disturbed, not to fill the machine."""
+"""Pause between a client's transfers. The load should expose faults, not saturate the machine."""
 PROTOCOLS: Final = ("choreography", "orchestration", "tcc", "2pc")
 REQUEST_S_MAX: Final = 30.0
-LEAVING: Final = 0.25
-"""The chance that a client does not repeat a transfer whose outcome it was not told."""
+ABANDON_PROBABILITY: Final = 0.25
+"""Probability that a client abandons a transfer with an unknown outcome instead of retrying."""
 UNDONE: Final = frozenset({"hold_expired", "coordination_timed_out", "cancelled"})
 """Rejections because of a fault, not because of the request."""
 NOT_SENT: Final = frozenset({"503", "ClientConnectorError"})
@@ -47,7 +47,7 @@ _now_s = time.monotonic
 
 
 class Timestamp(NamedTuple):
-    """A moment by two clocks, in seconds."""
+    """A point in time on two clocks, in seconds."""
 
     unix_s: float
     monotonic_s: float
@@ -64,25 +64,25 @@ class PacedBank(Bank):
     protocols: tuple[str, ...] = PROTOCOLS
     pause_s: float = PAUSE_S
     sent: dict[IdempotencyKey, tuple[dict[str, Any], str]] = field(default_factory=dict)
-    """Each transfer as it was sent: its body and its way."""
+    """The body and commit protocol of each transfer that was sent."""
     loads: int = 0
     began: Timestamp = field(default_factory=Timestamp.now)
-    """The beginning of the present load."""
+    """The beginning of the current load."""
     history: History = field(default_factory=History)
     costs: list[tuple[str, Cost]] = field(default_factory=list)
     """The faults of all loads, each with its cost."""
     cost: Cost = field(default_factory=Cost)
-    """The cost of the present fault."""
-    answered: list[int] = field(default_factory=list)
-    """For each client of the present load, how often it got an answer or left."""
+    """The cost of the current fault."""
+    response_counts: list[int] = field(default_factory=list)
+    """For each client of the current load, how often it got a response or left."""
     left: list[Transfer] = field(default_factory=list)
-    """Transfers of the present load whose clients went away without knowing the outcome."""
+    """Transfers of the current load whose clients went away without knowing the outcome."""
     verified: set[IdempotencyKey] = field(default_factory=set)
-    """Transfers whose record was seen to say what their client was told."""
+    """Transfers whose record was verified against the response to their client."""
     partitions: dict[str, int] = field(default_factory=dict)
     """The partition of each account that was ever read."""
     known: dict[int, int] = field(default_factory=dict)
-    """For each partition, the newest sequence that any client was told."""
+    """The highest sequence that any client has seen, per partition."""
 
     def begin(self, fault: str = "nothing") -> None:
         """Begin another load, and count what its first fault costs."""
@@ -90,7 +90,7 @@ class PacedBank(Bank):
         self.began = Timestamp.now()
         self.prefix = f"load{self.loads}"
         self.count(fault)
-        self.answered = [0] * (CLIENTS + READING_CLIENTS)
+        self.response_counts = [0] * (CLIENTS + READING_CLIENTS)
         self.left = []
         self.is_over = False
         self.more = asyncio.Event()  # each test has a loop of its own
@@ -102,9 +102,9 @@ class PacedBank(Bank):
         self.costs.append((fault, self.cost))
         return self.cost
 
-    def told_in_this_load(self) -> set[IdempotencyKey]:
+    def resolved_in_this_load(self) -> set[IdempotencyKey]:
         """Return the payers and transaction ids whose outcome is known."""
-        return {name for name in self.told if name[1].startswith(f"{self.prefix}-")}
+        return {name for name in self.reported if name[1].startswith(f"{self.prefix}-")}
 
     async def run_client(self, session: aiohttp.ClientSession, number: int) -> None:
         """Make transfers one by one. Some clients give up transfers without an outcome."""
@@ -124,11 +124,11 @@ class PacedBank(Bank):
             await asyncio.sleep(self.pause_s)
             outcome = await self._transfer(session, body, protocol, rng)
             if outcome is not None:
-                self.told[payer, body["transaction_id"]] = outcome
+                self.reported[payer, body["transaction_id"]] = outcome
             self._note_response(number)
 
     def _note_response(self, client: int) -> None:
-        self.answered[client] += 1
+        self.response_counts[client] += 1
         self.more.set()
 
     async def _transfer(
@@ -138,7 +138,7 @@ class PacedBank(Bank):
         protocol: str,
         rng: random.Random,
     ) -> dict[str, Any] | None:
-        """Repeat a transfer until the outcome is known, or the client gives up."""
+        """Retry a transfer until the outcome is known or the client gives up."""
         transfer = Transfer(
             payer=body["from_account_id"],
             payee=body["to_account_id"],
@@ -157,9 +157,9 @@ class PacedBank(Bank):
                 self.cost.failed += 1
             else:
                 self.cost.unsure.add(transfer.name)
-            if transfer.name in self.cost.unsure and rng.random() < LEAVING:
+            if transfer.name in self.cost.unsure and rng.random() < ABANDON_PROBABILITY:
                 self.left.append(transfer)
-                self._note_wait(_now_s() - transfer.at.asked_s)
+                self._note_wait(_now_s() - transfer.at.requested_s)
                 return None
             await asyncio.sleep(RETRY_S)
         self.note(transfer, outcome)
@@ -191,9 +191,9 @@ class PacedBank(Bank):
 
     def note(self, transfer: Transfer, outcome: dict[str, Any]) -> None:
         """Record an outcome that a client has just got."""
-        transfer.at = Interval(transfer.at.asked_s, _now_s())
+        transfer.at = Interval(transfer.at.requested_s, _now_s())
         if outcome["http"] == 201:
-            transfer.told = Told(
+            transfer.reported = Outcome(
                 is_accepted=True,
                 partition=outcome["partition"],
                 sequence=outcome["sequence"],
@@ -201,18 +201,18 @@ class PacedBank(Bank):
             )
             self._learn(outcome["partition"], outcome["sequence"])
         else:
-            transfer.told = Told(is_accepted=False, reason=outcome["code"])
+            transfer.reported = Outcome(is_accepted=False, reason=outcome["code"])
 
-    async def repeat(
+    async def retry(
         self, session: aiohttp.ClientSession, body: dict[str, Any], protocol: str
     ) -> dict[str, Any]:
-        """Send a finished transfer again until it gets an answer."""
+        """Retry a finished transfer until it gets a response."""
         return await super().transfer(session, body, protocol)
 
     # --- reading ---
 
     async def run_reader(self, session: aiohttp.ClientSession, number: int) -> None:
-        """Read accounts, every second time as new as the newest answer that any client got."""
+        """Read accounts. Every second read requires the highest sequence seen by any client."""
         rng, is_demanding = random.Random(f"{self.prefix}-reader-{number}"), False
         while not self.is_over:
             await asyncio.sleep(self.pause_s)
@@ -226,7 +226,7 @@ class PacedBank(Bank):
         self, session: aiohttp.ClientSession, account: str, demanded: int | None
     ) -> None:
         self.cost.requests += 1
-        asked_s = _now_s()
+        requested_s = _now_s()
         url = f"{self.url}/wallet/accounts/{account}"
         try:
             async with session.get(url, params={"min_sequence": demanded or 0}) as response:
@@ -234,7 +234,7 @@ class PacedBank(Bank):
                 status = str(response.status)
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:
             shown, status = {}, type(error).__name__
-        at = Interval(asked_s, _now_s())
+        at = Interval(requested_s, _now_s())
         self.cost.longest_read_s = max(self.cost.longest_read_s, at.length_s)
         if status != "200":
             self.errors[f"GET {status}"] += 1
@@ -257,9 +257,11 @@ class Load:
     bank: PacedBank
 
     async def settle(self) -> None:
-        """Return when each client has an answer to a request that it sent after this call."""
-        goals = [count + 2 for count in self.bank.answered]
-        while any(count < goal for count, goal in zip(self.bank.answered, goals, strict=True)):
+        """Wait until each client has a response to a request that it sent after this call."""
+        goals = [count + 2 for count in self.bank.response_counts]
+        while any(
+            count < goal for count, goal in zip(self.bank.response_counts, goals, strict=True)
+        ):
             self.bank.more.clear()
             await self.bank.more.wait()
 
@@ -268,7 +270,7 @@ class Load:
 async def loaded(
     bank: PacedBank, session: aiohttp.ClientSession, fault: str = "nothing"
 ) -> AsyncIterator[Load]:
-    """Let clients work. At the end, each finishes its present transfer or gives it up."""
+    """Let clients work. At the end, each finishes its current transfer or gives it up."""
     bank.begin(fault)
     works = [
         *(bank.run_client(session, number) for number in range(CLIENTS)),

@@ -1,17 +1,17 @@
-"""Check that all answers fit one order: each account is linearizable, and more.
+"""A linearizability checker (Herlihy and Wing, 1990): all responses must fit one order.
 
-The wallet itself claims an order, because every answer and entry names its partition and sequence.
-So this module need not search for an order. It checks the claimed one:
+Every response and entry states its partition and sequence, so the wallet itself claims an order and
+there is no need to search for one. This module verifies that the claimed order:
 
-- it is an order: no sequence comes twice;
-- it explains every respond: balances are the sums of the entries up to their sequence;
-- it agrees with real time: an answer that came before another request began has the lower sequence.
+- is a total order: no sequence occurs twice;
+- explains every response: balances are the sums of the entries up to their sequence;
+- respects real time: a response that preceded another request has the lower sequence.
 
-The time for a partition grows only as fast as that of a sort.
+Checking a partition takes O(n log n) time.
 
-A read shows the state at the sequence that it names. A plain read may show an older state, because
-each reader follows at its own metrics. A read with `min_sequence` must be at least that new. The
-clients ask for the newest sequence that any of them has got. This makes their reads
+A read shows the state at the sequence that it reports. A plain read may be stale, because each
+reader consumes the journal at its own speed. A read with `min_sequence` must be at least that
+recent. The clients request the highest sequence that any of them has seen, which makes their reads
 linearizable.
 """
 
@@ -26,7 +26,7 @@ Step = tuple[float, float]
 
 
 def violations(history: History) -> list[str]:
-    """Return a sentence for each answer that fits no order."""
+    """Return a message for each response that fits no order."""
     return [
         *(text for name, each in history.statements.items() for text in _sums(name, each)),
         *_movements(history),
@@ -40,12 +40,13 @@ def violations(history: History) -> list[str]:
 
 
 def stale_reads(history: History) -> list[Read]:
-    """Return the plain reads that were older than an earlier answer. They are allowed."""
-    newest = _newest_told(history)
+    """Return the plain reads that were older than an earlier response. They are allowed."""
+    newest = _latest_seen(history)
     return [
         read
         for read in history.reads
-        if read.demanded is None and read.sequence < _up_to(newest[read.partition], read.at.asked_s)
+        if read.demanded is None
+        and read.sequence < _up_to(newest[read.partition], read.at.requested_s)
     ]
 
 
@@ -77,16 +78,16 @@ def _movements(history: History) -> Iterator[str]:
         out = moved.pop((transfer.payer, transfer.transaction_id), [])
         into = moved.pop((transfer.payee, transfer.transaction_id), [])
         is_done, is_undone = (out, into) == ([-amount], [amount]), not sum(out) and not into
-        told = transfer.told
+        reported = transfer.reported
         if not (is_done or (is_undone and out in ([], [-amount, amount]))):
             yield f"{transfer.name}: {amount} moved as {out} and {into}"
-        elif told is not None and told.is_accepted != is_done:
-            yield f"{transfer.name}: told {told}, but moved {out} and {into}"
+        elif reported is not None and reported.is_accepted != is_done:
+            yield f"{transfer.name}: reported {reported}, but moved {out} and {into}"
     for name, amounts in moved.items():
-        yield f"{name}: {amounts} was moved, but no client asked for it"
+        yield f"{name}: {amounts} was moved, but no client requested it"
 
 
-# --- answers ---
+# --- responses ---
 
 
 def _balance_at(statement: Statement, sequence: int) -> int:
@@ -99,16 +100,19 @@ def _sequence(line: Line) -> int:
 
 
 def _respond(history: History, transfer: Transfer) -> Iterator[str]:
-    """Check that the payer's balance in an answer is that of the statement at this sequence."""
-    told = transfer.told
-    if told is None or not told.is_accepted:
+    """Check that the payer's balance in a response is that of the statement at this sequence."""
+    reported = transfer.reported
+    if reported is None or not reported.is_accepted:
         return
     statement = history.statements[transfer.payer]
-    if told.partition != statement.partition:
-        yield f"{transfer.name}: told partition {told.partition}, not {statement.partition}"
-    balance_minor = _balance_at(statement, told.sequence)
-    if balance_minor != told.balance_minor:
-        yield f"{transfer.name}: told {told.balance_minor} at {told.sequence}, not {balance_minor}"
+    if reported.partition != statement.partition:
+        yield f"{transfer.name}: reported partition {reported.partition}, not {statement.partition}"
+    balance_minor = _balance_at(statement, reported.sequence)
+    if balance_minor != reported.balance_minor:
+        yield (
+            f"{transfer.name}: reported {reported.balance_minor} at {reported.sequence},"
+            f" not {balance_minor}"
+        )
 
 
 def _shown(history: History, read: Read) -> Iterator[str]:
@@ -144,8 +148,8 @@ def _events(history: History) -> dict[int, list[_Event]]:
     }
     events: dict[int, list[_Event]] = defaultdict(list)
     for transfer in history.transfers.values():
-        if transfer.told is not None and transfer.told.sequence > 0:
-            events[transfer.told.partition].append(_Event(transfer.told.sequence, transfer))
+        if transfer.reported is not None and transfer.reported.sequence > 0:
+            events[transfer.reported.partition].append(_Event(transfer.reported.sequence, transfer))
     for account, statement in history.statements.items():
         for line in statement.lines:
             cause = by_id.get((account, line.transaction_id))
@@ -162,52 +166,52 @@ def _real_time(events: list[_Event]) -> Iterator[str]:
     for event in events[1:]:
         if event.sequence == before.sequence and event.transfer is not before.transfer:
             yield f"{event.transfer.name} and {before.transfer.name} both at {event.sequence}"
-        if event.at.told_s < latest.at.asked_s:
+        if event.at.responded_s < latest.at.requested_s:
             yield (
-                f"{event.transfer.name} at {event.sequence} was told before {latest.transfer.name}"
-                f" at {latest.sequence} was asked for"
+                f"{event.transfer.name} at {event.sequence} returned before {latest.transfer.name}"
+                f" at {latest.sequence} was requested"
             )
         before = event
-        latest = max(latest, event, key=lambda each: each.at.asked_s)
+        latest = max(latest, event, key=lambda each: each.at.requested_s)
 
 
 def _fresh_reads(history: History) -> Iterator[str]:
-    """Check that a read with `min_sequence` is as new as every earlier answer of its partition."""
-    newest = _newest_told(history)
+    """Check that a read with `min_sequence` reflects every earlier response of its partition."""
+    newest = _latest_seen(history)
     for read in history.reads:
-        known = _up_to(newest[read.partition], read.at.asked_s)
+        known = _up_to(newest[read.partition], read.at.requested_s)
         if read.demanded is not None and read.sequence < known:
-            yield f"{read}: a client was told sequence {known} before this was asked for"
+            yield f"{read}: a client had seen sequence {known} before this was requested"
 
 
 def _no_foresight(history: History) -> Iterator[str]:
-    """Check that no read shows a transfer that was requested after the read's answer."""
-    asked = {
-        partition: _running_max([(event.sequence, event.at.asked_s) for event in events])
+    """Check that no read shows a transfer that was requested after the read's response."""
+    requested = {
+        partition: _running_max([(event.sequence, event.at.requested_s) for event in events])
         for partition, events in _events(history).items()
     }
     for read in history.reads:
-        if _up_to(asked.get(read.partition, []), read.sequence) > read.at.told_s:
-            yield f"{read}: shows what had not been asked for"
+        if _up_to(requested.get(read.partition, []), read.sequence) > read.at.responded_s:
+            yield f"{read}: shows what had not been requested"
 
 
-def _newest_told(history: History) -> dict[int, list[Step]]:
-    """Return the newest sequence that clients knew in each partition, and until when.
+def _latest_seen(history: History) -> dict[int, list[Step]]:
+    """Return the highest sequence that clients had seen in each partition, over time.
 
-    The answer to a rejected transfer names no sequence. Its record does, but clients read it later.
+    The response to a rejected transfer has no sequence. Its record does, but is read later.
     """
-    told: dict[int, list[Step]] = defaultdict(list)
+    reported: dict[int, list[Step]] = defaultdict(list)
     for transfer in history.transfers.values():
-        outcome = transfer.told
-        if outcome is not None and outcome.is_accepted and transfer.at.told_s < NEVER:
-            told[outcome.partition].append((transfer.at.told_s, outcome.sequence))
+        outcome = transfer.reported
+        if outcome is not None and outcome.is_accepted and transfer.at.responded_s < NEVER:
+            reported[outcome.partition].append((transfer.at.responded_s, outcome.sequence))
     for read in history.reads:
-        told[read.partition].append((read.at.told_s, read.sequence))
-    return {partition: _running_max(steps) for partition, steps in told.items()}
+        reported[read.partition].append((read.at.responded_s, read.sequence))
+    return {partition: _running_max(steps) for partition, steps in reported.items()}
 
 
 def _running_max(steps: list[Step]) -> list[Step]:
-    """Return the steps in order, each with the greatest second member so far."""
+    """Return the steps in order, each with the running maximum of the second element."""
     steps = sorted(steps)
     highest = accumulate((second for _, second in steps), max)
     return [(first, most) for (first, _), most in zip(steps, highest, strict=True)]
@@ -223,20 +227,20 @@ def _up_to(steps: list[Step], first: float) -> float:
 
 def _rejections(history: History) -> Iterator[str]:
     """Check that payers really lacked money when a transfer was rejected for that."""
-    newest = _newest_told(history)
+    newest = _latest_seen(history)
     by_payer: dict[str, list[Transfer]] = defaultdict(list)
     for transfer in history.transfers.values():
         by_payer[transfer.payer].append(transfer)
     for payer, transfers in by_payer.items():
         statement = history.statements[payer]
         for transfer in transfers:
-            told = transfer.told
-            if told is None or told.reason != "insufficient_funds" or told.sequence < 0:
+            reported = transfer.reported
+            if reported is None or reported.reason != "insufficient_funds" or reported.sequence < 0:
                 continue
-            known = _up_to(newest.get(told.partition, []), transfer.at.asked_s)
-            had_minor = _least(statement, int(known), told.sequence) + statement.overdraft_minor
+            known = _up_to(newest.get(reported.partition, []), transfer.at.requested_s)
+            had_minor = _least(statement, int(known), reported.sequence) + statement.overdraft_minor
             if had_minor - _held_at_most(transfers, transfer) >= transfer.amount_minor:
-                yield f"{transfer.name}: rejected at {told.sequence}, where {had_minor} was there"
+                yield f"{transfer.name}: rejected at {reported.sequence}, but had {had_minor}"
 
 
 def _least(statement: Statement, first: int, last: int) -> int:
@@ -253,6 +257,6 @@ def _held_at_most(transfers: list[Transfer], rejected: Transfer) -> int:
         other.amount_minor
         for other in transfers
         if other is not rejected
-        and other.at.asked_s <= rejected.at.told_s
-        and other.at.told_s >= rejected.at.asked_s
+        and other.at.requested_s <= rejected.at.responded_s
+        and other.at.responded_s >= rejected.at.requested_s
     )

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from io import BytesIO
 from random import Random
 
-from contracts.chain import Chained, follow, genesis
+from contracts.chain import Chained, genesis, verify_frame
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
     Event,
@@ -18,11 +18,11 @@ from contracts.messages.events import (
 from contracts.messages.frames import decode_event_frame
 from contracts.partitions import all_partitions, partition_name
 from contracts.protocols import PROTOCOLS
-from contracts.rejections import NOT_REMEMBERED
+from contracts.rejections import KEY_NOT_CONSUMED
 from ewallet.backup.backup import merge
 from ewallet.backup.cut import Cut
-from ewallet.backup.file import BackupWriter, End, Header, Reached
-from ewallet.backup.journal_reader import JournalReading
+from ewallet.backup.file import BackupWriter, End, Header, JournalEnd
+from ewallet.backup.journal_reader import JournalReader
 from infra.broker.port import StoredMessage
 from tests.writer.world import World, shake, transfer
 from writer.core.machine import Decision
@@ -49,7 +49,7 @@ class History(World):
 
 
 def history(seed: int, transfers: int = 40) -> History:
-    """Make transfers between all partitions in all ways, with crashes, losses and timeouts."""
+    """Make transfers across all partitions and protocols, with crashes, losses and timeouts."""
     rng = Random(seed)
     world = History(PARTITIONS)
     ids = [world.account(f"a{n}-", n % PARTITIONS) for n in range(2 * PARTITIONS)]
@@ -81,11 +81,11 @@ def tips(
 
 async def cut_of(journals: Journals) -> Frames:
     """Return the frames of the largest consistent cut in some prefixes of the journals."""
-    readings = [
-        JournalReading(partition, len(frames), _messages(frames))
+    readers = [
+        JournalReader(partition, len(frames), _messages(frames))
         for partition, frames in journals.items()
     ]
-    return [(partition, link.message.data) async for partition, link in merge(readings, Cut())]
+    return [(partition, link.message.data) async for partition, link in merge(readers, Cut())]
 
 
 async def _messages(frames: list[bytes]) -> AsyncIterator[list[StoredMessage]]:
@@ -103,7 +103,7 @@ def chained(partition: int, frames: list[bytes]) -> list[bytes]:
     """Return the frames that form the hash chain."""
     tip, counting = genesis(partition), []
     for data in frames:
-        link = follow(tip, data)
+        link = verify_frame(tip, data)
         if isinstance(link, Chained):
             tip = link.tip
             counting.append(data)
@@ -111,7 +111,7 @@ def chained(partition: int, frames: list[bytes]) -> list[bytes]:
 
 
 def restored(journals: Journals) -> World:
-    """Return a wallet that starts with these journals, and without messages on their way."""
+    """Return a wallet that starts with these journals, and with no messages in flight."""
     world = World(len(journals) - 1)
     world.lose_all()
     world.now_ms = 2_000_000_000_000
@@ -121,7 +121,7 @@ def restored(journals: Journals) -> World:
     return world
 
 
-def check_goes_on(world: World, transfers: list[Transfer]) -> None:
+def check_recovers(world: World, transfers: list[Transfer]) -> None:
     """Assert that money is preserved, and that every transfer ends with one lasting outcome."""
     world.check_money()
     before = _outcomes(world)
@@ -166,7 +166,7 @@ def _outcomes(world: World) -> dict[tuple[str, str], tuple[int, object]]:
 
 def _is_outcome(event: Event) -> bool:
     if isinstance(event, TransferRejected):
-        return event.reason not in NOT_REMEMBERED
+        return event.reason not in KEY_NOT_CONSUMED
     return isinstance(event, TransferCompleted | TransferFinished)
 
 
@@ -179,9 +179,9 @@ def end_of(frames: Frames, unfinished: int = 1) -> End:
     for partition, journal in by_partition(frames).items():
         tip = genesis(partition)
         for data in journal:
-            link = follow(tip, data)
+            link = verify_frame(tip, data)
             tip = link.tip if isinstance(link, Chained) else tip
-        journals[partition_name(partition)] = Reached.of(tip, len(journal))
+        journals[partition_name(partition)] = JournalEnd.of(tip, len(journal))
     return End(journals, unfinished)
 
 

@@ -1,4 +1,4 @@
-"""`ewallet backup` and `ewallet restore` reject before they write anything."""
+"""`ewallet backup` and `ewallet restore` validate their input before they write anything."""
 
 import os
 from pathlib import Path
@@ -28,36 +28,38 @@ def run(*arguments: str | Path) -> tuple[int, str]:
     return result.exit_code, result.output
 
 
-def test_a_damaged_file_is_refused_and_nothing_is_written(file: Path, tmp_path: Path) -> None:
+def test_a_damaged_file_is_rejected_and_nothing_is_written(file: Path, tmp_path: Path) -> None:
     target = tmp_path / "restored"
-    code, said = run("restore", file, "--check")
-    assert (code, "is a complete backup" in said) == (0, True), said
+    code, output = run("restore", file, "--check")
+    assert (code, "is a complete backup" in output) == (0, True), output
     file.write_bytes(file.read_bytes()[:-1])
-    code, said = run("restore", file, "--data-dir", target)
-    assert (code, "damaged or cut off" in said) == (os.EX_CONFIG, True), said
+    code, output = run("restore", file, "--data-dir", target)
+    assert (code, "damaged or cut off" in output) == (os.EX_CONFIG, True), output
     assert not target.exists()
 
 
-@pytest.mark.parametrize("place", [1, -1], ids=["an early frame", "the last frame"])
-def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_refused(file: Path, place: int) -> None:
+@pytest.mark.parametrize("index", [1, -1], ids=["an early frame", "the last frame"])
+def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_rejected(
+    file: Path, index: int
+) -> None:
     frames = list(Backup(file).frames())
     end, at = (
         end_of(frames),
-        [at for at, (partition, _) in enumerate(frames) if partition == 1][place],
+        [at for at, (partition, _) in enumerate(frames) if partition == 1][index],
     )
     frame = decode_event_frame(frames[at][1])
     frames[at] = 1, EVENT_FRAME.encode(structs.replace(frame, command_sequence=12_345))
     file.write_bytes(sealed(frames, end))
-    code, said = run("restore", file, "--check")
+    code, output = run("restore", file, "--check")
     sequence = frame.first_sequence + frame.count - 1
-    assert f"the hash chain of Partition 1 is broken at sequence {sequence}:" in said
+    assert f"the hash chain of Partition 1 is broken at sequence {sequence}:" in output
     assert code == os.EX_CONFIG
 
 
 def test_a_backup_replaces_no_file(file: Path, unused_tcp_port: int) -> None:
     whole = file.read_bytes()
-    code, said = run("backup", file, "--nats-url", f"nats://writer:x@127.0.0.1:{unused_tcp_port}")
-    assert (code, "exists already" in said) == (os.EX_CONFIG, True), said
+    code, output = run("backup", file, "--nats-url", f"nats://writer:x@127.0.0.1:{unused_tcp_port}")
+    assert (code, "exists already" in output) == (os.EX_CONFIG, True), output
     assert file.read_bytes() == whole
 
 

@@ -1,4 +1,4 @@
-"""Every way of coordination continues after a restore, whenever the backup was taken."""
+"""Every commit protocol recovers after a restore, whenever the backup was taken."""
 
 from random import Random
 
@@ -9,23 +9,23 @@ from hypothesis import strategies as st
 from contracts.coordination import Coordination
 from contracts.partitions import all_partitions
 from contracts.protocols import PROTOCOLS
-from tests.drawing import examples
 from tests.ewallet.backup.backup_world import (
     PARTITIONS,
     History,
     by_partition,
-    check_goes_on,
+    check_recovers,
     cut_of,
     history,
     restored,
     tips,
 )
+from tests.strategies import examples
 from tests.writer.world import opened, transfer
 
 
 @examples(25)
 @given(st.integers(0, 2**32))
-async def test_a_wallet_continues_from_a_backup_of_any_moment(seed: int) -> None:
+async def test_a_wallet_recovers_from_a_backup_taken_at_any_time(seed: int) -> None:
     world, rng = history(seed), Random(f"{seed} tips")
     for _ in range(6):
         begun = rng.randrange(len(world.written))
@@ -37,7 +37,7 @@ async def test_a_wallet_continues_from_a_backup_of_any_moment(seed: int) -> None
                 "all that was durable when it began"
             )
             assert kept[partition] == seen[partition][: len(kept[partition])]
-        check_goes_on(restored(kept), world.transfers)
+        check_recovers(restored(kept), world.transfers)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -55,7 +55,7 @@ async def test_every_prefix_of_a_backup_is_a_consistent_state(protocol: Coordina
     frames = await cut_of(by_partition(world.written))
     assert sorted(frames) == sorted(world.written)
     for length in range(len(frames) + 1):
-        check_goes_on(restored(by_partition(frames[:length])), [])
+        check_recovers(restored(by_partition(frames[:length])), [])
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -73,7 +73,7 @@ async def test_events_without_their_cause_are_left_out(protocol: Coordination) -
         for length in range(len(first[partition]), len(whole[partition])):
             kept = by_partition(await cut_of({**whole, partition: whole[partition][:length]}))
             assert len(kept[partition]) <= length
-            check_goes_on(restored(kept), [command])
+            check_recovers(restored(kept), [command])
 
 
 def test_prefixes_of_the_journals_are_not_enough() -> None:

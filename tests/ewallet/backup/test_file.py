@@ -32,7 +32,7 @@ async def frames() -> Frames:
 
 @pytest.fixture
 def why(tmp_path: Path) -> Callable[[bytes], str | None]:
-    """Return a function that says why bytes are no valid backup, or None."""
+    """Return a function that says why bytes are not a valid backup, or None."""
 
     def tried(data: bytes) -> str | None:
         path = tmp_path / "a.backup"
@@ -49,7 +49,7 @@ def why(tmp_path: Path) -> Callable[[bytes], str | None]:
 Why = Callable[[bytes], str | None]
 
 
-async def test_a_whole_backup_gives_back_every_frame(frames: Frames, tmp_path: Path) -> None:
+async def test_an_intact_backup_yields_every_frame(frames: Frames, tmp_path: Path) -> None:
     path = tmp_path / "a.backup"
     path.write_bytes(sealed(frames))
     backup = Backup(path)
@@ -78,4 +78,4 @@ async def test_another_version_is_named(frames: Frames, why: Why) -> None:
     reason = why(sealed(frames).replace(b"backup 1\n", b"backup 2\n", 1))
     assert reason is not None
     assert "version 2, and this program reads 1" in reason
-    assert why(b"PK\3\4 an archive") == "it is no backup of a wallet"
+    assert why(b"PK\3\4 an archive") == "it is not a wallet backup"

@@ -35,7 +35,7 @@ def configuration(directory: Path) -> dict[str, Any]:
     return document
 
 
-def test_a_cluster_grants_and_keeps_what_the_embedded_server_does(directory: Path) -> None:
+def test_a_cluster_has_the_embedded_servers_permissions_and_durability(directory: Path) -> None:
     cluster = configuration(directory)
     passwords = {role: (directory / role.value / "nats-password").read_text() for role in Role}
     embedded = NatsSettings(
@@ -61,7 +61,7 @@ def test_servers_have_a_password_for_routes_and_send_clients_no_addresses(
     assert (cluster["ping_interval"], cluster["ping_max"]) == ("1s", 2), "dead routes end soon"
 
 
-def test_passwords_differ_stay_and_are_private(directory: Path) -> None:
+def test_passwords_are_distinct_stable_and_private(directory: Path) -> None:
     files = [path for path in directory.rglob("*") if path.is_file()]
     assert all(stat.S_IMODE(path.stat().st_mode) == 0o600 for path in files)
     passwords = {path: path.read_text() for path in files if path.name.endswith("password")}
@@ -71,7 +71,7 @@ def test_passwords_differ_stay_and_are_private(directory: Path) -> None:
 
 
 @pytest.mark.server
-def test_the_server_takes_the_configuration(directory: Path) -> None:
+def test_nats_server_accepts_the_configuration(directory: Path) -> None:
     conf = directory / "nats" / "nats-1.conf"
     command = [str(find_nats_server(None)), "--config", str(conf), "-t"]
     subprocess.run(command, check=True, timeout=60)

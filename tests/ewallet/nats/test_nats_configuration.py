@@ -32,7 +32,7 @@ def test_every_acknowledged_frame_is_fsynced() -> None:
 
 
 def test_a_silent_client_is_dropped_soon() -> None:
-    """A reader that vanished would otherwise get questions for minutes."""
+    """A reader that vanished would otherwise get queries for minutes."""
     assert (configuration()["ping_interval"], configuration()["ping_max"]) == ("2s", 2)
 
 
@@ -63,7 +63,7 @@ def test_odd_characters_of_a_path_survive() -> None:
     assert configuration(store=f"/{odd}")["jetstream"]["store_dir"] == f"/{odd}"
 
 
-def test_each_role_has_its_own_user_inbox_and_lists() -> None:
+def test_each_role_has_its_own_user_inbox_and_allowlists() -> None:
     users = [user for each in configuration()["accounts"].values() for user in each["users"]]
     assert [user["user"] for user in users] == ["writer", "reader", "proxy"]
     assert len({user["password"] for user in users}) == 3
@@ -76,7 +76,7 @@ def test_each_role_has_its_own_user_inbox_and_lists() -> None:
 
 
 @pytest.mark.parametrize("partitions", [1, 4])
-def test_lists_name_the_streams_of_this_wallet_alone(partitions: int) -> None:
+def test_allowlists_name_only_this_wallets_streams(partitions: int) -> None:
     writer = permissions_of_roles(partitions)[Role.WRITER].publish
     made = {subject for subject in writer if ".STREAM.CREATE." in subject}
     assert made == {
@@ -103,7 +103,7 @@ def test_only_writers_may_send_steps_and_only_of_this_wallet() -> None:
     }
 
 
-def test_no_list_names_a_way_to_lose_history() -> None:
+def test_no_role_is_allowed_to_destroy_history() -> None:
     for permissions in permissions_of_roles(2).values():
         for subject in permissions.publish:
             assert not any(
@@ -112,7 +112,7 @@ def test_no_list_names_a_way_to_lose_history() -> None:
             )
 
 
-def test_with_an_archive_only_writers_may_shorten_and_only_journals() -> None:
+def test_with_an_archive_only_writers_may_truncate_and_only_journals() -> None:
     short, whole = (permissions_of_roles(1, may_truncate=each) for each in (True, False))
     added = {role: set(short[role].publish) - set(whole[role].publish) for role in Role}
     journals = {"$JS.API.STREAM.PURGE.EVT_0", "$JS.API.STREAM.PURGE.EVT_c0"}
@@ -126,6 +126,6 @@ def test_urls_are_read_back_from_the_file() -> None:
     assert settings().url(Role.PROXY) == "nats://proxy:secret-proxy@127.0.0.1:4222"
 
 
-def test_another_file_is_refused() -> None:
+def test_another_file_is_rejected() -> None:
     with pytest.raises(ValueError, match="Expecting"):
         read_urls("port: 4222", Role.READER)

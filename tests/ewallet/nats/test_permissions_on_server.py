@@ -29,13 +29,13 @@ from ewallet.nats.configuration import NatsSettings, render
 from ewallet.nats.permissions import Role, permissions_of_roles
 from ewallet.nats.server import await_server, new_nats_settings
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.nats.reader_consumers import make_consumers_for_readers
+from infra.broker.nats.reader_consumers import serve_reader_consumers
 from infra.broker.port import BrokerError
-from infra.broker.slot_map import provide_slot_map, read_slot_map
+from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.connection import connect
 from infra.runtime.settings import ServerSettings
-from tests import connecting
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
+from tests.connections import connected as connected_to
 from tests.infra.broker.implementations import all_sent
 
 pytestmark = pytest.mark.server
@@ -46,7 +46,7 @@ QUEUE = {"name": "CMD_0", "subjects": ["wallet.cmd.0", "wallet.step.0"], "storag
 BUCKET = {"name": "KV_WALLET", "subjects": ["$KV.WALLET.>"], "storage": "file"}
 
 
-class Seat:
+class RoleConnection:
     """A role's connection, and the permission errors that it got."""
 
     def __init__(self, client: Client) -> None:
@@ -55,9 +55,9 @@ class Seat:
         self.canaries = 0
         self.heard = asyncio.Event()
 
-    async def note(self, fault: Exception) -> None:
+    async def note(self, error: Exception) -> None:
         """Record an error from the server."""
-        self.rejections.append(str(fault).lower())
+        self.rejections.append(str(error).lower())
         self.heard.set()
 
     async def rejections_so_far(self) -> list[str]:
@@ -76,37 +76,37 @@ class Seat:
         return [rejection for rejection in rejections if canary not in rejection]
 
     async def is_rejected(self, subject: str, body: object = None) -> bool:
-        """Return whether the server rejects that this role publishes there."""
+        """Return whether the server denies this role publishing to a subject."""
         data = b"" if body is None else json.dumps(body).encode()
         await self.client.publish(subject, data)
-        # An account may send a request on under another name, which the rejection tells.
+        # An account may map a request to another subject, which the rejection then names.
         return any(
             "violation for publish" in rejection for rejection in await self.rejections_so_far()
         )
 
     async def api(self, verb: str, body: object = None) -> dict[str, object]:
-        """Return the answer to a JetStream request."""
+        """Return the response to a JetStream request."""
         data = b"" if body is None else json.dumps(body).encode()
         reply = await self.client.request(f"$JS.API.{verb}", data, timeout=60)
         response: dict[str, object] = json.loads(reply.data)
         return response
 
 
-async def sit_down(settings: NatsSettings, role: Role) -> Seat:
-    seat = Seat(Client())
-    await seat.client.connect(
+async def connect_as(settings: NatsSettings, role: Role) -> RoleConnection:
+    connection = RoleConnection(Client())
+    await connection.client.connect(
         settings.url(role),
         inbox_prefix=inbox_prefix(role.value),
-        error_cb=seat.note,
+        error_cb=connection.note,
         allow_reconnect=False,
         connect_timeout=int(DEADLINE_S),
     )
-    return seat
+    return connection
 
 
 def connected(settings: NatsSettings, role: Role) -> AbstractAsyncContextManager[NatsBroker]:
     """Connect as a service of this role."""
-    return connecting.connected(settings.url(role), role.value)
+    return connected_to(settings.url(role), role.value)
 
 
 @pytest.fixture
@@ -136,18 +136,18 @@ async def test_a_service_signs_in_with_the_password_of_its_file(settings: NatsSe
 
 
 @pytest.fixture
-async def seats(settings: NatsSettings) -> AsyncIterator[dict[Role, Seat]]:
+async def connections(settings: NatsSettings) -> AsyncIterator[dict[Role, RoleConnection]]:
     """A connection for each role, with the streams of partition 0 and the bucket."""
-    seats = {role: await sit_down(settings, role) for role in Role}
+    connections = {role: await connect_as(settings, role) for role in Role}
     for stream in (JOURNAL, QUEUE, BUCKET):
-        response = await seats[Role.WRITER].api(f"STREAM.CREATE.{stream['name']}", stream)
+        response = await connections[Role.WRITER].api(f"STREAM.CREATE.{stream['name']}", stream)
         assert "error" not in response
     try:
-        yield seats
+        yield connections
     finally:
-        for seat in seats.values():
+        for connection in connections.values():
             with suppress(nats.errors.Error):
-                await seat.client.close()
+                await connection.client.close()
 
 
 FORBIDDEN = [
@@ -225,36 +225,40 @@ ALLOWED = [
 ]
 
 
-async def test_no_role_may_publish_what_another_does(seats: dict[Role, Seat]) -> None:
+async def test_no_role_may_publish_what_another_does(
+    connections: dict[Role, RoleConnection],
+) -> None:
     """The server rejects each forbidden subject for each role."""
     passed = [
         f"{role.value} {subject}"
         for role, subject in FORBIDDEN
-        if not await seats[role].is_rejected(subject, {})
+        if not await connections[role].is_rejected(subject, {})
     ]
     assert passed == []
 
 
-async def test_every_role_may_publish_what_its_work_needs(seats: dict[Role, Seat]) -> None:
+async def test_every_role_may_publish_what_its_work_needs(
+    connections: dict[Role, RoleConnection],
+) -> None:
     """So the server does not simply reject everything."""
     rejected = [
         f"{role.value} {subject}"
         for role, subject in ALLOWED
-        if await seats[role].is_rejected(subject)
+        if await connections[role].is_rejected(subject)
     ]
     assert rejected == []
 
 
-async def test_a_forged_step_reaches_no_queue(seats: dict[Role, Seat]) -> None:
+async def test_a_forged_step_reaches_no_queue(connections: dict[Role, RoleConnection]) -> None:
     """All three roles send a step, and only the writer's is stored."""
     for role in Role:
-        await seats[role].client.publish("wallet.step.0", role.value.encode())
-        await seats[role].rejections_so_far()
-    response = await seats[Role.WRITER].api("STREAM.INFO.CMD_0")
+        await connections[role].client.publish("wallet.step.0", role.value.encode())
+        await connections[role].rejections_so_far()
+    response = await connections[Role.WRITER].api("STREAM.INFO.CMD_0")
     state = response["state"]
     assert isinstance(state, dict)
     assert state["messages"] == 1
-    stored = await seats[Role.WRITER].api("STREAM.MSG.GET.CMD_0", {"seq": 1})
+    stored = await connections[Role.WRITER].api("STREAM.MSG.GET.CMD_0", {"seq": 1})
     assert isinstance(stored["message"], dict)
     assert b64decode(stored["message"]["data"]) == b"writer"
 
@@ -264,9 +268,9 @@ async def test_each_role_connects_makes_and_reads_what_its_work_needs(
 ) -> None:
     """Each role works through the broker package."""
     async with connected(settings, Role.WRITER) as writer, connected(settings, Role.PROXY) as proxy:
-        await writer.provide_streams(PARTITIONS)
-        await writer.provide_streams(PARTITIONS)
-        await provide_slot_map(writer, SlotMap(PARTITIONS))
+        await writer.ensure_streams(PARTITIONS)
+        await writer.ensure_streams(PARTITIONS)
+        await ensure_slot_map(writer, SlotMap(PARTITIONS))
         assert await read_slot_map(proxy) == SlotMap(PARTITIONS)
         await writer.put(API_KEYS_SUBJECT, b"keys", expected_revision=0)
         stored = await proxy.value(API_KEYS_SUBJECT)
@@ -274,7 +278,7 @@ async def test_each_role_connects_makes_and_reads_what_its_work_needs(
         assert stored.data == b"keys"
         for partition in all_partitions(PARTITIONS):
             await writer.publish(step_subject(partition), b"step")
-            consumer = await writer.follow(queue_stream(partition), after=None)
+            consumer = await writer.consume(queue_stream(partition), after=None)
             async with asyncio.timeout(60):
                 messages = await anext(aiter(consumer))
             assert [(m.subject, m.data) for m in messages] == [(step_subject(partition), b"step")]
@@ -301,42 +305,44 @@ async def test_each_role_connects_makes_and_reads_what_its_work_needs(
     ],
 )
 async def test_no_role_may_listen_to_another(
-    seats: dict[Role, Seat], role: Role, subject: str
+    connections: dict[Role, RoleConnection], role: Role, subject: str
 ) -> None:
     """This includes the private inboxes."""
-    seat = seats[role]
+    connection = connections[role]
 
     async def ignore(_: object) -> None: ...
 
-    await seat.client.subscribe(subject, cb=ignore)
-    assert any("subscription" in rejection for rejection in await seat.rejections_so_far())
+    await connection.client.subscribe(subject, cb=ignore)
+    assert any("subscription" in rejection for rejection in await connection.rejections_so_far())
 
 
-async def test_a_reader_can_not_guess_where_a_proxy_awaits_its_next_answer(
-    settings: NatsSettings, seats: dict[Role, Seat]
+async def test_a_reader_cannot_guess_a_proxys_next_reply_subject(
+    settings: NatsSettings, connections: dict[Role, RoleConnection]
 ) -> None:
-    """Otherwise it could answer when the proxy reads the API keys."""
+    """Otherwise it could forge the response when the proxy reads the API keys."""
     subjects: list[str] = []
 
     async def respond(query: Msg) -> None:
         subjects.append(query.reply.rpartition(".")[2])
         await query.respond(b"an answer")
 
-    await seats[Role.READER].client.subscribe("wallet.qry.0", cb=respond)
-    await all_sent(seats[Role.READER].client)
+    await connections[Role.READER].client.subscribe("wallet.qry.0", cb=respond)
+    await all_sent(connections[Role.READER].client)
     async with connected(settings, Role.PROXY) as proxy:
         for _ in range(2):
             await proxy.request("wallet.qry.0", b"", timeout_s=DEADLINE_S)
     assert subjects[0][:8] != subjects[1][:8], "nats-py counts up"
 
 
-async def test_journal_survives_every_attempt_to_delete_it(seats: dict[Role, Seat]) -> None:
+async def test_journal_survives_every_attempt_to_delete_it(
+    connections: dict[Role, RoleConnection],
+) -> None:
     """All roles try, and the journal still has its message."""
-    await seats[Role.WRITER].client.publish("wallet.evt.0", b"frame")
+    await connections[Role.WRITER].client.publish("wallet.evt.0", b"frame")
     for role in Role:
         for verb in ("DELETE", "PURGE", "MSG.DELETE"):
-            assert await seats[role].is_rejected(f"$JS.API.STREAM.{verb}.EVT_0", {"seq": 1})
-    response = await seats[Role.READER].api("STREAM.MSG.GET.EVT_0", {"seq": 1})
+            assert await connections[role].is_rejected(f"$JS.API.STREAM.{verb}.EVT_0", {"seq": 1})
+    response = await connections[Role.READER].api("STREAM.MSG.GET.EVT_0", {"seq": 1})
     assert "error" not in response
 
 
@@ -349,11 +355,11 @@ FORGED = [
 def shared_subjects(requester: Role, listener: Role) -> list[str]:
     """Return the subjects that one role may publish and the other may subscribe to."""
     allowed = permissions_of_roles(PARTITIONS)
-    said = [subject.replace("*", "?*") for subject in allowed[requester].publish]
+    patterns = [subject.replace("*", "?*") for subject in allowed[requester].publish]
     heard = [
         subject.replace("*", "any").replace(">", "any") for subject in allowed[listener].subscribe
     ]
-    return [one for one in heard if any(fnmatch(one, each.replace(">", "?*")) for each in said)]
+    return [one for one in heard if any(fnmatch(one, each.replace(">", "?*")) for each in patterns)]
 
 
 @pytest.mark.parametrize(
@@ -366,7 +372,7 @@ def shared_subjects(requester: Role, listener: Role) -> list[str]:
     ],
 )
 async def test_no_message_lets_its_receiver_write_to_the_reply_subject(
-    seats: dict[Role, Seat], requester: Role, listener: Role
+    connections: dict[Role, RoleConnection], requester: Role, listener: Role
 ) -> None:
     """Proxies and readers get no rights from each other, or from messages to themselves."""
     arrived = asyncio.Event()
@@ -377,20 +383,22 @@ async def test_no_message_lets_its_receiver_write_to_the_reply_subject(
     subjects = shared_subjects(requester, listener)
     assert subjects
     for subject in subjects:
-        await seats[listener].client.subscribe(subject, cb=note)
-        await all_sent(seats[listener].client)
+        await connections[listener].client.subscribe(subject, cb=note)
+        await all_sent(connections[listener].client)
         for reply in FORGED:
             arrived.clear()
-            await seats[requester].client.publish(subject, b"", reply=reply)
+            await connections[requester].client.publish(subject, b"", reply=reply)
             async with asyncio.timeout(60):
                 await arrived.wait()
-            assert await seats[listener].is_rejected(reply)
+            assert await connections[listener].is_rejected(reply)
 
 
 @pytest.mark.parametrize("reply", FORGED)
-async def test_no_answer_to_a_proxy_is_stored(seats: dict[Role, Seat], reply: str) -> None:
-    """The server answers to any reply subject, but only in the client's account."""
-    proxy, writer = seats[Role.PROXY], seats[Role.WRITER]
+async def test_no_response_to_a_proxy_is_stored(
+    connections: dict[Role, RoleConnection], reply: str
+) -> None:
+    """The server responds to any reply subject, but only in the client's account."""
+    proxy, writer = connections[Role.PROXY], connections[Role.WRITER]
     stored = {"EVT_0": 1, "CMD_0": 2, "KV_WALLET": 1}
     await writer.client.request("wallet.evt.0", b"a frame", timeout=60)
     await writer.client.request("$KV.WALLET.slot-map", b"the map", timeout=60)
@@ -406,15 +414,15 @@ async def test_no_answer_to_a_proxy_is_stored(seats: dict[Role, Seat], reply: st
 
 
 @pytest.mark.parametrize("subject", [*FORGED, "wallet.evt.1", "$KV.LEASES.writer.a"])
-async def test_a_reader_can_not_let_the_server_write_for_it(
+async def test_a_reader_cannot_make_the_server_write_for_it(
     settings: NatsSettings, subject: str
 ) -> None:
     """NATS checks neither the reply subject of a request nor the deliver subject of a consumer."""
-    reader = await sit_down(settings, Role.READER)
+    reader = await connect_as(settings, Role.READER)
     async with connected(settings, Role.WRITER) as writer, asyncio.timeout(60):
-        await make_consumers_for_readers(writer)
-        await writer.provide_streams(PARTITIONS)
-        await provide_slot_map(writer, SlotMap(PARTITIONS))
+        await serve_reader_consumers(writer)
+        await writer.ensure_streams(PARTITIONS)
+        await ensure_slot_map(writer, SlotMap(PARTITIONS))
         await (await writer.append("wallet.evt.0", b"a frame", expected_last_sequence=0))
         streams = ("EVT_0", "EVT_1", "CMD_0", "KV_WALLET", "KV_LEASES")
         before = [await writer.last_sequence(stream) for stream in streams]
@@ -427,8 +435,8 @@ async def test_a_reader_can_not_let_the_server_write_for_it(
             whole = f"{json.dumps(config)[:-1]}, {deliver[1:]}"
             body = f'{{"stream_name": "EVT_0", "action": "create", "config": {whole}}}'
             made = "$JS.API.CONSUMER.CREATE.EVT_0.tap"
-            told = await reader.client.request(made, body.encode(), timeout=60)
-            response = json.loads(told.data)
+            received = await reader.client.request(made, body.encode(), timeout=60)
+            response = json.loads(received.data)
             inbox = response.get("config", {}).get("deliver_subject")
             assert "error" in response or inbox == "_INBOX_reader.x"
         for unsafe in ("EVT_0", "EVT_0.tap.wallet.evt.0"):
@@ -439,22 +447,22 @@ async def test_a_reader_can_not_let_the_server_write_for_it(
     await reader.client.close()
 
 
-async def test_a_reader_follows_a_journal_once_a_writer_runs(settings: NatsSettings) -> None:
-    """Without a writer it is rejected at once, and may ask again."""
+async def test_a_reader_consumes_a_journal_once_a_writer_runs(settings: NatsSettings) -> None:
+    """Without a writer it is rejected at once, and may retry."""
     async with (
         connected(settings, Role.WRITER) as writer,
         connected(settings, Role.READER) as reader,
     ):
-        await writer.provide_streams(PARTITIONS)
+        await writer.ensure_streams(PARTITIONS)
         for at in range(200):  # so many bytes that the server waits for the reader
             frame = bytes([at]) * 100_000
             await (await writer.append("wallet.evt.1", frame, expected_last_sequence=at))
         for _ in range(2):  # in the same words, so that they are logged once
-            with pytest.raises(BrokerError, match=r"^EVT_1 can't be followed: NoRespondersError"):
-                await reader.follow("EVT_1", after=None)
-        await make_consumers_for_readers(writer)
+            with pytest.raises(BrokerError, match=r"^EVT_1 can't be consumed: NoRespondersError"):
+                await reader.consume("EVT_1", after=None)
+        await serve_reader_consumers(writer)
         await writer.last_sequence("EVT_1")  # the server knows of the subscription now
-        consumer, read = await reader.follow("EVT_1", after=None), list[int]()
+        consumer, read = await reader.consume("EVT_1", after=None), list[int]()
         async with asyncio.timeout(60):
             async for messages in consumer:
                 read += [message.sequence for message in messages]
@@ -464,10 +472,10 @@ async def test_a_reader_follows_a_journal_once_a_writer_runs(settings: NatsSetti
         await consumer.close()
 
 
-async def test_a_writer_answers_proxies_and_writes_nowhere_else_for_them(
-    settings: NatsSettings, seats: dict[Role, Seat]
+async def test_a_writer_responds_to_proxies_and_writes_nowhere_else_for_them(
+    settings: NatsSettings, connections: dict[Role, RoleConnection]
 ) -> None:
-    """A writer may send steps, so a proxy must not choose the subject of its answer."""
+    """A writer may send steps, so a proxy must not choose its reply subject."""
     subject = "wallet.status.writer"
     async with connected(settings, Role.WRITER) as writer:
 
@@ -477,15 +485,15 @@ async def test_a_writer_answers_proxies_and_writes_nowhere_else_for_them(
         await writer.serve(subject, respond)
         await writer.last_sequence("CMD_0")  # the server knows of the subscription now
         for reply in FORGED:
-            await seats[Role.PROXY].client.publish(subject, b"a thief", reply=reply)
-        told = await seats[Role.PROXY].client.request(subject, b"a proxy", timeout=60)
-        assert told.data == b"status for a proxy"
+            await connections[Role.PROXY].client.publish(subject, b"a thief", reply=reply)
+        received = await connections[Role.PROXY].client.request(subject, b"a proxy", timeout=60)
+        assert received.data == b"status for a proxy"
         for stream in ("CMD_0", "EVT_0", "KV_WALLET"):
             assert await writer.last_sequence(stream) == 0
 
 
 @pytest.mark.parametrize("login", [{}, {"user": "writer"}, {"user": "writer", "pass": "guess"}])
-async def test_wrong_password_and_no_password_are_refused(
+async def test_wrong_password_and_no_password_are_rejected(
     settings: NatsSettings, login: dict[str, str]
 ) -> None:
     """The test speaks the protocol itself, because the client leaks rejected sockets."""
@@ -502,11 +510,11 @@ async def test_wrong_password_and_no_password_are_refused(
             await writer.wait_closed()
 
 
-async def test_a_reader_that_vanished_gets_no_questions_soon(
-    settings: NatsSettings, seats: dict[Role, Seat]
+async def test_a_vanished_reader_soon_stops_getting_queries(
+    settings: NatsSettings, connections: dict[Role, RoleConnection]
 ) -> None:
     """After a power cut the end of its connection never arrives."""
-    proxy = seats[Role.PROXY].client
+    proxy = connections[Role.PROXY].client
     login = {"user": "reader", "pass": settings.passwords[Role.READER], "verbose": False}
     silent, writer = await asyncio.open_connection("127.0.0.1", settings.port)
     try:
@@ -518,8 +526,8 @@ async def test_a_reader_that_vanished_gets_no_questions_soon(
         with pytest.raises(nats.errors.TimeoutError):
             await proxy.request("wallet.qry.0", b"", timeout=0.5)
         async with asyncio.timeout(60):
-            told = await silent.read()
-        assert b"Stale Connection" in told
+            received = await silent.read()
+        assert b"Stale Connection" in received
         with pytest.raises(nats.errors.NoRespondersError):
             await proxy.request("wallet.qry.0", b"", timeout=60)
     finally:

@@ -12,14 +12,14 @@ from infra.broker.nats import ordered_consumer as nats_following
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.port import Broker
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect, over_nats
-from tests.infra.broker.nats.copies_of_journal import WHOLE, Copies
+from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas
 
 
 @pytest.fixture(autouse=True)
 def _timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let requests wait for a slow server. Services would soon give up, and ask again."""
+    """Let requests wait for a slow server. Services would soon give up, and retry."""
     defaults = NatsMessages.api.__kwdefaults__
     assert defaults is not None
     monkeypatch.setitem(defaults, "timeout_s", DEADLINE_S)
@@ -45,7 +45,7 @@ async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
             return connections[-1]
 
         try:
-            await (await connect()).provide_streams(1)
+            await (await connect()).ensure_streams(1)
             async with asyncio.timeout(2 * DEADLINE_S):
                 yield connect
         finally:
@@ -54,15 +54,15 @@ async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 
 
 @pytest.fixture
-async def copies(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Copies]:
-    """A journal of five messages, and a complete copy of it."""
+async def replicas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Replicas]:
+    """A journal of five messages, and a complete replica of it."""
     monkeypatch.setattr(nats_following, "_RETRY_S", 0.0)
     async with over_nats(tmp_path) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)
-        await broker.provide_streams(1)
-        copies = Copies(broker)
+        await broker.ensure_streams(1)
+        replicas = Replicas(broker)
         for last in range(5):
-            await copies.append(last)
-        await copies.make(WHOLE)
-        yield copies
+            await replicas.append(last)
+        await replicas.make(WHOLE)
+        yield replicas

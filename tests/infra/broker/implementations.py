@@ -18,7 +18,7 @@ from ewallet.embedded.ports import free_loopback_ports
 from infra.broker.memory.broker import MemoryServer
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker
-from tests.connecting import DEADLINE_S, connected
+from tests.connections import DEADLINE_S, connected
 
 Connect = Callable[[], Awaitable[Broker]]
 
@@ -34,8 +34,8 @@ async def in_memory(_folder: Path) -> AsyncIterator[Connect]:
     yield connect
 
 
-class _Breeze:
-    """A weather with small delays and without losses."""
+class _LosslessNetwork:
+    """A network model with small delays and no losses."""
 
     def __init__(self) -> None:
         self._rng = Random(3)
@@ -63,7 +63,7 @@ class _Breeze:
 async def in_network_model(_folder: Path) -> AsyncIterator[Connect]:
     """Yield connections to the broker in memory, with small delays as in the simulation."""
     times = count(1_700_000_000_000_000_000)
-    server = MemoryServer(lambda: next(times), _Breeze())
+    server = MemoryServer(lambda: next(times), _LosslessNetwork())
 
     async def connect() -> Broker:
         return server.connect()

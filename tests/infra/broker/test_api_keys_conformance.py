@@ -1,4 +1,4 @@
-"""Every implementation of the broker port keeps its promises about the list of API keys."""
+"""Conformance of every broker implementation: the list of API keys."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ async def test_there_are_no_keys_until_an_operator_makes_one(connect: Connect) -
     assert await read_keys(await connect()) == [key_of("a")]
 
 
-async def test_operators_who_change_the_list_at_once_lose_nothing(connect: Connect) -> None:
+async def test_concurrent_changes_to_the_key_list_are_all_kept(connect: Connect) -> None:
     brokers = [await connect() for _ in range(5)]
     names = [str(number) for number in range(len(brokers))]
 
@@ -35,7 +35,7 @@ async def test_operators_who_change_the_list_at_once_lose_nothing(connect: Conne
 
 
 @pytest.mark.parametrize("damaged", [b"", b"{}", b'[{"key_id": "\xff"}]', b"[" * 100_000])
-async def test_a_damaged_list_is_named(connect: Connect, damaged: bytes) -> None:
+async def test_a_corrupt_key_list_is_reported(connect: Connect, damaged: bytes) -> None:
     """Proxies then go on with the keys that they know."""
     broker = await connect()
     await broker.put(API_KEYS_SUBJECT, damaged, expected_revision=0)

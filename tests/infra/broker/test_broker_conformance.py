@@ -1,4 +1,4 @@
-"""Every implementation of the broker port keeps its promises about streams and connections.
+"""Conformance of every broker implementation: streams and connections.
 
 See `implementations`.
 """
@@ -27,12 +27,12 @@ from infra.broker.port import (
     NoResponseError,
     NotAcceptedError,
 )
-from infra.broker.slot_map import provide_slot_map
-from tests.infra.broker.followed_journal import JOURNAL, JOURNAL_SUBJECT, append, read, take
+from infra.broker.slot_map import ensure_slot_map
 from tests.infra.broker.implementations import Connect
+from tests.infra.broker.sample_journal import JOURNAL, JOURNAL_SUBJECT, append, read, take
 
 
-async def test_an_append_gives_the_stream_sequence(connect: Connect) -> None:
+async def test_an_append_returns_its_stream_sequence(connect: Connect) -> None:
     broker = await connect()
     assert await broker.last_sequence(JOURNAL) == 0
     assert [await append(broker, data, at) for at, data in enumerate([b"a", b"b"])] == [1, 2]
@@ -49,7 +49,7 @@ async def test_appends_in_flight_are_stored_in_their_order(connect: Connect) -> 
     assert [m.data for m in await read(broker, 50)] == [b"%d" % at for at in range(50)]
 
 
-async def test_an_append_that_expects_another_sequence_is_refused(connect: Connect) -> None:
+async def test_an_append_with_the_wrong_expected_sequence_is_rejected(connect: Connect) -> None:
     broker = await connect()
     await append(broker, b"a", 0)
     for wrong in (0, 2, 7):
@@ -58,7 +58,7 @@ async def test_an_append_that_expects_another_sequence_is_refused(connect: Conne
     assert await broker.last_sequence(JOURNAL) == 1
 
 
-async def test_an_offered_message_is_stored_or_refused(connect: Connect) -> None:
+async def test_an_offered_message_is_stored_or_rejected(connect: Connect) -> None:
     broker = await connect()
     await broker.offer(command_subject(0), b"taken")
     assert await broker.last_sequence(queue_stream(0)) == 1
@@ -66,7 +66,7 @@ async def test_an_offered_message_is_stored_or_refused(connect: Connect) -> None
         await broker.offer(command_subject(7), b"there is no such queue")
 
 
-async def test_after_a_refused_append_the_later_ones_in_flight_are_refused(
+async def test_after_a_rejected_append_the_later_ones_in_flight_are_rejected(
     connect: Connect,
 ) -> None:
     broker = await connect()
@@ -81,7 +81,7 @@ async def test_after_a_refused_append_the_later_ones_in_flight_are_refused(
 async def test_a_message_published_to_a_streams_subject_is_stored(connect: Connect) -> None:
     broker = await connect()
     await broker.publish(command_subject(0), b"command")
-    consumer = await broker.follow(queue_stream(0), after=None)
+    consumer = await broker.consume(queue_stream(0), after=None)
     assert [m.data for m in await take(consumer, 1)] == [b"command"]
 
 
@@ -92,7 +92,7 @@ async def test_a_queue_tells_a_proxys_frame_from_a_writers_by_its_subject(
     subjects = [command_subject(0), step_subject(0), command_subject(0)]
     for subject in subjects:
         await broker.publish(subject, b"frame")
-    messages = await take(await broker.follow(queue_stream(0), after=None), 3)
+    messages = await take(await broker.consume(queue_stream(0), after=None), 3)
     assert [message.subject for message in messages] == subjects
     for message in messages:
         assert await broker.stored_message(queue_stream(0), message.sequence) == message
@@ -103,7 +103,7 @@ async def test_the_coordinator_has_a_queue_of_steps_and_a_journal(connect: Conne
     await broker.publish(step_subject(COORDINATOR), b"step")
     await broker.publish(command_subject(0), b"not for it")
     await broker.publish(step_subject(0), b"not for it either")
-    consumer = await broker.follow(queue_stream(COORDINATOR), after=None)
+    consumer = await broker.consume(queue_stream(COORDINATOR), after=None)
     assert [m.data for m in await take(consumer, 1)] == [b"step"]
     assert await broker.last_sequence(queue_stream(COORDINATOR)) == 1
     subject = journal_subject(COORDINATOR)
@@ -122,32 +122,32 @@ async def test_a_stored_message_is_read_by_its_sequence(connect: Connect) -> Non
     assert await broker.stored_message(JOURNAL, 2) is None
 
 
-async def test_a_stream_that_does_not_exist_is_a_fault(connect: Connect) -> None:
+async def test_a_missing_stream_is_an_error(connect: Connect) -> None:
     broker = await connect()
     with pytest.raises(BrokerError):
         await broker.last_sequence("NO_SUCH")
 
 
-async def test_streams_are_made_once(connect: Connect) -> None:
+async def test_creating_streams_is_idempotent(connect: Connect) -> None:
     """A second call changes nothing."""
     broker = await connect()
     await append(broker, b"a", 0)
-    await broker.provide_streams(1)
+    await broker.ensure_streams(1)
     assert await broker.last_sequence(JOURNAL) == 1
 
 
 async def test_a_lost_journal_is_reported_and_never_created_again(connect: Connect) -> None:
     """An empty journal in its place would forget all accounts."""
     broker = await connect()
-    await provide_slot_map(broker, SlotMap(1))
+    await ensure_slot_map(broker, SlotMap(1))
     await delete_stream(broker, JOURNAL)
-    await broker.provide_streams(1)
+    await broker.ensure_streams(1)
     with pytest.raises(JournalLostError):
         await broker.last_sequence(JOURNAL)
     with pytest.raises(JournalLostError):
         await broker.stored_message(JOURNAL, 1)
     with pytest.raises(JournalLostError):
-        await broker.follow(JOURNAL, after=None)
+        await broker.consume(JOURNAL, after=None)
     other = journal_stream(COORDINATOR)
     assert await broker.last_sequence(other) == 0
 
@@ -182,7 +182,7 @@ async def test_what_was_published_before_a_close_is_sent(connect: Connect) -> No
     for at in range(100):
         await broker.publish(command_subject(0), b"%d" % at)
     await broker.close()
-    consumer = await other.follow(queue_stream(0), after=None)
+    consumer = await other.consume(queue_stream(0), after=None)
     assert [m.data for m in await take(consumer, 100)] == [b"%d" % at for at in range(100)]
 
 
@@ -209,5 +209,5 @@ async def test_the_same_message_is_stored_as_often_as_it_is_published(connect: C
     broker = await connect()
     for _ in range(3):
         await broker.publish(command_subject(0), b"again")
-    consumer = await broker.follow(queue_stream(0), after=None)
+    consumer = await broker.consume(queue_stream(0), after=None)
     assert [m.data for m in await take(consumer, 3)] == [b"again"] * 3

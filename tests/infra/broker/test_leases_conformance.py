@@ -1,4 +1,4 @@
-"""Every implementation of the broker port keeps its promises about the bucket of leases."""
+"""Conformance of every broker implementation: the bucket of leases."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import pytest
 
 from contracts.subjects import LEASES_STREAM, lease_subject
 from infra.broker.port import AppendRejectedError, Consumer, StoredMessage
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import Connect
 
 LEASE = lease_subject("v")
@@ -40,12 +40,12 @@ async def test_of_several_clients_that_claim_a_key_one_gets_it(connect: Connect)
     assert len(rejected) == len(claims) - 1
 
 
-async def test_a_follower_gets_every_key_and_each_change(connect: Connect) -> None:
+async def test_a_consumer_gets_every_key_and_each_change(connect: Connect) -> None:
     broker, other = await connect(), await connect()
     await broker.put(LEASE, b"old")
     await broker.put(lease_subject("w"), b"lives")
     await broker.put(LEASE, b"new")
-    consumer = await other.follow(LEASES_STREAM, after=None, may_rewind=True)
+    consumer = await other.consume(LEASES_STREAM, after=None, may_rewind=True)
     told = dict[str, bytes]()
     await _hear(consumer, told, {LEASE: b"new", lease_subject("w"): b"lives"})
     await broker.put(LEASE, b"newer")
@@ -53,24 +53,24 @@ async def test_a_follower_gets_every_key_and_each_change(connect: Connect) -> No
     await consumer.close()
 
 
-async def test_after_missed_changes_a_follower_gets_every_key_again(connect: Connect) -> None:
+async def test_after_missed_changes_a_consumer_gets_every_key_again(connect: Connect) -> None:
     """This happens after most disconnects, because leases are renewed all the time."""
     broker, told = await connect(), dict[str, bytes]()
     await broker.put(LEASE, b"w")
     await broker.put(lease_subject("w"), b"lives")
-    before = await broker.follow(LEASES_STREAM, after=None, may_rewind=True)
+    before = await broker.consume(LEASES_STREAM, after=None, may_rewind=True)
     last = await _hear(before, told, {LEASE: b"w", lease_subject("w"): b"lives"})
     await before.close()
     await broker.put(lease_subject("w"), b"lives still")
-    consumer = await broker.follow(LEASES_STREAM, after=last, may_rewind=True)
+    consumer = await broker.consume(LEASES_STREAM, after=last, may_rewind=True)
     await _hear(consumer, {}, {LEASE: b"w", lease_subject("w"): b"lives still"})
     await consumer.close()
 
 
 async def test_a_value_with_a_time_to_live_is_stored(connect: Connect) -> None:
     broker = await connect()
-    await broker.put(lease_subject("w"), b"lives", lasts_s=60)
-    consumer = await broker.follow(LEASES_STREAM, after=None, may_rewind=True)
+    await broker.put(lease_subject("w"), b"lives", ttl_s=60)
+    consumer = await broker.consume(LEASES_STREAM, after=None, may_rewind=True)
     await _hear(consumer, {}, {lease_subject("w"): b"lives"})
     await consumer.close()
 

@@ -1,4 +1,4 @@
-"""Every implementation of the broker port keeps its promises about messages and requests."""
+"""Conformance of every broker implementation: messages and requests."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -9,9 +9,9 @@ from infra.broker.port import (
     Broker,
     NoResponseError,
 )
-from tests.connecting import DEADLINE_S
-from tests.infra.broker.followed_journal import JOURNAL
+from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import Connect
+from tests.infra.broker.sample_journal import JOURNAL
 
 
 async def test_every_subscriber_gets_every_message_in_order(connect: Connect) -> None:
@@ -34,7 +34,7 @@ async def test_every_subscriber_gets_every_message_in_order(connect: Connect) ->
     assert received == {0: sent, 1: sent}
 
 
-async def test_an_ended_subscription_brings_no_messages(connect: Connect) -> None:
+async def test_an_ended_subscription_delivers_no_messages(connect: Connect) -> None:
     sender, subscriber, received = await connect(), await connect(), dict[str, list[bytes]]()
     begun, complete = asyncio.Event(), asyncio.Event()
 
@@ -63,10 +63,10 @@ async def test_closed_raises_what_a_handler_raised(connect: Connect) -> None:
     """So a bug in a handler ends the process."""
     sender, subscriber = await connect(), await connect()
 
-    def stumble(data: bytes) -> None:
+    def crash(data: bytes) -> None:
         raise ValueError(data)
 
-    await subscriber.subscribe("wallet.res.p", stumble)
+    await subscriber.subscribe("wallet.res.p", crash)
     await subscriber.last_sequence(JOURNAL)
     await sender.publish("wallet.res.p", b"1")
     with pytest.raises(ValueError, match="1"):
@@ -74,7 +74,7 @@ async def test_closed_raises_what_a_handler_raised(connect: Connect) -> None:
             await subscriber.closed()
 
 
-async def test_a_request_gets_its_answer(connect: Connect) -> None:
+async def test_a_request_gets_its_response(connect: Connect) -> None:
     server, client = await connect(), await connect()
     await _serve(server, "wallet.qry.0", _echo(b"echo "))
     responses = await asyncio.gather(
@@ -83,7 +83,7 @@ async def test_a_request_gets_its_answer(connect: Connect) -> None:
     assert responses == [b"echo %d" % at for at in range(50)]
 
 
-async def test_a_request_without_an_answer_raises(connect: Connect) -> None:
+async def test_a_request_without_a_response_raises(connect: Connect) -> None:
     """The request has no subscriber, or its handler is too slow or fails."""
     server, client = await connect(), await connect()
     with pytest.raises(NoResponseError):
@@ -103,7 +103,7 @@ async def test_a_request_without_an_answer_raises(connect: Connect) -> None:
             await client.request(subject, b"", timeout_s=0.2)
 
 
-async def test_requests_are_answered_many_at_a_time(connect: Connect) -> None:
+async def test_requests_are_served_concurrently(connect: Connect) -> None:
     server, client, release = await connect(), await connect(), asyncio.Event()
 
     async def respond(data: bytes) -> bytes:
@@ -139,16 +139,16 @@ async def test_a_request_goes_to_one_member_of_a_queue_group(connect: Connect) -
 
 
 async def test_an_ended_service_gets_no_requests(connect: Connect) -> None:
-    """Other members of its group get them. It still answers earlier requests."""
+    """Other members of its group get them. It still responds to earlier requests."""
     client, leaving = await connect(), await connect()
     was_asked, may_response = asyncio.Event(), asyncio.Event()
 
-    async def response_late(_data: bytes) -> bytes:
+    async def respond_late(_data: bytes) -> bytes:
         was_asked.set()
         await may_response.wait()
         return b"late"
 
-    serving = await leaving.serve("wallet.qry.0", response_late, queue="readers")
+    serving = await leaving.serve("wallet.qry.0", respond_late, queue="readers")
     await leaving.last_sequence(JOURNAL)
     before = asyncio.create_task(client.request("wallet.qry.0", b"", timeout_s=DEADLINE_S))
     await was_asked.wait()
@@ -161,10 +161,10 @@ async def test_an_ended_service_gets_no_requests(connect: Connect) -> None:
     assert await before == b"late"
 
 
-async def test_a_request_to_several_services_gets_the_first_answer(
+async def test_a_request_to_several_services_gets_the_first_response(
     connect: Connect,
 ) -> None:
-    """One handler returns None, one fails, and the others answer late."""
+    """One handler returns None, one fails, and the others respond late."""
     client, may_response = await connect(), asyncio.Event()
 
     async def pass_on(_data: bytes) -> None:
@@ -173,11 +173,11 @@ async def test_a_request_to_several_services_gets_the_first_answer(
     async def fail(_data: bytes) -> bytes:
         raise ValueError("not today")
 
-    async def response_late(_data: bytes) -> bytes:
+    async def respond_late(_data: bytes) -> bytes:
         await may_response.wait()
         return b"late"
 
-    for handler in (pass_on, fail, response_late, _echo(b"first "), response_late):
+    for handler in (pass_on, fail, respond_late, _echo(b"first "), respond_late):
         await _serve(await connect(), "wallet.qry.0.all", handler)
     await _serve(await connect(), "wallet.qry.0", _echo(b"later "))
     response = await client.request("wallet.qry.0.all", b"one", timeout_s=DEADLINE_S)
@@ -186,12 +186,12 @@ async def test_a_request_to_several_services_gets_the_first_answer(
     assert await client.request("wallet.qry.0", b"two", timeout_s=DEADLINE_S) == b"later two"
 
 
-async def test_a_request_to_all_gets_all_answers(connect: Connect) -> None:
+async def test_a_request_to_all_gets_all_responses(connect: Connect) -> None:
     client = await connect()
     for name in (b"a", b"b", b"c"):
         await _serve(await connect(), "wallet.status.reader", _echo(name))
     responses: list[bytes] = []
-    while len(responses) < 3:  # a slow machine may answer later
+    while len(responses) < 3:  # a slow machine may respond later
         responses = await client.request_all("wallet.status.reader", b"", timeout_s=0.5)
     assert sorted(responses) == [b"a", b"b", b"c"]
     assert await client.request_all("wallet.status.writer", b"", timeout_s=0.2) == []

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.chain import Chained, Tip, follow, genesis, tip_after
+from contracts.chain import Chained, Tip, genesis, tip_after, verify_frame
 from contracts.messages.events import AccountOpened, EpochOpened
 from contracts.messages.frames import frame_hash
 from contracts.partitions import COORDINATOR
@@ -75,7 +75,7 @@ def test_harmless_messages_are_skipped_anywhere(skipped: list[bytes], at: int) -
     assert verified([*SOUND[:at], *skipped, *SOUND[at:]]) == (SOUND, "")
 
 
-def test_frames_in_flight_behind_a_lost_one_are_harmless_once_the_chain_goes_on() -> None:
+def test_frames_in_flight_behind_a_lost_one_are_harmless_once_the_chain_continues() -> None:
     """A late frame took the place of B, so the sequences that C and D expected matched."""
     (reopened,) = frames_after(tip_after(NEW), "Reopened")
     assert verified([OLD, A, NEW, FENCED[1], C, D, reopened]) == ([OLD, A, NEW, reopened], "")
@@ -146,7 +146,7 @@ def test_recorded_journals_of_every_format_are_sound(name: str) -> None:
 def chained(journal: Sequence[bytes]) -> tuple[Tip, list[bytes]]:
     tip, frames = genesis(0), []
     for data in journal:
-        if isinstance(link := follow(tip, data), Chained):
+        if isinstance(link := verify_frame(tip, data), Chained):
             tip = link.tip
             frames.append(data)
     return tip, frames
@@ -176,7 +176,7 @@ def test_racing_leaders_never_cause_a_false_alarm(
                 journal.append(data)
             if expected + 1 != len(journal) or data not in chained(journal)[1]:
                 del unsent[in_flight - 1 :]  # it sends no more than it has in flight
-        if in_flight == 1:  # today's writers: readers may reach the end at any moment
+        if in_flight == 1:  # today's writers: readers may reach the end at any time
             assert verified(journal) == (chained(journal)[1], "")
     journal += frames_after(chained(journal)[0], "Last")
     assert verified(journal, mark_at_end(journal)) == (chained(journal)[1], "")

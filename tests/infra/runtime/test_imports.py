@@ -19,13 +19,13 @@ def _imported(code: str) -> set[str]:
     return set(run.stdout.split())
 
 
-def test_services_without_http_import_none() -> None:
+def test_services_without_http_import_no_http_library() -> None:
     imported = _imported("import reader.__main__, writer.__main__")
     assert {"reader.bootstrap", "writer.bootstrap"} <= imported
     assert not imported & WEB
 
 
-def test_a_proxy_imports_what_verifies_tokens_only_for_a_wallet_with_an_issuer() -> None:
+def test_a_proxy_imports_token_verification_only_if_an_issuer_is_configured() -> None:
     imported = _imported("import proxy.__main__")
     assert "proxy.bootstrap" in imported
     assert not imported & SIGNATURES

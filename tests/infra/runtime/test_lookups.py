@@ -1,4 +1,4 @@
-"""Name lookups work while lookups of other names get no answer."""
+"""DNS lookups keep working while lookups of other names hang."""
 
 import os
 import subprocess
@@ -57,7 +57,7 @@ def test_a_failed_lookup_without_a_waiting_task_is_not_logged() -> None:
     assert "no such name" not in run.stderr
 
 
-def test_lookups_without_an_answer_do_not_block_others(tmp_path: Path) -> None:
+def test_hanging_lookups_do_not_block_others(tmp_path: Path) -> None:
     """For unknown names the C library reads HOSTALIASES, which never ends here."""
     os.mkfifo(tmp_path / "aliases")
     run = subprocess.run(

@@ -18,7 +18,9 @@ def machine(root: Path, **files: str) -> Path:
 
 
 @pytest.mark.parametrize("limit", ["max\n", "9223372036854771712\n"])
-def test_without_a_limit_the_machine_counts(tmp_path: Path, limit: str) -> None:
+def test_without_a_container_limit_the_machines_memory_is_measured(
+    tmp_path: Path, limit: str
+) -> None:
     assert memory_percent(machine(tmp_path, **{"sys/fs/cgroup/memory.max": limit})) == 70
 
 
@@ -26,13 +28,15 @@ def test_without_a_limit_the_machine_counts(tmp_path: Path, limit: str) -> None:
     ("limit", "used"),
     [("memory.max", "anon"), ("memory/memory.limit_in_bytes", "total_rss")],
 )
-def test_in_a_container_all_its_processes_count(tmp_path: Path, limit: str, used: str) -> None:
+def test_in_a_container_the_memory_of_all_processes_is_measured(
+    tmp_path: Path, limit: str, used: str
+) -> None:
     path = f"sys/fs/cgroup/{limit}"
     stat = str(Path(path).with_name("memory.stat"))
     files = {path: "409600\n", stat: f"file 300000\n{used} 204800\nslab 5000\n"}
     assert memory_percent(machine(tmp_path, **files)) == 50
 
 
-def test_a_system_that_does_not_tell_counts_as_empty(tmp_path: Path) -> None:
+def test_usage_is_zero_if_the_system_does_not_report_it(tmp_path: Path) -> None:
     assert memory_percent(tmp_path) == 0
     assert 0 < memory_percent() < 100

@@ -2,7 +2,7 @@
 
 import pytest
 
-from infra.runtime.waiting import progress_bar
+from infra.runtime.waits import progress_bar
 
 
 @pytest.mark.parametrize(

@@ -1,13 +1,13 @@
-"""One caller can't take all of a process."""
+"""One caller can't monopolise a process."""
 
 import pytest
 
-from infra.runtime.quotas import BURST_S, Rate, Shares
+from infra.runtime.quotas import BURST_S, ConcurrencyLimiter, RateLimiter
 
 FULL = 2 * BURST_S
 
 
-def request(rate: Rate, caller: str, now_s: float) -> int | None:
+def request(rate: RateLimiter, caller: str, now_s: float) -> int | None:
     """Send a request if the caller may. Return how many it has left, None if it may not."""
     if rate.wait_s(caller, now_s):
         return None
@@ -27,44 +27,44 @@ def request(rate: Rate, caller: str, now_s: float) -> int | None:
 )
 def test_an_empty_bucket_refills_with_time(passed_s: float, left: list[int | None]) -> None:
     """Two requests a second, and never more than a burst."""
-    rate = Rate(2)
+    rate = RateLimiter(2)
     assert [request(rate, "ann", 7.0) for _ in range(FULL)] == [*range(FULL - 1, -1, -1)]
     assert [request(rate, "ann", 7.0 + passed_s) for _ in left] == left
 
 
 @pytest.mark.parametrize("count", [FULL, FULL + 1, 4_001])
 def test_a_caller_in_debt_may_send_again_exactly_after_the_announced_wait(count: int) -> None:
-    rate = Rate(2)
+    rate = RateLimiter(2)
     rate.charge("ann", 7.0, count)
     wait_s = rate.wait_s("ann", 7.0)
     assert request(rate, "ann", 7.0 + wait_s - 0.01) is None
     assert request(rate, "ann", 7.0 + wait_s) == 0
 
 
-def test_a_steady_caller_is_never_refused() -> None:
-    rate = Rate(1_000)
+def test_a_caller_within_its_rate_is_never_rejected() -> None:
+    rate = RateLimiter(1_000)
     assert all(request(rate, "ann", 1e6 + number / 1_000) is not None for number in range(20_000))
 
 
-def test_callers_have_buckets_of_their_own_which_are_forgotten_when_full() -> None:
-    rate = Rate(1)
+def test_each_caller_has_its_own_bucket_which_is_evicted_when_full() -> None:
+    rate = RateLimiter(1)
     while request(rate, "ann", 0.0) is not None:
         pass
     for number in range(5_000):
         assert request(rate, f"caller {number}", number / 1_000) == BURST_S - 1
     assert request(rate, "ann", 0.0) is None
-    assert len(rate._full_at) < 4_000  # noqa: SLF001  # memory shows no other way
+    assert len(rate._full_at) < 4_000  # noqa: SLF001  # not publicly observable
 
 
 def test_one_caller_gets_its_share_and_leaves_the_rest() -> None:
-    shares = Shares(2)
+    shares = ConcurrencyLimiter(2)
     assert [shares.acquire("ann") for _ in range(3)] == [True, True, False]
     assert shares.acquire("bob")
     shares.release("ann")
     assert [shares.acquire("ann") for _ in range(2)] == [True, False]
 
 
-def test_without_authentication_everybody_may_have_all() -> None:
-    shares = Shares(0)
+def test_without_authentication_there_is_no_per_caller_limit() -> None:
+    shares = ConcurrencyLimiter(0)
     assert shares.acquire(None)
     shares.release(None)

@@ -10,10 +10,10 @@ from pathlib import Path
 DEADLINE_S = 60.0
 SERVICE = """
 import asyncio, sys
-from infra.runtime.process import run_service, say_ready
+from infra.runtime.process import run_service, signal_ready
 
 async def serve(stop):
-    say_ready()
+    signal_ready()
     sys.stdin.readline()
     await stop.wait()
 

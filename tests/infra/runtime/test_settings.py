@@ -29,7 +29,7 @@ def test_the_password_is_in_a_file(tmp_path: Path, password: str) -> None:
     "wrong",
     ["wss://writer:secret@nats-2:443", "nats-2:4222", "nats://nats-2:port", "http://nats-2", ""],
 )
-def test_other_addresses_than_those_of_nats_are_refused_without_their_password(wrong: str) -> None:
+def test_non_nats_addresses_are_rejected_without_revealing_their_password(wrong: str) -> None:
     with pytest.raises(FatalError, match="nats:// or tls:// addresses") as rejection:
         read(EWALLET_NATS_URL=f"nats://nats-1:4222, {wrong}")
     assert "secret" not in str(rejection.value)
@@ -47,13 +47,13 @@ def test_authentication_is_off_unless_it_is_switched_on() -> None:
 
 
 @pytest.mark.parametrize("value", ["true", "on", "2", " 1"])
-def test_an_unclear_switch_of_authentication_is_refused(value: str) -> None:
+def test_an_ambiguous_authentication_flag_is_rejected(value: str) -> None:
     """A wallet that is open by mistake is worse than one that doesn't start."""
     with pytest.raises(FatalError, match="EWALLET_AUTH must be 1 to switch it on, or 0"):
         read(EWALLET_AUTH=value)
 
 
-def test_a_missing_secret_file_is_refused(tmp_path: Path) -> None:
+def test_a_missing_secret_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("\n")
     for name in ("empty", "missing"):
         with pytest.raises(FatalError, match="EWALLET_NATS_PASSWORD_FILE must name a file"):

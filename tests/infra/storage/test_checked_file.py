@@ -41,7 +41,7 @@ def test_any_part_of_the_content_can_be_read(tmp_path: Path, size: int) -> None:
         assert file.read(at, min(length, size - at)) == content[at : at + length]
 
 
-def test_every_flipped_bit_is_mended_when_it_is_read(tmp_path: Path) -> None:
+def test_every_flipped_bit_is_repaired_on_read(tmp_path: Path) -> None:
     path = tmp_path / "file"
     content = written(path, 5 * 4_092)
     before = path.read_bytes()
@@ -51,7 +51,7 @@ def test_every_flipped_bit_is_mended_when_it_is_read(tmp_path: Path) -> None:
         assert path.read_bytes() == before, "also on the disk"
 
 
-def test_a_lost_row_of_blocks_is_repaired_in_any_stripe(
+def test_lost_consecutive_blocks_are_repaired_in_any_stripe(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "file"
@@ -62,7 +62,7 @@ def test_a_lost_row_of_blocks_is_repaired_in_any_stripe(
     assert "Check this disk" in caplog.text
 
 
-def test_damage_that_can_not_be_mended_is_told_and_never_read_as_content(tmp_path: Path) -> None:
+def test_irreparable_corruption_is_reported_and_never_returned_as_content(tmp_path: Path) -> None:
     path = tmp_path / "file"
     content = written(path, 60 * 4_092)
     damage(path, 3 * BLOCK)
@@ -74,7 +74,7 @@ def test_damage_that_can_not_be_mended_is_told_and_never_read_as_content(tmp_pat
             file.read(at * 4_092, 10)
 
 
-def test_a_block_that_an_older_file_left_there_is_damage(tmp_path: Path) -> None:
+def test_a_stale_block_of_an_older_file_counts_as_corrupt(tmp_path: Path) -> None:
     """A power cut may lose data that a disk has not written yet."""
     path = tmp_path / "file"
     written(path, 40 * 4_092 - 1)
@@ -88,7 +88,7 @@ def test_a_block_that_an_older_file_left_there_is_damage(tmp_path: Path) -> None
         CheckedFile(path).read(5 * 4_092, 4_092)
 
 
-def test_a_file_that_could_not_be_written_leaves_no_part_of_it(tmp_path: Path) -> None:
+def test_a_failed_write_leaves_no_partial_file(tmp_path: Path) -> None:
     """Otherwise it would keep a full disk full."""
 
     def content() -> Iterator[bytes]:
@@ -101,7 +101,7 @@ def test_a_file_that_could_not_be_written_leaves_no_part_of_it(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("blocks", [0, 3, 17, 20])
-def test_a_file_that_was_cut_is_damaged(tmp_path: Path, blocks: int) -> None:
+def test_a_truncated_file_is_corrupt(tmp_path: Path, blocks: int) -> None:
     path = tmp_path / "file"
     content = written(path, 5 * 4_092)
     path.write_bytes(path.read_bytes()[: blocks * BLOCK])

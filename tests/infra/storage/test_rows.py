@@ -1,4 +1,4 @@
-"""Rows come back from files as they were, whichever way they were written."""
+"""Rows round-trip through files, whether they were written as lists or as tables."""
 
 import numpy as np
 from hypothesis import given
@@ -8,7 +8,7 @@ from infra.storage.rows import Table, in_groups, rows_in
 from tests.infra.storage.notes import NOTE_TAG, Note
 
 
-def test_groups_of_rows_follow_each_other() -> None:
+def test_row_groups_are_consecutive() -> None:
     rows = [Note(sequence, sequence // 3, "x") for sequence in range(5, 105, 2)]
     groups = [*in_groups(iter(rows))]
     assert [row for group in groups for row in rows_in(group.data)] == [row.stored for row in rows]
@@ -35,7 +35,7 @@ def test_a_table_is_read_as_its_rows(fields: list[tuple[int, str]], data: st.Dat
     assert not rows
 
 
-def test_a_long_text_makes_no_other_rows_long() -> None:
+def test_a_long_string_does_not_widen_other_rows() -> None:
     """Any client may send one, and each reader stores the rows."""
     texts = np.array([b"rent"] * 13_999 + [b"x" * 560])
     columns = np.arange(len(texts)), texts

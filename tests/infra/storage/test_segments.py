@@ -46,7 +46,7 @@ def parts(seed: int, sizes: list[int]) -> list[Part]:
     return made
 
 
-def go_on() -> None:
+def check_interrupt() -> None:
     """Let a merge go on."""
 
 
@@ -74,7 +74,7 @@ def check(found: list[Segment], written: list[Part], rng: Random) -> None:
 
 @settings(max_examples=40)
 @given(st.lists(st.integers(1, 300), min_size=1, max_size=5), st.integers(0, 2**32))
-def test_segments_equal_a_list_of_rows(
+def test_segments_behave_like_a_list_of_rows(
     tmp_path_factory: pytest.TempPathFactory, sizes: list[int], seed: int
 ) -> None:
     folder, written = tmp_path_factory.mktemp("segments"), parts(seed, sizes)
@@ -83,10 +83,12 @@ def test_segments_equal_a_list_of_rows(
         for number, part in enumerate(written)
     ]
     check(found, written, Random(seed))
-    check([merge(folder / "merged", found, go_on)], written, Random(seed))
+    check([merge(folder / "merged", found, check_interrupt)], written, Random(seed))
 
 
-def test_many_places_are_merged_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_index_is_compacted_in_parts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(segments, "_PART_MARKS", 1)
     monkeypatch.setattr(segments, "_PART_BYTES", 1_000)
     written = parts(1, [4_000] * 8)
@@ -96,7 +98,7 @@ def test_many_places_are_merged_in_parts(tmp_path: Path, monkeypatch: pytest.Mon
     ]
     assert due_for_compaction(found[1:]) == []
     assert due_for_compaction(found) == found
-    merged = merge(tmp_path / "merged", found, go_on)
+    merged = merge(tmp_path / "merged", found, check_interrupt)
     check([merged], written, Random(1))
     assert merged.memory_bytes < 8_000 * 8
     assert due_for_compaction([merged, *found[:7]]) == []

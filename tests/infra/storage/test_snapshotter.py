@@ -30,7 +30,7 @@ class Process:
         self.memtable.memtable.add(np.ones((1, RECORD_BYTES), np.uint8))
 
     async def write(self, sequence: int) -> None:
-        store = partial(self.files.store, self.memtable.begin_writing(), [b"%d" % sequence])
+        store = partial(self.files.store, self.memtable.begin_flush(), [b"%d" % sequence])
         self.snapshotter.write(sequence, self.memtable, store)
         await self.snapshotter.written()
 

@@ -36,7 +36,7 @@ class Issuer:
         self.publish()
 
     def publish(self, **ids: str) -> None:
-        """Write the public keys to the file, with these ids."""
+        """Write the JWKS file, with these key ids."""
         ed = OKPAlgorithm.to_jwk(self.ed.public_key(), as_dict=True)
         ec = ECAlgorithm.to_jwk(self.ec.public_key(), as_dict=True)
         unusable = {"kty": "AKP", "kid": "of the future"}
@@ -46,7 +46,7 @@ class Issuer:
     def token(
         self, key: Any = None, algorithm: str = "EdDSA", kid: str = "ed", **claims: Any
     ) -> str:
-        """Return a token. A claim that is None is left out."""
+        """Return a signed token, omitting claims that are None."""
         usual = {"iss": NAME, "aud": AUDIENCE, "sub": "ann", "exp": time.time() + 60, "scope": ALL}
         given = {name: value for name, value in (usual | claims).items() if value is not None}
         return jwt.encode(given, key or self.ed, algorithm, headers={"kid": kid})
@@ -59,7 +59,7 @@ class Issuer:
 def key_for(
     name: str, *scopes: Scope, expires_at: int | None = None, key_id: str | None = None
 ) -> Any:
-    """Return an API key, and the record of it that is stored. By default its id is the name."""
+    """Return an API key and its stored record. The key id defaults to the name."""
     secret, key_id = "5" * 64, key_id or name
     return make_key(name, scopes, key_id=key_id, secret=secret, now_s=0, expires_at=expires_at)
 

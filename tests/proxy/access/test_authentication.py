@@ -1,4 +1,4 @@
-"""Pages and health checks need no key. All other calls follow the newest list of keys."""
+"""Pages and health checks are public. All other endpoints check the latest API keys."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from contracts.slot_map import SlotMap
 from infra.broker.memory.broker import MemoryServer
-from infra.broker.slot_map import provide_slot_map
+from infra.broker.slot_map import ensure_slot_map
 from proxy.access import authentication
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
@@ -31,12 +31,12 @@ async def test_health_checks_pages_and_documents_are_open() -> None:
                 assert response.status == 200, path
 
 
-def test_the_description_names_the_scope_of_each_call() -> None:
+def test_the_openapi_document_names_the_scope_of_each_endpoint() -> None:
     paths = describe(GROUPS)["paths"]
-    for call in ENDPOINTS:
-        security = paths[call.path][call.method.lower()].get("security", [])
+    for endpoint in ENDPOINTS:
+        security = paths[endpoint.path][endpoint.method.lower()].get("security", [])
         scopes = [scope for each in security for names in each.values() for scope in names]
-        assert set(scopes) == ({call.scope} if call.scope else set()), call.name
+        assert set(scopes) == ({endpoint.scope} if endpoint.scope else set()), endpoint.name
 
 
 @pytest.mark.server
@@ -54,7 +54,7 @@ async def test_open_connections_end_when_their_key_is_revoked(
         serve_live(world, gateway, authenticator=authenticator) as wallet,
     ):
         wallet.client.headers["Authorization"] = f"Bearer {key}"
-        await provide_slot_map(world.proxy_connection, SlotMap(1))
+        await ensure_slot_map(world.proxy_connection, SlotMap(1))
         await change_keys(world.proxy_connection, lambda _: [stored, other])
         await wallet.open("ann")
         follow = authenticator.run(world.proxy_connection, wallet.server.disconnect_unauthorized)
@@ -74,7 +74,7 @@ async def test_open_connections_end_when_their_key_is_revoked(
 
 
 @pytest.mark.virtual_time
-async def test_known_keys_stay_valid_while_the_broker_is_away() -> None:
+async def test_known_keys_stay_valid_while_the_broker_is_unreachable() -> None:
     broker, looks = MemoryServer(lambda: 1).connect(), asyncio.Queue[None]()
     (key, stored), authenticator = key_for("shop", Scope.READ), Authenticator()
     authenticator.use_keys([stored])
@@ -83,7 +83,7 @@ async def test_known_keys_stay_valid_while_the_broker_is_away() -> None:
         for _ in range(3):
             await looks.get()
         await authenticator.authenticate(key)
-        broker.mend()
+        broker.reconnect()
         for _ in range(2):
             await looks.get()
         with pytest.raises(Problem):  # the list is empty

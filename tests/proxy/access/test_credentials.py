@@ -51,11 +51,11 @@ HEADERS: dict[str, int] = {
     f"Bearer {EXPIRED}": 401,
     f"Bearer {b64(b'[' * 2_900)}.e30.AA": 401,
 }
-"""The answer to each value of the header `Authorization` that has no token."""
+"""The expected outcome for each `Authorization` value that is not a token."""
 
 
 def tokens(issuer: Issuer) -> dict[str, tuple[str, int]]:
-    """Return tokens of each kind, each with the answer to it."""
+    """Return tokens of each kind, with their expected outcomes."""
     sign, stranger = issuer.token, Ed25519PrivateKey.generate()
     no_signature = forged(issuer, {"alg": "none", "kid": "ed"}, b"")
     public_key_as_a_secret = forged(issuer, {"alg": "HS256", "kid": "ed"}, public_pem(issuer))

@@ -1,4 +1,4 @@
-"""Browsers sign in with a cookie, which foreign pages can't use."""
+"""Browsers sign in with a cookie, which cross-origin pages can't use."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ async def test_only_our_own_pages_open_a_websocket_with_the_cookie() -> None:
 
 
 async def test_a_browser_that_signs_out_loses_its_cookie(wallet: Wallet) -> None:
-    jar = aiohttp.CookieJar(unsafe=True)  # or it would keep no cookie of an IP address
+    jar = aiohttp.CookieJar(unsafe=True)  # to accept cookies from an IP address
     async with aiohttp.ClientSession(wallet.url, cookie_jar=jar) as browser:
         await browser.post("/session", json={"key": KEY})
         async with browser.get("/session") as response:

@@ -1,4 +1,4 @@
-"""The keys that verify tokens follow their issuer."""
+"""Token verification, and reloading of the issuer's JWKS."""
 
 from __future__ import annotations
 
@@ -159,20 +159,23 @@ async def test_readiness_and_status_tell_whether_tokens_can_be_verified(
     async with asyncio.timeout(60), running(tokens.run()), guarded_wallet(authenticator) as wallet:
         wallet.client.headers["Authorization"] = f"Bearer {key}"
         unready = await wallet.get("/readyz")
-        assert (unready["status"], unready["body"]["errors"][-1]["code"]) == (503, "no_keys")
+        assert (unready["status"], unready["body"]["errors"][-1]["code"]) == (
+            503,
+            "jwks_unavailable",
+        )
         assert "jwks.json" not in str(unready)
         assert "jwks.json" in (await wallet.get("/wallet/status"))["body"]["missing"][-1]["detail"]
         issuer.publish()
         while (await wallet.get("/readyz"))["status"] != 200:
             pass  # it recovers without any token arriving
         issuer.jwks.unlink()
-        while "stale_keys" not in str(degraded := await wallet.get("/readyz")):
+        while "jwks_stale" not in str(degraded := await wallet.get("/readyz")):
             with pytest.raises(Problem):
                 await tokens.verify(issuer.token(kid="unknown"))
         assert (degraded["status"], degraded["body"]["status"]) == (200, "degraded")
 
 
-async def test_a_new_key_is_found_after_a_pause_and_a_withdrawn_one_ends_its_tokens(
+async def test_a_new_key_is_found_after_a_pause_and_a_removed_one_revokes_its_tokens(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     authenticator = authenticator_for(issuer)
@@ -188,7 +191,7 @@ async def test_a_new_key_is_found_after_a_pause_and_a_withdrawn_one_ends_its_tok
     assert not authenticator.is_current(client)
 
 
-async def test_known_keys_stay_when_the_issuer_is_away(
+async def test_known_keys_stay_when_the_issuer_is_unreachable(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(access_tokens, "PAUSE_S", 0)
@@ -213,7 +216,7 @@ async def test_known_keys_stay_when_the_issuer_is_away(
 async def https_issuer(
     issuer: Issuer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[str]:
-    """Serve the issuer's keys over HTTPS, and return their address."""
+    """Serve the issuer's JWKS over HTTPS, and return its URL."""
     pair = make_certificate(tmp_path)
     monkeypatch.setenv("SSL_CERT_FILE", str(pair.certificate))
     for name in ("https_proxy", "HTTPS_PROXY", "no_proxy", "NO_PROXY"):

@@ -1,6 +1,6 @@
-"""Rules that say who may make which call on Ann's account, and clients that try every call.
+"""The access matrix for Ann's account, and clients that try every endpoint.
 
-Ann owns the account `ann`. She has paid 7.31 USD from it, and 7.31 USD are left.
+Ann owns the account `ann`. She has paid 7.31 USD from it, and 7.31 USD remain.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from tests.certificates import hang_up
 Kind = Literal["ann", "stranger", "bank", "unknown"]
 
 Outcome = int | str
-"""A status of success, or the code of an error."""
+"""A success status, or an error code."""
 
 HIDDEN: Final = "7.31"
-"""Ann's amount. No answer to another client may have it in it."""
+"""Ann's amount, which must not appear in any response to another client."""
 
 
 class Rule(NamedTuple):
-    """The scope that a call needs, and its outcome for each kind of client that has it."""
+    """An endpoint's required scope, and its outcome for each kind of client with that scope."""
 
     scope: Scope | None
     ann: Outcome
@@ -37,8 +37,8 @@ class Rule(NamedTuple):
 
 
 RULES: Final = {
-    "transfer": Rule(Scope.TRANSFER, 201, "not_your_account", 201),
-    "transfer_batch": Rule(Scope.TRANSFER, "completed", "not_your_account", "completed"),
+    "transfer": Rule(Scope.TRANSFER, 201, "account_not_owned", 201),
+    "transfer_batch": Rule(Scope.TRANSFER, "completed", "account_not_owned", "completed"),
     "open_account": Rule(Scope.OPEN, 201, "insufficient_scope", 201),
     "change_account": Rule(Scope.OPERATE, 200, "account_not_found", 200),
     "accounts": Rule(Scope.READ, 200, 200, 200),
@@ -55,7 +55,7 @@ RULES: Final = {
     "health": Rule(None, 200, 200, 200, unknown=200),
     "readiness": Rule(None, 200, 200, 200, unknown=200),
 }
-"""One rule for each call. A new call needs one too."""
+"""One rule per endpoint. Every new endpoint needs one."""
 
 
 class Client(NamedTuple):
@@ -67,7 +67,7 @@ class Client(NamedTuple):
     scopes: frozenset[Scope] = frozenset(Scope)
 
     def expected(self) -> dict[str, Outcome]:
-        """Return the outcome of each call, by the name of the call."""
+        """Return the expected outcomes by endpoint name."""
         return {name: self._outcome(rule) for name, rule in RULES.items()}
 
     def _outcome(self, rule: Rule) -> Outcome:
@@ -77,39 +77,39 @@ class Client(NamedTuple):
 
 
 def with_key(kind: Kind, key: str, *scopes: Scope) -> Client:
-    """Return a client that sends a key or token, which has these scopes; all if there are none."""
+    """Return a client whose key or token has these scopes, or all scopes if none are given."""
     return Client(kind, {"Authorization": f"Bearer {key}"}, key, frozenset(scopes or Scope))
 
 
 async def prepare(session: aiohttp.ClientSession, bank: Client) -> None:
     """Open Ann's account, and pay from it."""
     for account_id, owner, limit in (("issuer", "bank", "1000.00"), ("ann", "ann", "0.00")):
-        form = {"currency": "USD", "owner": owner, "overdraft_limit": limit}
+        payload = {"currency": "USD", "owner": owner, "overdraft_limit": limit}
         path = f"/wallet/accounts/{account_id}"
-        async with session.put(path, json=form, headers=bank.headers) as response:
+        async with session.put(path, json=payload, headers=bank.headers) as response:
             assert response.status == 201, await response.text()
     funds = _payment("issuer", "ann") | {"amount": "14.62"}
-    for form in (funds, _payment("ann", "issuer")):
-        async with session.post("/wallet/transfer", json=form, headers=bank.headers) as response:
+    for payload in (funds, _payment("ann", "issuer")):
+        async with session.post("/wallet/transfer", json=payload, headers=bank.headers) as response:
             assert response.status == 201, await response.text()
 
 
-async def try_calls(session: aiohttp.ClientSession, client: Client) -> dict[str, Outcome]:
-    """Make every call on Ann's account. Return the outcomes by the names of the calls."""
+async def try_endpoints(session: aiohttp.ClientSession, client: Client) -> dict[str, Outcome]:
+    """Call every endpoint on Ann's account, and return the outcomes by endpoint name."""
     outcomes = {}
-    for call in ENDPOINTS:
-        response = await ask(session, client, call)
-        outcomes[call.name] = response.outcome
+    for endpoint in ENDPOINTS:
+        response = await ask(session, client, endpoint)
+        outcomes[endpoint.name] = response.outcome
         if client.kind in {"stranger", "unknown"}:
-            assert HIDDEN.encode() not in response.body, call.name
-        if call.method == "GET" and call.name != "subscribe":
-            head = await ask(session, client, call, method="HEAD")
-            assert (head.status, head.body) == (response.status, b""), call.name
+            assert HIDDEN.encode() not in response.body, endpoint.name
+        if endpoint.method == "GET" and endpoint.name != "subscribe":
+            head = await ask(session, client, endpoint, method="HEAD")
+            assert (head.status, head.body) == (response.status, b""), endpoint.name
     return outcomes
 
 
 class Response(NamedTuple):
-    """Everything that a client learns from an answer, without the date."""
+    """Everything that a client can observe in a response, except the date."""
 
     status: int
     headers: list[tuple[bytes, bytes]]
@@ -117,14 +117,14 @@ class Response(NamedTuple):
 
     @property
     def outcome(self) -> Outcome:
-        """The code of an error, or the status. A list has the outcome of its only transfer."""
+        """The error code or the status. For a batch, the outcome of its only transfer."""
         if self.body.startswith(b"["):
             [outcome] = json.loads(self.body)
             return str(outcome.get("code", outcome["status"]))
         return self.status if self.status < 300 else str(json.loads(self.body)["code"])
 
     def about(self, account_id: str, *, instead_of: str) -> Response:
-        """Return the same answer about another account."""
+        """Return the equivalent response for another account."""
         old, new = instead_of.encode(), account_id.encode()
         headers = [(name, value.replace(old, new)) for name, value in self.headers]
         return Response(self.status, headers, self.body.replace(old, new))
@@ -133,28 +133,30 @@ class Response(NamedTuple):
 async def ask(
     session: aiohttp.ClientSession,
     client: Client,
-    call: Endpoint,
+    endpoint: Endpoint,
     account_id: str = "ann",
     *,
     method: str | None = None,
     query: str = "",
 ) -> Response:
-    """Make a call on an account. Return the answer."""
-    path = call.path.format(account_id=account_id, transaction_id="paid") + query
+    """Call an endpoint on an account, and return the response."""
+    path = endpoint.path.format(account_id=account_id, transaction_id="paid") + query
     headers = dict(client.headers)
-    if call.name == "subscribe":
+    if endpoint.name == "subscribe":
         headers |= {
             "Connection": "Upgrade",
             "Upgrade": "websocket",
             "Sec-WebSocket-Version": "13",
             "Sec-WebSocket-Key": "MDEyMzQ1Njc4OWFiY2RlZg==",
         }
-    body = _body(call.name, account_id, client.key)
-    async with session.request(method or call.method, path, json=body, headers=headers) as response:
-        told = [each for each in response.raw_headers if each[0] != b"Date"]
+    body = _body(endpoint.name, account_id, client.key)
+    async with session.request(
+        method or endpoint.method, path, json=body, headers=headers
+    ) as response:
+        response_headers = [each for each in response.raw_headers if each[0] != b"Date"]
         part = b"" if response.status == 101 else await response.read()
         hang_up(response)
-        return Response(response.status, told, part)
+        return Response(response.status, response_headers, part)
 
 
 def _payment(payer: str, payee: str) -> dict[str, Any]:
@@ -168,7 +170,7 @@ def _payment(payer: str, payee: str) -> dict[str, Any]:
 
 
 def _body(name: str, account_id: str, key: str) -> dict[str, Any] | list[dict[str, Any]] | None:
-    """Return the body of a call. Repeats change nothing."""
+    """Return an idempotent request body for an endpoint."""
     match name:
         case "transfer":
             return _payment(account_id, "issuer")

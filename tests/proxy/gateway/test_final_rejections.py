@@ -30,7 +30,7 @@ pytestmark = pytest.mark.virtual_time
 ANN, BEN = (Caller(name, may_debit_any=False) for name in ("ann", "ben"))
 OPENINGS = (OpenAccount("a", "USD", 1_000, ANN.name), OpenAccount("b", "USD", 0))
 TO_BEN = ChangeAccount("a", 2, BEN.name, None, None)
-EVERY_FORM = pytest.mark.parametrize("count", [1, 2, BATCH_FRAME_TRANSFERS_MIN])
+EVERY_ENCODING = pytest.mark.parametrize("count", [1, 2, BATCH_FRAME_TRANSFERS_MIN])
 """A single transfer, a batch that is sent as single commands, and one that is sent as columns."""
 
 
@@ -53,12 +53,12 @@ async def pay(gateway: Gateway, caller: Caller, count: int) -> set[int]:
 
 
 async def account(gateway: Gateway, account_id: str) -> AccountResponse:
-    found = await gateway.ask(AccountQuery(account_id))
+    found = await gateway.query(AccountQuery(account_id))
     assert isinstance(found, AccountResponse)
     return found
 
 
-@EVERY_FORM
+@EVERY_ENCODING
 async def test_a_caller_that_becomes_the_owner_between_two_copies_is_told_that_the_money_moved(
     world: World, gateway: Gateway, count: int
 ) -> None:
@@ -72,14 +72,14 @@ async def test_a_caller_that_becomes_the_owner_between_two_copies_is_told_that_t
         assert (await account(gateway, "b")).posted_minor == count
 
 
-@EVERY_FORM
+@EVERY_ENCODING
 async def test_a_stranger_is_rejected_although_its_transfers_were_sent_twice(
     world: World, gateway: Gateway, count: int
 ) -> None:
     paying = asyncio.create_task(pay(gateway, BEN, count))
     await stored(world, 3)
     async with world.reader(), world.writer():
-        assert await paying == {Rejection.NOT_YOUR_ACCOUNT}
+        assert await paying == {Rejection.ACCOUNT_NOT_OWNED}
 
 
 async def test_an_account_that_is_emptied_between_two_copies_is_reported_as_closed(
@@ -109,11 +109,11 @@ async def test_a_change_that_was_made_and_whose_result_was_lost_is_not_reported_
         changed = await account(other, "a")
         assert changed.owner == BEN.name
         await submit(other, ChangeAccount("a", changed.settings_sequence, "eve", None, None))
-        world.proxy_connection.mend()
+        world.proxy_connection.reconnect()
         assert await changing == [None]
 
 
-async def test_a_rejection_is_not_kept_while_its_batch_is_sent_again(tmp_path: Path) -> None:
+async def test_a_rejection_is_not_kept_while_its_batch_is_resent(tmp_path: Path) -> None:
     """The batch is resent for the sake of a transfer to a partition without a leader."""
     world = World(tmp_path, 2)
     mine, hers, far = "baz", "bar", "foo"  # only foo is in partition 1
@@ -133,27 +133,27 @@ async def test_a_rejection_is_not_kept_while_its_batch_is_sent_again(tmp_path: P
         assert (await account(gateway, hers)).posted_minor == -700
 
 
-@EVERY_FORM
-async def test_a_former_owner_gets_its_first_outcome_again_and_can_read_only_its_own_transfers(
+@EVERY_ENCODING
+async def test_a_former_owner_gets_its_original_outcome_again_and_can_read_only_its_own_transfers(
     world: World, gateway: Gateway, count: int
 ) -> None:
     async with world.reader(), world.writer():
         await pay(gateway, ANN, count)
-        first = await gateway.ask(TransferQuery("a", "t0", owner=ANN.name))
+        first = await gateway.query(TransferQuery("a", "t0", owner=ANN.name))
         await submit(gateway, TO_BEN)
         await submit(gateway, Transfer("a", "b", 1, "USD", "his", caller=BEN))
     async with world.reader(), world.writer():  # both find the ids in their files
         assert await pay(gateway, ANN, count) == {COMPLETED}
         assert (await account(gateway, "b")).posted_minor == count + 1
         assert isinstance(first, TransferResponse)
-        assert await gateway.ask(TransferQuery("a", "t0", owner=ANN.name)) == first
+        assert await gateway.query(TransferQuery("a", "t0", owner=ANN.name)) == first
         for name in (
             ("a", "his", "ann"),
             ("a", "none", "ann"),
             ("a", "t0", "eve"),
             ("x", "t0", "eve"),
         ):
-            found = await gateway.ask(TransferQuery(*name[:2], owner=name[2]))
+            found = await gateway.query(TransferQuery(*name[:2], owner=name[2]))
             assert isinstance(found, NotFound)
             assert found.missing is Missing.VISIBLE_TRANSFER
 
@@ -171,7 +171,7 @@ async def test_a_former_owner_can_read_its_transfer_while_it_is_pending_and_afte
             assert await submit(gateway, payment) == [None]
             await submit(gateway, replace(TO_BEN, account_id="bar"))
             assert await submit(gateway, payment) == [None]
-            assert isinstance(await gateway.ask(query), TransferResponse)
+            assert isinstance(await gateway.query(query), TransferResponse)
         async with world.writer():
             assert [*map(code_of, await submit(gateway, payment))] == [COMPLETED]
-            assert isinstance(await gateway.ask(query), TransferResponse)
+            assert isinstance(await gateway.query(query), TransferResponse)

@@ -1,4 +1,4 @@
-"""The gateway sends commands, and every waiting request gets an answer."""
+"""The gateway sends commands, and every held request gets a response."""
 
 import asyncio
 
@@ -30,7 +30,7 @@ from tests.proxy.world import (
 pytestmark = pytest.mark.virtual_time
 
 
-async def test_requests_of_one_turn_leave_in_one_frame_and_get_their_own_results(
+async def test_concurrent_requests_share_one_frame_and_get_their_own_results(
     world: World,
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -47,7 +47,7 @@ async def test_requests_of_one_turn_leave_in_one_frame_and_get_their_own_results
     assert other.rejection is Rejection.IDEMPOTENCY_CONFLICT
 
 
-async def test_a_repeat_gets_the_first_answer_whatever_happened_since(world: World) -> None:
+async def test_a_duplicate_gets_the_original_response_whatever_happened_since(world: World) -> None:
     commands = [transfer("t1"), transfer("too-much", 9_999)]
     async with world.gateway() as gateway, world.writer():
         async with world.reader():
@@ -63,16 +63,18 @@ async def test_a_repeat_gets_the_first_answer_whatever_happened_since(world: Wor
         assert after == structs.replace(before, request_number=after.request_number, duplicate=True)
 
 
-async def test_a_repeat_that_no_reader_can_look_up_ends_unknown(world: World) -> None:
+async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: World) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
-        told = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
-        await world.server.connect().publish(result_subject("proxy"), RESULT_FRAME.encode(told))
+        result_frame = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
+        await world.server.connect().publish(
+            result_subject("proxy"), RESULT_FRAME.encode(result_frame)
+        )
         assert await waiting is None
 
 
-async def test_a_command_that_got_lost_is_sent_again(world: World) -> None:
+async def test_a_command_that_was_lost_is_resent(world: World) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
@@ -83,7 +85,7 @@ async def test_a_command_that_got_lost_is_sent_again(world: World) -> None:
     assert result.rejection is None
 
 
-async def test_a_result_that_got_lost_is_pushed_again(world: World) -> None:
+async def test_a_result_that_was_lost_is_pushed_again(world: World) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
         await stored(world, 1)
@@ -93,13 +95,13 @@ async def test_a_result_that_got_lost_is_pushed_again(world: World) -> None:
             while len(journal.messages) < 2:
                 await journal.changed.wait()
             await turns()
-            world.proxy_connection.mend()
+            world.proxy_connection.reconnect()
             result = await waiting
     assert result is not None
     assert (result.rejection, result.sequence, result.duplicate) == (None, 2, True)
 
 
-async def test_what_is_submitted_without_a_connection_leaves_after_the_reconnect(
+async def test_commands_submitted_while_disconnected_are_sent_after_the_reconnect(
     world: World,
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -107,18 +109,18 @@ async def test_what_is_submitted_without_a_connection_leaves_after_the_reconnect
         waiting = asyncio.create_task(gateway.submit(opening("a"), wait_ms=WAIT_MS))
         await turns()
         assert world.frames() == []
-        world.proxy_connection.mend()
+        world.proxy_connection.reconnect()
         assert await waiting is not None
 
 
-async def test_a_request_that_was_never_sent_ends_with_no_room(world: World) -> None:
+async def test_a_request_that_was_never_sent_fails_instead_of_staying_pending(world: World) -> None:
     async with world.gateway() as gateway:
         world.proxy_connection.cut()
         with pytest.raises(Problem, match="nothing was sent"):
             await gateway.submit(opening("a"), wait_ms=50)
 
 
-async def test_a_gateway_that_stops_waiting_says_what_was_sent_and_takes_nothing_more(
+async def test_a_stopping_gateway_reports_what_was_sent_and_accepts_nothing_more(
     world: World,
 ) -> None:
     async with world.gateway() as gateway:
@@ -135,14 +137,16 @@ async def test_a_gateway_that_stops_waiting_says_what_was_sent_and_takes_nothing
             await gateway.submit(opening("c"), wait_ms=WAIT_MS)
 
 
-async def test_a_gateway_that_stops_waiting_ends_a_repeat_that_no_reader_can_look_up(
+async def test_a_gateway_that_stops_waiting_ends_a_duplicate_that_no_reader_can_look_up(
     world: World,
 ) -> None:
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
-        told = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
-        await world.server.connect().publish(result_subject("proxy"), RESULT_FRAME.encode(told))
+        result_frame = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
+        await world.server.connect().publish(
+            result_subject("proxy"), RESULT_FRAME.encode(result_frame)
+        )
         await turns()
         gateway.stop_waiting()
         async with asyncio.timeout(WAIT_MS / 2_000):
@@ -157,7 +161,7 @@ async def notice_absence(world: World, gateway: Gateway) -> None:
     assert await waiting is None
 
 
-async def test_commands_that_no_queue_took_are_refused_and_not_unknown(
+async def test_commands_that_no_queue_took_are_rejected_and_not_unknown(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
@@ -173,11 +177,11 @@ async def test_commands_that_no_queue_took_are_refused_and_not_unknown(
     assert "a" not in names
 
 
-async def test_a_long_absence_is_not_waited_for(
+async def test_a_long_queue_outage_fails_fast(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.gateway.held.RESEND_AFTER_MS", 50)
-    monkeypatch.setattr("proxy.gateway.commands.ABSENCE_MS_MAX", 200)
+    monkeypatch.setattr("proxy.gateway.commands.QUEUE_OUTAGE_MS_MAX", 200)
     async with world.gateway() as gateway:
         await notice_absence(world, gateway)
         async with asyncio.timeout(WAIT_MS / 2_000):
@@ -185,7 +189,7 @@ async def test_a_long_absence_is_not_waited_for(
                 await gateway.submit(opening("a"), wait_ms=WAIT_MS)
 
 
-async def test_a_request_without_a_result_ends_unknown_and_frees_its_place(world: World) -> None:
+async def test_a_request_without_a_result_ends_unknown_and_frees_its_capacity(world: World) -> None:
     async with world.gateway() as gateway:
         hasty = [gateway.submit(opening(f"h{n}"), wait_ms=50) for n in range(40)]
         assert await asyncio.gather(*hasty) == [None] * 40
@@ -193,7 +197,7 @@ async def test_a_request_without_a_result_ends_unknown_and_frees_its_place(world
             assert await gateway.submit(opening("a"), wait_ms=WAIT_MS) is not None
 
 
-async def test_one_request_too_many_is_refused_before_anything_is_sent(world: World) -> None:
+async def test_one_request_too_many_is_rejected_before_anything_is_sent(world: World) -> None:
     async with world.gateway() as gateway:
         held = [
             asyncio.create_task(gateway.submit(opening(f"a{number}"), wait_ms=WAIT_MS))

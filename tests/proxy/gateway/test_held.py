@@ -1,4 +1,4 @@
-"""Held requests: sent in groups, sent again when late, answered once or given up."""
+"""Held requests are sent in groups, resent when overdue, and resolved once or timed out."""
 
 from collections.abc import Iterator
 from random import Random
@@ -11,7 +11,7 @@ from contracts.messages.commands import OpenAccount
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from proxy.gateway.held import ACKNOWLEDGED_AFTER_MS, Held, HeldRequests
-from tests.drawing import examples
+from tests.strategies import examples
 
 WAIT_MS = 10_000
 
@@ -25,7 +25,7 @@ def add(held: HeldRequests[str], name: str, now_ms: int = 0, wait_ms: int = WAIT
 
 
 def respond(held: HeldRequests[str], number: int) -> Held[str] | None:
-    return held.answered(Result(number, None, 0, number, 0, duplicate=False))
+    return held.resolve(Result(number, None, 0, number, 0, duplicate=False))
 
 
 def names(held: HeldRequests[str], now_ms: int = 0) -> tuple[int, list[str]] | None:
@@ -36,16 +36,16 @@ def names(held: HeldRequests[str], now_ms: int = 0) -> tuple[int, list[str]] | N
     return sent.frame.first_number, [command.routing_account_id for command in commands]
 
 
-def test_commands_that_arrive_while_a_frame_is_in_flight_leave_together() -> None:
+def test_commands_that_arrive_while_a_frame_is_in_flight_share_the_next_frame() -> None:
     held = table()
     add(held, "a")
     assert names(held) == (1, ["a"])
     add(held, "b")
     add(held, "c")
     assert names(held) is None
-    answered = respond(held, 1)
-    assert answered is not None
-    assert answered.waiter == "a"
+    resolved = respond(held, 1)
+    assert resolved is not None
+    assert resolved.waiter == "a"
     assert names(held) == (2, ["b", "c"])
 
 
@@ -59,28 +59,28 @@ def test_a_result_settles_its_request_once() -> None:
     assert len(held) == 0
 
 
-def test_a_late_frame_is_sent_again_under_new_numbers_and_the_old_ones_still_count() -> None:
+def test_a_late_frame_is_resent_under_new_numbers_and_the_old_ones_still_count() -> None:
     held = table()
     add(held, "a")
     add(held, "b")
     names(held)
     respond(held, 2)
-    held.keep_time(RESEND_AFTER_MS - 1)
+    held.tick(RESEND_AFTER_MS - 1)
     assert not held.has_work(0)
-    held.keep_time(RESEND_AFTER_MS)
+    held.tick(RESEND_AFTER_MS)
     assert names(held, RESEND_AFTER_MS) == (3, ["a"])
-    answered = respond(held, 1)
-    assert answered is not None
-    assert answered.waiter == "a"
+    resolved = respond(held, 1)
+    assert resolved is not None
+    assert resolved.waiter == "a"
     assert respond(held, 3) is None
     assert len(held) == 0
 
 
-def test_only_what_was_never_sent_is_refused() -> None:
+def test_only_unsent_requests_are_rejected() -> None:
     held = table()
     add(held, "sent")
     names(held)
-    held.keep_time(RESEND_AFTER_MS)
+    held.tick(RESEND_AFTER_MS)
     add(held, "new", RESEND_AFTER_MS)
     sent = held.next_frame(0, RESEND_AFTER_MS)
     assert sent is not None
@@ -91,19 +91,19 @@ def test_only_what_was_never_sent_is_refused() -> None:
     assert names(held, RESEND_AFTER_MS) == (4, ["sent"])
 
 
-def test_what_is_late_already_counts_as_sent() -> None:
+def test_an_overdue_frame_counts_as_sent() -> None:
     held = table()
     add(held, "a")
     sent = held.next_frame(0, 0)
     assert sent is not None
     assert not sent.is_resend
-    held.keep_time(RESEND_AFTER_MS)
+    held.tick(RESEND_AFTER_MS)
     held.not_sent(sent)
     assert held.reject_unsent(0) == []
     assert names(held, RESEND_AFTER_MS) == (2, ["a"])
 
 
-def test_a_request_is_sent_again_as_often_as_its_frame_is_late() -> None:
+def test_a_request_is_resent_as_often_as_its_frame_is_late() -> None:
     held = table()
     add(held, "a")
     assert held.next_deadline_ms() == WAIT_MS
@@ -111,13 +111,13 @@ def test_a_request_is_sent_again_as_often_as_its_frame_is_late() -> None:
         now_ms = send * RESEND_AFTER_MS
         assert names(held, now_ms) == (send + 1, ["a"])
         assert held.next_deadline_ms() == now_ms + ACKNOWLEDGED_AFTER_MS
-        held.keep_time(now_ms + ACKNOWLEDGED_AFTER_MS)
+        held.tick(now_ms + ACKNOWLEDGED_AFTER_MS)
         assert held.next_deadline_ms() == now_ms + RESEND_AFTER_MS
-        held.keep_time(now_ms + RESEND_AFTER_MS)
+        held.tick(now_ms + RESEND_AFTER_MS)
 
 
 def test_a_frame_that_waits_for_other_partitions_delays_no_other() -> None:
-    """A frame has landed with its first answer, or without one after a time."""
+    """A frame is acknowledged by its first result, or after a timeout."""
     held = table()
     add(held, "local")
     add(held, "slow")
@@ -127,22 +127,22 @@ def test_a_frame_that_waits_for_other_partitions_delays_no_other() -> None:
     respond(held, 1)
     assert names(held) == (3, ["next"])
     add(held, "last")
-    held.keep_time(ACKNOWLEDGED_AFTER_MS - 1)
+    held.tick(ACKNOWLEDGED_AFTER_MS - 1)
     assert not held.has_work(0)
-    held.keep_time(ACKNOWLEDGED_AFTER_MS)
+    held.tick(ACKNOWLEDGED_AFTER_MS)
     assert names(held, ACKNOWLEDGED_AFTER_MS) == (4, ["last"])
-    held.keep_time(RESEND_AFTER_MS)
+    held.tick(RESEND_AFTER_MS)
     again = held.next_frame(0, RESEND_AFTER_MS)
     assert again is not None
     assert {request.waiter for request in again.held} == {"slow", "next"}
 
 
-def test_an_answer_to_an_old_frame_does_not_land_the_new_one() -> None:
+def test_a_result_of_an_old_frame_does_not_acknowledge_the_new_one() -> None:
     held = table()
     add(held, "a")
     add(held, "b")
     names(held)
-    held.keep_time(RESEND_AFTER_MS)
+    held.tick(RESEND_AFTER_MS)
     assert names(held, RESEND_AFTER_MS) == (3, ["a", "b"])
     add(held, "c")
     respond(held, 1)
@@ -151,7 +151,7 @@ def test_an_answer_to_an_old_frame_does_not_land_the_new_one() -> None:
     assert held.has_work(0)
 
 
-def test_a_frame_that_never_left_waits_as_before() -> None:
+def test_an_unsent_frame_is_requeued() -> None:
     held = table()
     add(held, "a")
     add(held, "b")
@@ -165,29 +165,29 @@ def test_a_frame_that_never_left_waits_as_before() -> None:
     assert given_up.numbers == [3]
 
 
-def test_requests_given_up_make_room_for_those_behind_them() -> None:
+def test_timed_out_requests_free_capacity_for_those_behind_them() -> None:
     held = table()
     add(held, "hasty", wait_ms=500)
     names(held)
     add(held, "patient")
     assert not held.has_work(0)
     held.give_up(500)
-    held.keep_time(500)
+    held.tick(500)
     assert names(held, 500) == (2, ["patient"])
 
 
-def test_a_frame_of_requests_given_up_counts_as_landed_at_once() -> None:
+def test_a_frame_of_timed_out_requests_is_acknowledged_immediately() -> None:
     """Otherwise the requests behind it would wait until something else wakes the sender."""
     held = table()
     add(held, "hasty", wait_ms=500)
     names(held, 490)
     add(held, "patient", 490)
     held.give_up(500)
-    held.keep_time(500)
+    held.tick(500)
     assert names(held, 500) == (2, ["patient"])
 
 
-def test_one_long_wait_does_not_keep_the_requests_that_were_answered() -> None:
+def test_one_long_wait_does_not_retain_resolved_requests() -> None:
     held = table(in_flight_max=9)
     add(held, "stuck")
     assert names(held) == (1, ["stuck"])
@@ -199,12 +199,12 @@ def test_one_long_wait_does_not_keep_the_requests_that_were_answered() -> None:
     assert len(held._by_wait_ms[WAIT_MS]) == 1  # noqa: SLF001  # nothing may pile up
 
 
-def test_a_request_is_given_up_at_its_own_deadline() -> None:
+def test_a_request_times_out_at_its_own_deadline() -> None:
     held = table()
     add(held, "patient", wait_ms=2_000)
     add(held, "hasty", wait_ms=500)
     names(held)
-    held.keep_time(ACKNOWLEDGED_AFTER_MS)
+    held.tick(ACKNOWLEDGED_AFTER_MS)
     assert held.next_deadline_ms() == 500
     assert [request.waiter for request in held.give_up(499)] == []
     assert [request.waiter for request in held.give_up(500)] == ["hasty"]
@@ -212,7 +212,7 @@ def test_a_request_is_given_up_at_its_own_deadline() -> None:
     assert len(held) == 0
 
 
-def test_a_request_given_up_before_it_was_sent_is_never_sent() -> None:
+def test_a_request_that_times_out_before_it_is_sent_is_never_sent() -> None:
     held = table()
     add(held, "out")
     names(held)
@@ -255,11 +255,11 @@ def test_every_request_ends_exactly_once_and_nothing_is_kept(steps: list[str], s
                     sent = frame.first_number + len(frame.commands) - 1
             case "answer":
                 number = rng.randint(1, sent + 1)
-                answered = respond(held, number)
-                ended += [answered.waiter] if answered else []
+                resolved = respond(held, number)
+                ended += [resolved.waiter] if resolved else []
             case _:
                 now += rng.choice([ACKNOWLEDGED_AFTER_MS, 700])
-                held.keep_time(now)
+                held.tick(now)
                 ended += [request.waiter for request in held.give_up(now)]
     assert sorted(map(int, ended)) == list(range(1, added + 1))
     assert len(held) == 0

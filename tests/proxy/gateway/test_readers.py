@@ -1,4 +1,4 @@
-"""The gateway asks readers, which may be slow, silent or dead."""
+"""The gateway queries readers, which may be slow, silent or dead."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -36,8 +36,8 @@ FOUND = encode_response(AccountResponse(0, 2, 0, "USD", 0, 0, 0))
 Responder = Callable[[], Awaitable[bytes | None]]
 
 
-class Asked:
-    """A reader that answers the first partition's questions as a test wants it to."""
+class ScriptedReader:
+    """A scripted reader for the first partition's queries."""
 
     def __init__(self, connection: MemoryBroker, response: Responder) -> None:
         self.connection = connection
@@ -52,13 +52,13 @@ class Asked:
 
 
 @asynccontextmanager
-async def asked_reader(world: World, response: Responder) -> AsyncIterator[Asked]:
-    """The broker in memory asks its subscribers in the order in which they subscribed."""
-    asked = Asked(world.server.connect(), response)
-    await asked.connection.serve(query_subject(0), asked.respond, queue=READER_QUEUE)
-    await asked.connection.serve(query_all_subject(0), asked.respond)
-    yield asked
-    await asked.connection.close()
+async def scripted_reader(world: World, response: Responder) -> AsyncIterator[ScriptedReader]:
+    """The in-memory broker picks subscribers in the order in which they subscribed."""
+    scripted = ScriptedReader(world.server.connect(), response)
+    await scripted.connection.serve(query_subject(0), scripted.respond, queue=READER_QUEUE)
+    await scripted.connection.serve(query_all_subject(0), scripted.respond)
+    yield scripted
+    await scripted.connection.close()
 
 
 async def never() -> bytes:
@@ -70,36 +70,36 @@ async def not_able() -> None:
 
 
 def after(seconds: float) -> Responder:
-    async def answered() -> bytes:
+    async def delayed() -> bytes:
         await asyncio.sleep(seconds)
         return FOUND
 
-    return answered
+    return delayed
 
 
-async def timed(asking: Awaitable[Response]) -> tuple[float, Response]:
-    """Return the virtual seconds that the answer takes, and the answer."""
+async def timed(pending_query: Awaitable[Response]) -> tuple[float, Response]:
+    """Return the response's latency in virtual seconds, and the response."""
     loop = asyncio.get_running_loop()
     begin_s = loop.time()
-    response = await asking
+    response = await pending_query
     return loop.time() - begin_s, response
 
 
-async def test_a_question_waits_for_a_reader_that_is_started_again(world: World) -> None:
+async def test_a_query_waits_for_a_reader_that_is_restarted(world: World) -> None:
     async with world.gateway() as gateway, world.writer():
-        asked = asyncio.create_task(gateway.ask(AccountQuery("a")))
+        in_flight = asyncio.create_task(gateway.query(AccountQuery("a")))
         await turns()
         async with world.reader():
             await submit(gateway, opening("a"))
-            response = await asked
+            response = await in_flight
             assert isinstance(response, NotFound | AccountResponse)
-            assert isinstance(await gateway.ask(AccountQuery("a")), AccountResponse)
+            assert isinstance(await gateway.query(AccountQuery("a")), AccountResponse)
 
 
-async def test_a_question_that_no_reader_answers_ends(world: World) -> None:
+async def test_a_query_that_no_reader_serves_times_out(world: World) -> None:
     async with world.gateway() as gateway:
         with pytest.raises(Problem):
-            await gateway.ask(AccountQuery("a"))
+            await gateway.query(AccountQuery("a"))
 
 
 @pytest.mark.parametrize(
@@ -115,33 +115,33 @@ async def test_a_question_that_no_reader_answers_ends(world: World) -> None:
     ],
     ids=repr,
 )
-async def test_another_reader_soon_answers_what_a_dead_one_was_asked(
+async def test_another_reader_soon_serves_a_query_that_went_to_a_dead_one(
     world: World, query: Query
 ) -> None:
     async with (
         world.gateway() as gateway,
         world.writer(),
-        asked_reader(world, never) as dead,
+        scripted_reader(world, never) as dead,
         world.reader(),
     ):
         await submit(gateway, opening("a"), opening("b"), transfer("t1"))
-        asked = asyncio.create_task(timed(gateway.ask_partition(0, query)))
+        in_flight = asyncio.create_task(timed(gateway.query_partition(0, query)))
         await dead.taken.wait()
         dead.connection.cut()
-        elapsed_s, response = await asked
+        elapsed_s, response = await in_flight
     assert not isinstance(response, NotFound)
     assert elapsed_s == pytest.approx(RETRY_S, abs=0.01)
 
 
-async def test_after_a_readers_death_all_its_queries_are_answered_within_a_second(
+async def test_after_a_reader_dies_all_its_queries_are_served_within_a_second(
     world: World,
 ) -> None:
     async with (
         world.gateway() as gateway,
-        asked_reader(world, never) as dead,
-        asked_reader(world, after(0)),
+        scripted_reader(world, never) as dead,
+        scripted_reader(world, after(0)),
     ):
-        reads = [asyncio.create_task(timed(gateway.ask(AccountQuery("a")))) for _ in range(1_000)]
+        reads = [asyncio.create_task(timed(gateway.query(AccountQuery("a")))) for _ in range(1_000)]
         await asyncio.sleep(0.01)  # half of them are with each reader
         dead.connection.cut()
         waits_s = sorted(elapsed_s for elapsed_s, _ in await asyncio.gather(*reads))
@@ -149,60 +149,63 @@ async def test_after_a_readers_death_all_its_queries_are_answered_within_a_secon
 
 
 @pytest.mark.parametrize(("queries", "more"), [(100, 200), (1_000, 1_000)])
-async def test_slow_readers_are_not_all_asked_again_if_much_is_open(
+async def test_queries_are_not_hedged_when_many_are_in_flight(
     world: World, queries: int, more: int
 ) -> None:
     response = after(RETRY_S + 0.1)
     async with (
         world.gateway() as gateway,
-        asked_reader(world, response) as one,
-        asked_reader(world, response) as other,
+        scripted_reader(world, response) as one,
+        scripted_reader(world, response) as other,
     ):
-        await asyncio.gather(*(gateway.ask(AccountQuery("a")) for _ in range(queries)))
+        await asyncio.gather(*(gateway.query(AccountQuery("a")) for _ in range(queries)))
     assert one.count + other.count == queries + more
 
 
-async def test_a_reader_that_can_not_look_leaves_the_answer_to_another(world: World) -> None:
+async def test_a_reader_that_cannot_serve_a_query_leaves_it_to_another(world: World) -> None:
     async with (
         world.gateway() as gateway,
-        asked_reader(world, not_able),
-        asked_reader(world, after(0.1)),
+        scripted_reader(world, not_able),
+        scripted_reader(world, after(0.1)),
     ):
-        elapsed_s, response = await timed(gateway.ask(AccountQuery("a")))
+        elapsed_s, response = await timed(gateway.query(AccountQuery("a")))
     assert isinstance(response, AccountResponse)
     assert elapsed_s == pytest.approx(RETRY_S + 0.1)
 
 
-async def test_a_reader_with_too_much_to_do_refuses_at_once(world: World) -> None:
+async def test_an_overloaded_reader_rejects_queries_immediately(world: World) -> None:
     async def too_busy() -> bytes:
         return encode_response(Overloaded())
 
-    async with world.gateway() as gateway, asked_reader(world, too_busy) as busy:
+    async with world.gateway() as gateway, scripted_reader(world, too_busy) as busy:
         with pytest.raises(Problem, match="Too many statements and past balances"):
-            await gateway.ask(EntriesQuery("a", limit=1))
+            await gateway.query(EntriesQuery("a", limit=1))
         assert busy.count == 1
 
 
-async def test_a_question_too_many_is_refused_until_another_is_answered_or_dropped(
+async def test_a_query_over_the_limit_is_rejected_until_another_ends(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.gateway.readers.QUERIES_MAX", 2)
-    async with world.gateway() as gateway, asked_reader(world, after(0.1)):
-        asked = [asyncio.create_task(gateway.ask(AccountQuery("a"))) for _ in range(2)]
+    async with world.gateway() as gateway, scripted_reader(world, after(0.1)):
+        in_flight = [asyncio.create_task(gateway.query(AccountQuery("a"))) for _ in range(2)]
         await turns()
         with pytest.raises(Problem, match="Too many reads"):
-            await gateway.ask(AccountQuery("a"))
-        asked[0].cancel()
+            await gateway.query(AccountQuery("a"))
+        in_flight[0].cancel()
         await turns()
-        await gateway.ask(AccountQuery("a"))
-        await asked[1]
+        await gateway.query(AccountQuery("a"))
+        await in_flight[1]
 
 
-async def test_a_list_of_all_partitions_has_one_question_open_at_a_time(
+async def test_a_listing_of_all_partitions_has_one_query_in_flight_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So lists can't take the room of other questions."""
+    """This keeps listings from starving other queries."""
     monkeypatch.setattr("proxy.gateway.readers.QUERIES_MAX", 1)
     world = World(tmp_path, 3)
     async with world.gateway() as gateway, world.reader():
-        assert len(await gateway.ask_everywhere(UnfinishedQuery(limit=1), UnfinishedResponse)) == 3
+        assert (
+            len(await gateway.query_all_partitions(UnfinishedQuery(limit=1), UnfinishedResponse))
+            == 3
+        )

@@ -1,4 +1,4 @@
-"""The gateway asks all processes for their status."""
+"""The gateway collects the status of all processes."""
 
 import asyncio
 
@@ -11,25 +11,25 @@ from tests.proxy.world import World, turns
 pytestmark = pytest.mark.virtual_time
 
 
-async def test_simultaneous_status_requests_share_one_answer(
+async def test_simultaneous_status_requests_share_one_response(
     world: World,
 ) -> None:
-    asked, may_response = 0, asyncio.Event()
+    request_count, may_respond = 0, asyncio.Event()
 
     async def respond(_: bytes) -> bytes:
-        nonlocal asked
-        asked += 1
-        await may_response.wait()
-        return encode_status(WriterStatus(id=f"w{asked}", partitions=[], coordinators=[]))
+        nonlocal request_count
+        request_count += 1
+        await may_respond.wait()
+        return encode_status(WriterStatus(id=f"w{request_count}", partitions=[], coordinators=[]))
 
     async with world.gateway() as gateway:
         await world.server.connect().serve(status_subject("writer"), respond)
         queries = [asyncio.create_task(gateway.status()) for _ in range(5)]
         await turns()
         queries.pop(0).cancel()
-        may_response.set()
+        may_respond.set()
         shared = await asyncio.gather(*queries)
-        assert asked == 1
+        assert request_count == 1
         assert all(status is shared[0] for status in shared)
         later = await gateway.status()
     assert [writer.id for writer in shared[0].writers] == ["w1"]

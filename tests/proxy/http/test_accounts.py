@@ -1,4 +1,4 @@
-"""Accounts change, and accounts and transfers are listed, over real HTTP."""
+"""Updating accounts, and listing accounts and transfers, over real HTTP."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.proxy.conftest import Wallet
 pytestmark = pytest.mark.server
 
 
-async def change(wallet: Wallet, account_id: str, **form: str) -> tuple[int, Any]:
-    """Change an account. Return status and body."""
-    async with wallet.client.patch(f"/wallet/accounts/{account_id}", json=form) as response:
+async def change(wallet: Wallet, account_id: str, **payload: str) -> tuple[int, Any]:
+    """Update an account, and return the status and body."""
+    async with wallet.client.patch(f"/wallet/accounts/{account_id}", json=payload) as response:
         return response.status, await response.json(content_type=None)
 
 
-async def test_a_change_answers_with_the_changed_account(wallet: Wallet) -> None:
+async def test_an_update_returns_the_updated_account(wallet: Wallet) -> None:
     status, changed = await change(wallet, "ann", owner="shop", overdraft_limit="5")
     settings = (changed["owner"], changed["status"], changed["available"], changed["sequence"])
     assert (status, settings) == (200, ("shop", "open", "5.00", 5))
@@ -45,7 +45,7 @@ async def test_a_frozen_account_only_receives_and_a_closed_one_does_neither(wall
     assert rejected["body"]["code"] == "to_account_closed"
 
 
-async def test_a_change_not_known_in_time_is_202_and_can_be_sent_again(wallet: Wallet) -> None:
+async def test_an_update_that_times_out_is_202_and_can_be_retried(wallet: Wallet) -> None:
     wallet.gateway.pause()
     async with wallet.client.patch(
         "/wallet/accounts/ann", json={"status": "frozen"}, headers={"Prefer": "wait=0"}
@@ -62,14 +62,14 @@ async def test_a_change_not_known_in_time_is_202_and_can_be_sent_again(wallet: W
 async def test_a_change_that_no_reader_shows_in_time_is_202(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ask = wallet.gateway.ask_partition
+    ask = wallet.gateway.query_partition
 
     async def ask_about_the_past(partition: int, query: Any) -> Response:
         if query.min_sequence:
             return NotFound(partition, 1, Missing.SEQUENCE)
         return await ask(partition, query)
 
-    monkeypatch.setattr(wallet.gateway, "ask_partition", ask_about_the_past)
+    monkeypatch.setattr(wallet.gateway, "query_partition", ask_about_the_past)
     assert (await change(wallet, "ann", status="frozen"))[0] == 202
     assert (await wallet.get("/wallet/accounts/ann"))["body"]["status"] == "frozen"
 
@@ -80,7 +80,7 @@ async def test_an_unknown_account_cannot_be_changed(wallet: Wallet) -> None:
 
 
 async def pages(wallet: Wallet, path: str, kind: str) -> list[list[Any]]:
-    """Read all pages of a list."""
+    """Read all pages of a listing."""
     found, token = [], ""
     while True:
         page = (await wallet.get(f"{path}{token}"))["body"]
@@ -115,7 +115,7 @@ async def test_accounts_are_listed_by_id_in_pages_also_by_owner(open_wallet: Any
         assert [each["account_id"] for each in ownerless[0]] == names[4:]
 
 
-async def test_accounts_are_found_by_the_beginning_of_their_id(open_wallet: Any) -> None:
+async def test_accounts_can_be_filtered_by_id_prefix(open_wallet: Any) -> None:
     names = sorted(["-", "--", "-a", "a", "a-", "a-b", "aZ", "a_", "aa", "az" * 32, "b", "b1", "_"])
     async with open_wallet(partition_count=3) as wallet:
         for name in names:

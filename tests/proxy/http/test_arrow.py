@@ -1,4 +1,4 @@
-"""Lists of transfers as Arrow streams, over real HTTP and with a real writer and reader."""
+"""Arrow batches over real HTTP, with a real writer and reader."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ARROW = "application/vnd.apache.arrow.stream"
 
 
 def payment(transaction_id: str, amount_minor: int = 100, **other: Any) -> dict[str, Any]:
-    """Return a transfer from issuer to ann unless told otherwise."""
+    """Return a transfer, by default from issuer to ann."""
     return {
         "transaction_id": transaction_id,
         "from_account_id": "issuer",
@@ -29,11 +29,13 @@ def payment(transaction_id: str, amount_minor: int = 100, **other: Any) -> dict[
 
 
 async def post(wallet: Wallet, body: bytes) -> tuple[int, bytes]:
-    """Send a body, and return status and body of the answer."""
+    """Post a body, and return the response's status and body."""
     headers = {"Content-Type": ARROW}
-    async with wallet.client.post("/wallet/transfers", data=BytesIO(body), headers=headers) as told:
-        assert told.content_type == (ARROW if told.status == 200 else "application/problem+json")
-        return told.status, await told.read()
+    async with wallet.client.post(
+        "/wallet/transfers", data=BytesIO(body), headers=headers
+    ) as reply:
+        assert reply.content_type == (ARROW if reply.status == 200 else "application/problem+json")
+        return reply.status, await reply.read()
 
 
 async def send(wallet: Wallet, table: pa.Table) -> pa.Table:
@@ -59,7 +61,7 @@ OUTCOMES = [
 ]
 
 
-async def test_each_transfer_has_an_outcome_of_its_own_and_a_repeat_gets_it_again(
+async def test_each_transfer_has_its_own_outcome_and_a_retry_replays_it(
     wallet: Wallet,
 ) -> None:
     table = pa.Table.from_pylist([item for item, _ in OUTCOMES])
@@ -69,13 +71,13 @@ async def test_each_transfer_has_an_outcome_of_its_own_and_a_repeat_gets_it_agai
         outcomes = outcomes.drop_columns("replayed")
         assert outcomes.column_names == ["transaction_id", "status", "code"]
         assert [tuple(row.values()) for row in outcomes.to_pylist()] == [
-            told for _, told in OUTCOMES
+            reply for _, reply in OUTCOMES
         ]
         account = (await wallet.get("/wallet/accounts/issuer"))["body"]
         assert account["balance"] == "-1.00"
 
 
-async def test_a_transfer_is_recognised_whichever_way_it_comes(wallet: Wallet) -> None:
+async def test_a_duplicate_is_recognised_across_request_formats(wallet: Wallet) -> None:
     assert (await wallet.transfer("t1", "1.00"))["status"] == 201
     table = pa.Table.from_pylist([payment("t1"), payment("t2")])
     assert (await send(wallet, table))["status"].to_pylist() == ["completed"] * 2
@@ -83,11 +85,11 @@ async def test_a_transfer_is_recognised_whichever_way_it_comes(wallet: Wallet) -
     assert again["headers"]["Idempotent-Replayed"] == "true"
 
 
-async def test_no_transfers_have_no_outcomes(wallet: Wallet) -> None:
+async def test_an_empty_batch_has_no_outcomes(wallet: Wallet) -> None:
     assert len(await send(wallet, pa.Table.from_pylist([payment("t1")])[:0])) == 0
 
 
-async def test_another_body_is_refused_with_what_is_expected(wallet: Wallet) -> None:
+async def test_an_invalid_stream_is_rejected_with_the_expected_format(wallet: Wallet) -> None:
     status, body = await post(wallet, b"[]")
     problem = json.loads(body)
     assert (status, problem["code"]) == (400, "invalid_arrow")

@@ -1,4 +1,4 @@
-"""A flood of connections or requests leaves room for other callers."""
+"""A flood of connections or requests does not starve other callers."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def connect(wallet: Wallet) -> Connection:
 
 
 async def ask(connection: Connection, key: str = "") -> bytes:
-    """Ask for an account that does not exist, and return the answer."""
+    """Request an account that does not exist, and return the response."""
     reader, writer = connection
     proof = f"Authorization: Bearer {key}\r\n" if key else ""
     writer.write(f"GET /wallet/accounts/none HTTP/1.1\r\nHost: localhost\r\n{proof}\r\n".encode())
@@ -48,10 +48,10 @@ def keys() -> tuple[Authenticator, str, str]:
     return authenticator, ann, bob
 
 
-async def test_connections_without_a_valid_request_make_room_for_others(
+async def test_connections_without_a_valid_request_are_evicted_first(
     keys: tuple[Authenticator, str, str],
 ) -> None:
-    """They may be silent, send half a head, or show no valid key."""
+    """They may be silent, send incomplete headers, or present no valid key."""
     authenticator, ann, _ = keys
     async with guarded_wallet(authenticator, connections_max=10) as wallet:
         known = await connect(wallet)
@@ -71,7 +71,7 @@ async def test_connections_without_a_valid_request_make_room_for_others(
             writer.close()
 
 
-async def test_known_clients_are_answered_before_a_flood_of_others(
+async def test_known_clients_are_served_before_a_flood_of_others(
     keys: tuple[Authenticator, str, str],
 ) -> None:
     authenticator, ann, _ = keys
@@ -87,7 +87,7 @@ async def test_known_clients_are_answered_before_a_flood_of_others(
             writer.close()
 
 
-async def test_a_caller_with_too_many_requests_is_told_to_wait_and_others_go_on(
+async def test_a_caller_with_too_many_requests_is_throttled_and_others_proceed(
     keys: tuple[Authenticator, str, str],
 ) -> None:
     authenticator, ann, bob = keys
@@ -107,7 +107,7 @@ async def test_a_caller_with_too_many_requests_is_told_to_wait_and_others_go_on(
         connection[1].close()
 
 
-async def test_without_a_limit_answers_do_not_speak_of_one(wallet: Wallet) -> None:
+async def test_without_a_rate_limit_responses_have_no_rate_limit_headers(wallet: Wallet) -> None:
     connection = await connect(wallet)
     assert b"RateLimit" not in await ask(connection)
     connection[1].close()
@@ -215,7 +215,7 @@ async def test_without_authentication_no_quota_limits_requests_in_flight(open_wa
 async def test_a_caller_subscribes_no_faster_on_many_websockets_than_on_one(
     keys: tuple[Authenticator, str, str],
 ) -> None:
-    """The first message uses up 200 s of the caller's metrics, so the others have to wait."""
+    """The first message uses 200 s of the caller's subscription rate, so the others must wait."""
     authenticator, ann, bob = keys
     callers = Callers(Limits(subscriptions_per_s=1, watches=201))
     async with guarded_wallet(authenticator, callers=callers) as wallet:

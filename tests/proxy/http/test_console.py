@@ -1,4 +1,4 @@
-"""The console's files as they are served."""
+"""How the console's static files are served."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ OWN = {
 
 
 def console_file(name: str) -> bytes:
-    """A file of the console, whose address has the version of all files."""
+    """A console file, under its versioned URL."""
     (body,) = (file.body for path, file in FILES.items() if path.endswith(f"/{name}"))
     return body
 
@@ -55,14 +55,14 @@ def test_no_file_of_ours_names_another_host_or_runs_inline_code() -> None:
         )
 
 
-def test_the_page_waits_longer_for_an_answer_than_a_proxy_holds_a_request() -> None:
+def test_the_page_waits_longer_for_a_response_than_a_proxy_holds_a_request() -> None:
     (deadline_ms,) = re.findall(rb"DEADLINE_MS = (\d+);", console_file("api.js"))
     assert int(deadline_ms) > WAIT_MS_DEFAULT
 
 
 def test_the_page_pings_more_often_than_silence_may_last() -> None:
-    (ping_ms,) = re.findall(rb"PING_EVERY_MS = (\d+);", console_file("account_line.js"))
-    (silence_ms,) = re.findall(rb"SILENCE_MS = (\d+);", console_file("account_line.js"))
+    (ping_ms,) = re.findall(rb"PING_EVERY_MS = (\d+);", console_file("account_subscription.js"))
+    (silence_ms,) = re.findall(rb"SILENCE_MS = (\d+);", console_file("account_subscription.js"))
     assert 2 * int(ping_ms) < int(silence_ms)
 
 
@@ -86,7 +86,7 @@ async def test_nothing_else_is_served(wallet: Wallet, path: str) -> None:
         ("application/json", "/docs"),
     ],
 )
-async def test_the_root_leads_a_browser_to_the_console_and_a_program_to_the_documentation(
+async def test_the_root_redirects_browsers_to_the_console_and_others_to_the_docs(
     wallet: Wallet, accept: str, address: str
 ) -> None:
     headers = {"Accept": accept}
@@ -106,13 +106,13 @@ def test_the_vendored_libraries_say_where_they_are_from() -> None:
 
 
 def test_the_pages_load_all_modules_at_once() -> None:
-    """Otherwise a slow line costs a round trip for each file that names the next."""
+    """Otherwise each level of imports would cost another round trip."""
     pages = FILES["/console"].body.decode() + FILES["/docs"].body.decode()
     modules = {path for path in FILES if path.endswith(".js")}
     assert set(re.findall(r'(?:href|src)="([^"]+\.js)"', pages)) == modules
 
 
-async def test_files_are_kept_by_browsers_and_pages_are_not(wallet: Wallet) -> None:
+async def test_assets_are_cacheable_and_pages_are_not(wallet: Wallet) -> None:
     for path, file in FILES.items():
         is_kept = path.startswith("/console/")
         assert ("immutable" in file.cache_control) == is_kept, path

@@ -1,4 +1,4 @@
-"""Transfers between partitions over real HTTP."""
+"""Cross-partition transfers over real HTTP."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def unfinished() -> AsyncIterator[Wallet]:
 
 
 async def start(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
-    """Start a transfer that needs the coordinator. Return its answer."""
+    """Start a transfer that needs the coordinator, and return the response."""
     headers = {"Prefer": "wait=0", "Wallet-Coordination": "tcc"}
     response = await wallet.transfer(transaction_id, "1", headers=headers)
     while (await wallet.get(recorded(transaction_id)))["status"] == 404:
@@ -58,7 +58,7 @@ async def start(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
 
 
 async def when_finished(wallet: Wallet, transaction_id: str) -> dict[str, Any]:
-    """Ask for a transfer until it has its outcome."""
+    """Poll a transfer until it has an outcome."""
     while True:
         found = await wallet.get(recorded(transaction_id))
         if found["body"]["status"] != "pending":
@@ -71,7 +71,7 @@ def recorded(transaction_id: str) -> str:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_the_chosen_way_is_used_and_told(apart: Wallet, protocol: str) -> None:
+async def test_the_chosen_protocol_is_used_and_reported(apart: Wallet, protocol: str) -> None:
     response = await apart.transfer(
         "t1", "10.50", headers={"Wallet-Coordination": protocol.upper()}
     )
@@ -93,12 +93,12 @@ async def test_the_chosen_way_is_used_and_told(apart: Wallet, protocol: str) -> 
     assert (await apart.get("/wallet/accounts/ann"))["body"]["balance"] == "10.50"
 
 
-async def test_without_a_choice_the_wallets_own_is_used(apart: Wallet) -> None:
+async def test_without_a_choice_the_default_protocol_is_used(apart: Wallet) -> None:
     response = await apart.transfer("t1", "1")
     assert response["headers"]["Wallet-Coordination"] == "choreography"
 
 
-async def test_within_one_partition_no_way_is_needed(apart: Wallet) -> None:
+async def test_within_one_partition_no_protocol_is_needed(apart: Wallet) -> None:
     response = await apart.transfer(
         "t1", "1", to_account_id="bob", headers={"Wallet-Coordination": "2pc"}
     )
@@ -106,7 +106,7 @@ async def test_within_one_partition_no_way_is_needed(apart: Wallet) -> None:
     assert response["body"]["coordination"] == response["headers"]["Wallet-Coordination"] == "none"
 
 
-async def test_a_repeat_with_another_choice_gets_the_first_answer(apart: Wallet) -> None:
+async def test_a_retry_with_another_choice_gets_the_original_response(apart: Wallet) -> None:
     first = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "tcc"})
     again = await apart.transfer("t1", "1", headers={"Wallet-Coordination": "2pc"})
     assert (again["status"], again["body"]) == (201, first["body"])
@@ -139,7 +139,7 @@ async def test_by_default_no_client_can_lock_the_account_of_a_payee(open_wallet:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-async def test_a_refusal_by_the_payee_is_undone_and_says_so_step_by_step(
+async def test_a_rejection_by_the_payee_is_rolled_back_and_shows_its_steps(
     apart: Wallet, protocol: str
 ) -> None:
     stranger = next(f"s{n}" for n in range(99) if lives_with_ann(apart, f"s{n}"))
@@ -162,13 +162,13 @@ def lives_with_ann(wallet: Wallet, account_id: str) -> bool:
     return slots.partition_of(account_id) == slots.partition_of("ann")
 
 
-async def test_a_refusal_before_the_start_used_no_way(apart: Wallet) -> None:
+async def test_a_rejection_before_the_start_used_no_protocol(apart: Wallet) -> None:
     response = await apart.transfer("t1", "1000.01", headers={"Wallet-Coordination": "tcc"})
     assert (response["status"], response["body"]["code"]) == (422, "insufficient_funds")
     assert response["headers"]["Wallet-Coordination"] == "none"
 
 
-async def test_a_transfer_under_way_is_pending_until_it_is_finished(unfinished: Wallet) -> None:
+async def test_a_transfer_in_progress_is_pending_until_it_finishes(unfinished: Wallet) -> None:
     response = await start(unfinished, "t1")
     assert response["status"] == 202
     assert "Wallet-Coordination" not in response["headers"]
@@ -181,7 +181,7 @@ async def test_a_transfer_under_way_is_pending_until_it_is_finished(unfinished: 
     assert (finished["status"], finished["body"]["status"]) == (200, "completed")
 
 
-async def test_without_the_payees_reader_there_is_no_half_an_answer(apart: Wallet) -> None:
+async def test_without_the_payees_reader_there_is_no_partial_response(apart: Wallet) -> None:
     await apart.transfer("t1", "1")
     await apart.transfer("t2", "1", to_account_id="bob")
     apart.gateway.missing_readers = {apart.gateway.slots.partition_of("ann")}

@@ -1,4 +1,4 @@
-"""Bad input and HTTP itself, as bytes on a connection."""
+"""Invalid input and HTTP edge cases, sent as raw bytes."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
 
-from proxy.http import responses as http_responses
 from proxy.http import server as http_server
+from proxy.http import whole_response as http_responses
 
 pytestmark = pytest.mark.server
 
@@ -47,7 +47,7 @@ def chunked(*chunks: bytes) -> bytes:
 
 
 def read(response: bytes) -> tuple[int, dict[str, str], bytes]:
-    """Return status, headers and body of a raw answer, whose length must be right."""
+    """Parse a raw response into status, headers and body, checking its length."""
     head, _, body = response.partition(b"\r\n\r\n")
     line, *lines = head.decode("ascii").split("\r\n")
     headers = dict(name.split(": ", 1) for name in lines)
@@ -173,7 +173,7 @@ async def test_bad_input_is_a_precise_problem_and_moves_nothing(
 @pytest.mark.parametrize(
     "method", ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE", "OPTIONS", "TRACE"]
 )
-async def test_a_wrong_method_is_405_and_says_which_are_right(
+async def test_a_wrong_method_is_405_and_lists_the_allowed_ones(
     wallet: Wallet, path: str, allowed: str, method: str
 ) -> None:
     async with wallet.client.request(method, path) as response:
@@ -190,7 +190,9 @@ async def test_a_wrong_method_is_405_and_says_which_are_right(
     "content_type",
     ["application/json", "application/json;charset=utf-8", 'Application/JSON; Charset="UTF-8"'],
 )
-async def test_json_in_utf8_is_taken_however_it_is_spelt(wallet: Wallet, content_type: str) -> None:
+async def test_json_in_utf8_is_accepted_however_it_is_spelt(
+    wallet: Wallet, content_type: str
+) -> None:
     sent = post(BODY, headers=b"Content-Type: " + content_type.encode() + b"\r\n")
     assert (await exchange(wallet, sent))[0] == 201
 
@@ -204,11 +206,11 @@ async def test_json_in_utf8_is_taken_however_it_is_spelt(wallet: Wallet, content
         chunked(BODY[:7], BODY[7:], b""),
     ],
 )
-async def test_a_transfer_is_taken_however_it_is_sent(wallet: Wallet, sent: bytes) -> None:
+async def test_a_transfer_is_accepted_however_it_is_sent(wallet: Wallet, sent: bytes) -> None:
     assert (await exchange(wallet, sent))[0] == 201
 
 
-async def test_a_body_may_come_later_than_its_head(wallet: Wallet) -> None:
+async def test_a_body_may_arrive_after_its_headers(wallet: Wallet) -> None:
     reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
     sent = post(BODY, headers=JSON + b"Expect: 100-continue\r\n")
     writer.write(sent[: -len(BODY)])
@@ -253,12 +255,12 @@ async def test_an_http_1_0_client_is_served_and_may_keep_its_connection(wallet: 
     assert responses.count(b"Connection: keep-alive\r\n") == 1
 
 
-async def test_every_answer_is_dated(wallet: Wallet) -> None:
+async def test_every_response_is_dated(wallet: Wallet) -> None:
     headers = read(await wallet.exchange(get(b"/healthz")))[1]
     assert headers["Date"].endswith(" GMT")
 
 
-async def test_an_upgrade_to_a_websocket_is_not_taken(wallet: Wallet) -> None:
+async def test_an_upgrade_to_a_websocket_is_not_accepted(wallet: Wallet) -> None:
     upgrade = (
         b"Host: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: x\r\n"
     )
@@ -282,7 +284,7 @@ async def test_a_body_that_never_ends_is_408(
             assert headers["Connection"] == "close"
 
 
-async def test_an_answer_before_the_end_of_a_body_ends_the_connection(
+async def test_a_response_before_the_end_of_the_body_closes_the_connection(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next bytes could be the rest of the body or a new request."""
@@ -296,23 +298,25 @@ async def test_a_body_that_trickles_is_408_all_the_same(open_wallet: Any) -> Non
     async with open_wallet(**SHORT) as wallet:
         reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
         writer.write(chunked())
-        answered = asyncio.ensure_future(reader.readuntil(b"\r\n"))
-        while not answered.done():
+        status_line = asyncio.ensure_future(reader.readuntil(b"\r\n"))
+        while not status_line.done():
             writer.write(b"1\r\n \r\n")
-            await asyncio.wait([answered], timeout=0.02)
-        assert await answered == b"HTTP/1.1 408 Request Timeout\r\n"
+            await asyncio.wait([status_line], timeout=0.02)
+        assert await status_line == b"HTTP/1.1 408 Request Timeout\r\n"
         writer.close()
 
 
 @pytest.mark.parametrize(
     "sent", [b"", b"GET /healthz HT", b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n"]
 )
-async def test_a_connection_without_a_whole_head_is_closed(open_wallet: Any, sent: bytes) -> None:
+async def test_a_connection_with_incomplete_headers_is_closed(
+    open_wallet: Any, sent: bytes
+) -> None:
     async with open_wallet(**SHORT) as wallet:
         assert await wallet.exchange(sent) == b""
 
 
-async def test_a_head_that_trickles_is_cut_off(open_wallet: Any) -> None:
+async def test_headers_that_trickle_in_are_cut_off(open_wallet: Any) -> None:
     async with open_wallet(**SHORT) as wallet:
         reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
         writer.write(b"GET /healthz HTTP/1.1\r\n")
@@ -340,20 +344,20 @@ async def test_a_held_request_is_not_idle(open_wallet: Any) -> None:
 async def test_a_read_whose_connection_was_reset_is_dropped(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, dropped = asyncio.Event(), asyncio.Event()
+    queried, dropped = asyncio.Event(), asyncio.Event()
 
     async def never(_: object) -> None:
-        asked.set()
+        queried.set()
         try:
             await asyncio.Future[None]()
         finally:
             dropped.set()
 
-    monkeypatch.setattr(wallet.gateway, "ask", never)
+    monkeypatch.setattr(wallet.gateway, "query", never)
     _, writer = await asyncio.open_connection(wallet.host, wallet.port)
     writer.write(get(b"/wallet/accounts/ann/entries", b"Host: localhost\r\n"))
     async with asyncio.timeout(60):
-        await asked.wait()
+        await queried.wait()
         no_linger = struct.pack("ii", 1, 0)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
         writer.transport.abort()
@@ -386,7 +390,7 @@ async def test_a_client_that_half_closes_gets_its_responses_and_then_the_end(
         reader, writer = await asyncio.open_connection(wallet.host, wallet.port)
         writer.write(sent)
         writer.write_eof()
-        await wallet.exchange(get(b"/healthz"))  # by now the server has seen the end
+        await wallet.exchange(get(b"/healthz"))  # by now the server has seen the EOF
         wallet.gateway.resume()
         async with asyncio.timeout(60):
             received = await reader.read()
@@ -407,7 +411,7 @@ async def test_a_connection_that_ends_without_a_whole_request_is_closed_at_once(
         writer.close()
 
 
-async def test_a_transfer_whose_client_has_left_is_made(wallet: Wallet) -> None:
+async def test_a_transfer_completes_after_its_client_disconnects(wallet: Wallet) -> None:
     wallet.gateway.pause()
     submitted = wallet.gateway.submitted
     _, writer = await asyncio.open_connection(wallet.host, wallet.port)
@@ -423,7 +427,7 @@ async def test_a_transfer_whose_client_has_left_is_made(wallet: Wallet) -> None:
             pass
 
 
-async def test_a_client_that_does_not_read_its_answers_is_cut_off(
+async def test_a_client_that_does_not_read_its_responses_is_cut_off(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http_responses, "SEND_TIMEOUT_S", 0.2)
@@ -434,7 +438,7 @@ async def test_a_client_that_does_not_read_its_answers_is_cut_off(
     assert not reader.at_eof()
 
 
-async def test_a_held_request_is_answered_before_the_server_ends(open_wallet: Any) -> None:
+async def test_a_held_request_gets_a_response_before_shutdown(open_wallet: Any) -> None:
     async with open_wallet() as wallet:
         await wallet.open("issuer", overdraft="5")
         await wallet.open("ann")
@@ -450,10 +454,10 @@ async def test_a_held_request_is_answered_before_the_server_ends(open_wallet: An
         await ending
 
 
-async def test_one_connection_too_many_is_told_so_and_closed(open_wallet: Any) -> None:
+async def test_a_connection_over_the_limit_gets_an_error_and_is_closed(open_wallet: Any) -> None:
     async with open_wallet(connections_max=2) as wallet:
         held = [await asyncio.open_connection(wallet.host, wallet.port) for _ in range(2)]
-        for reader, writer in held:  # without a valid request they would make room
+        for reader, writer in held:  # without a valid request they would be evicted
             writer.write(get(b"/wallet/accounts/none", b"Host: localhost\r\n"))
             await reader.readuntil(b"}")
         status, headers, problem = await exchange(wallet, b"")
@@ -472,7 +476,7 @@ async def _send_without_end(writer: asyncio.StreamWriter, data: bytes) -> NoRetu
 
 
 async def _until_served(wallet: Wallet) -> dict[str, Any]:
-    """Ask until a connection is free again. The server notices a closed one a moment later."""
+    """Retry until a connection slot is free. The server notices a close with a short delay."""
     async with asyncio.timeout(60):
         while True:
             status, _, body = await exchange(wallet, get(b"/healthz"))
@@ -481,7 +485,7 @@ async def _until_served(wallet: Wallet) -> dict[str, Any]:
 
 
 async def _rest(reader: asyncio.StreamReader) -> bytes:
-    """Return everything that comes. A reset counts as the end."""
+    """Read until EOF, treating a reset as EOF."""
     try:
         return await reader.read()
     except ConnectionResetError:

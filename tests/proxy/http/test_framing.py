@@ -1,7 +1,7 @@
-"""Where a request ends: the wallet and any load balancer before it must find the same place.
+"""Request framing: the wallet and any load balancer must agree on where a request ends.
 
-Otherwise one of them takes a part of a body for a request that no client sent (request smuggling).
-Each case is sent with a second request right after it, on a connection that may be used again.
+Otherwise one of them treats part of a body as another request (request smuggling). Each case is
+followed immediately by a second request on the same keep-alive connection.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def post(headers: bytes, body: bytes, version: bytes = b"1.1") -> bytes:
 @pytest.mark.parametrize(
     "doubtful",
     [
-        # RFC 9112, section 6.1: HTTP/1.0 knows no transfer coding
+        # RFC 9112, section 6.1: HTTP/1.0 has no transfer coding
         post(b"Connection: keep-alive\r\n" + CHUNKED, CHUNKS, b"1.0"),
         post(b"Connection: keep-alive\r\nContent-Length: 2\r\n" + CHUNKED, CHUNKS, b"1.0"),
         post(b"Content-Length: 2\r\n" + CHUNKED, CHUNKS),
@@ -61,7 +61,7 @@ def post(headers: bytes, body: bytes, version: bytes = b"1.1") -> bytes:
         post(CHUNKED, b"1000000000000000" + CHUNKS),
     ],
 )
-async def test_a_request_whose_end_is_doubtful_is_refused_with_all_that_follows(
+async def test_an_ambiguously_framed_request_is_rejected_with_all_that_follows(
     wallet: Wallet, doubtful: bytes
 ) -> None:
     responses = (await wallet.exchange(doubtful + SECOND)).split(b"HTTP/1.1 ")[1:]
@@ -81,8 +81,8 @@ async def test_a_request_whose_end_is_doubtful_is_refused_with_all_that_follows(
         post(CHUNKED, CHUNKS.replace(b"2\r\n", b"2;name=value\r\n")),
     ],
 )
-async def test_what_follows_a_request_with_a_clear_end_is_answered(
+async def test_a_request_pipelined_after_a_well_framed_one_is_served(
     wallet: Wallet, clear: bytes
 ) -> None:
     responses = (await wallet.exchange(clear + SECOND)).split(b"HTTP/1.1 ")[1:]
-    assert [response[:3] for response in responses] == [b"400", b"200"]  # {} is no transfer
+    assert [response[:3] for response in responses] == [b"400", b"200"]  # {} is not a transfer

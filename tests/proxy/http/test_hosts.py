@@ -1,4 +1,4 @@
-"""A page whose name leads to a proxy for a while (DNS rebinding) can't use it."""
+"""The Host allowlist blocks DNS rebinding."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def status_of(wallet: Wallet, host: str, path: str = "/wallet/accounts/ann
         "",
     ],
 )
-async def test_it_answers_to_addresses_localhost_and_names_that_it_was_given(
+async def test_ip_addresses_localhost_and_configured_hosts_are_allowed(
     wallet: Wallet, host: str
 ) -> None:
     assert await status_of(wallet, host) == 200
@@ -94,12 +94,12 @@ async def test_clients_that_use_another_name_get_only_an_error(wallet: Wallet, h
 
 
 @pytest.mark.parametrize("target", ["http://localhost/wallet/accounts/ann", "*"])
-async def test_a_target_without_a_path_is_refused(wallet: Wallet, target: str) -> None:
-    """Otherwise the name in the target would count, and not the header beside it."""
+async def test_a_target_without_a_path_is_rejected(wallet: Wallet, target: str) -> None:
+    """Otherwise the host in the request target would override the Host header."""
     assert await status_of(wallet, "localhost", target) == 400
 
 
-async def test_a_request_without_a_host_is_answered_if_http_allows_it(wallet: Wallet) -> None:
+async def test_a_request_without_a_host_is_served_if_http_allows_it(wallet: Wallet) -> None:
     """No browser sends such a request, and HTTP/1.1 does not allow it."""
     for version, status in (("1.0", b"200"), ("1.1", b"400")):
         sent = f"GET /wallet/accounts/ann HTTP/{version}\r\nConnection: close\r\n\r\n"
@@ -111,8 +111,8 @@ async def test_health_checks_may_use_any_name(wallet: Wallet, path: str) -> None
     assert await status_of(wallet, "pod-17.cluster.internal:8080", path) == 200
 
 
-async def test_a_page_whose_name_leads_here_may_not_watch(tmp_path: Path) -> None:
-    """For its browser, that page is from the wallet itself."""
+async def test_a_dns_rebinding_page_cannot_subscribe(tmp_path: Path) -> None:
+    """To the browser, that page has the wallet's own origin."""
     headers = {"Host": "evil.example:8080", "Origin": "http://evil.example:8080"}
     async with run_live_wallet(tmp_path) as wallet:
         with pytest.raises(aiohttp.WSServerHandshakeError, match="421"):

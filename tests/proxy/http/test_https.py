@@ -1,4 +1,4 @@
-"""The port speaks HTTPS with a certificate that may be replaced at any time."""
+"""HTTPS, with a certificate that can be replaced at any time."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ def pair(tmp_path: Path) -> Pair:
 
 @pytest.fixture
 async def secure(open_wallet: Any, pair: Pair) -> AsyncIterator[Wallet]:
-    """A wallet that speaks HTTPS."""
+    """A wallet that serves HTTPS."""
     certificate = Certificate(str(pair.certificate), str(pair.key))
     async with open_wallet(certificate=certificate) as wallet:
         yield wallet
 
 
 async def respond(wallet: Wallet, trusted: Pair, client: socket.socket | None = None) -> bytes:
-    """Ask over a connection. Raise SSLError if the proxy has another certificate."""
+    """Send a request on a connection. Raise SSLError if the proxy has a different certificate."""
     client = client or socket.create_connection((wallet.host, wallet.port))
     reader, writer = await asyncio.open_connection(
         sock=client, ssl=trusted.trusting(), server_hostname="localhost"
@@ -49,10 +49,10 @@ async def respond(wallet: Wallet, trusted: Pair, client: socket.socket | None = 
     return received
 
 
-async def test_a_new_certificate_counts_for_new_connections(
+async def test_a_new_certificate_is_used_for_new_connections(
     secure: Wallet, pair: Pair, tmp_path: Path
 ) -> None:
-    """Even if its key is of another kind."""
+    """Even if its key is of a different type."""
     old = Pair(tmp_path / "old.pem", tmp_path / "old.key")
     old.replace_by(pair)
     reader, writer = await asyncio.open_connection(secure.host, secure.port, ssl=pair.trusting())
@@ -72,7 +72,7 @@ async def test_a_broken_new_certificate_leaves_the_old_one_and_is_logged(
     old = Pair(tmp_path / "old.pem", tmp_path / "old.key")
     old.replace_by(pair)
     new = make_certificate(tmp_path, "new")
-    pair.key.write_bytes(new.key.read_bytes())  # the certificate is still on its way
+    pair.key.write_bytes(new.key.read_bytes())  # the certificate hasn't been replaced yet
     for _ in range(2):
         assert b"200 OK" in await respond(secure, old)
     pair.key.unlink()
@@ -82,25 +82,25 @@ async def test_a_broken_new_certificate_leaves_the_old_one_and_is_logged(
     assert b"200 OK" in await respond(secure, new)
 
 
-def test_old_versions_of_tls_are_refused(pair: Pair) -> None:
+def test_old_versions_of_tls_are_rejected(pair: Pair) -> None:
     certificate = Certificate(str(pair.certificate), str(pair.key))
     assert certificate.context().minimum_version is ssl.TLSVersion.TLSv1_2
 
 
-def test_files_that_do_not_fit_are_refused(pair: Pair, tmp_path: Path) -> None:
+def test_unusable_certificate_files_are_rejected(pair: Pair, tmp_path: Path) -> None:
     locked = make_certificate(tmp_path, "locked", password=b"x")
     other = make_certificate(tmp_path, "other").key
     for key in (tmp_path / "none", pair.certificate, other):
         with pytest.raises(FatalError, match="EWALLET_TLS_KEY"):
             read_certificate(str(pair.certificate), str(key))
-    with pytest.raises(FatalError, match="which has no password"):
+    with pytest.raises(FatalError, match="unencrypted private key"):
         read_certificate(str(locked.certificate), str(locked.key))
     with pytest.raises(FatalError, match="belong together"):
         read_certificate(str(pair.certificate), None)
     assert read_certificate("", "") is None
 
 
-async def test_clients_that_stall_in_the_handshake_make_room_for_others(
+async def test_clients_that_stall_in_the_handshake_are_evicted(
     secure: Wallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(port, "HANDSHAKES_MAX", 3)
@@ -113,20 +113,18 @@ async def test_clients_that_stall_in_the_handshake_make_room_for_others(
         writer.close()
 
 
-async def test_a_handshake_that_takes_too_long_ends(
-    secure: Wallet, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_slow_handshake_times_out(secure: Wallet, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(port, "HANDSHAKE_S", 0.1)
     async with asyncio.timeout(60):
         assert await secure.exchange(b"") == b""
         assert await secure.exchange(b"\x16\x03\x01") == b""
 
 
-async def test_connections_that_the_kernel_had_accepted_are_answered(
+async def test_connections_that_the_kernel_had_accepted_are_served(
     secure: Wallet, pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Their handshakes take place while the server ends."""
-    monkeypatch.setattr(port, "_LAST_HANDSHAKES_S", 5.0)
+    """Their handshakes happen during shutdown."""
+    monkeypatch.setattr(port, "_DRAIN_HANDSHAKES_S", 5.0)
     clients = [socket.create_connection((secure.host, secure.port)) for _ in range(20)]
     ending = asyncio.create_task(secure.open_port.close())
     responses = await asyncio.gather(*(respond(secure, pair, client) for client in clients))

@@ -1,4 +1,4 @@
-"""The OpenAPI document: valid, complete, and made from the types that decode and answer."""
+"""The OpenAPI document is valid, complete, and generated from the types that the server uses."""
 
 from __future__ import annotations
 
@@ -17,77 +17,79 @@ from proxy.http.errors_page import errors_page
 from proxy.http.files import read_files
 from proxy.http.openapi import describe
 from proxy.problems import ALL_KINDS
-from proxy.requests.fields import FIELD_FAULTS, RULES
+from proxy.requests.fields import FIELD_ERRORS, RULES
 from tests.proxy.conftest import Wallet
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
 FIELDS = [
     field
-    for call in ENDPOINTS
-    for form in (call.parameters, call.body)
-    if form is not None
-    for field in msgspec.structs.fields(form)
+    for endpoint in ENDPOINTS
+    for schema in (endpoint.parameters, endpoint.body)
+    if schema is not None
+    for field in msgspec.structs.fields(schema)
 ]
 
 
 def test_the_document_is_valid_openapi_3_1() -> None:
-    # A second of imports, which no other test of a run without servers needs.
+    # These imports take a second, and no other fast test needs them.
     from schemathesis.specs.openapi.definitions import OPENAPI_31_VALIDATOR  # noqa: PLC0415
 
     assert [str(error) for error in OPENAPI_31_VALIDATOR.iter_errors(DOCUMENT)] == []
 
 
-def test_every_reference_leads_somewhere() -> None:
+def test_every_reference_resolves() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     named = re.findall(r'"#/components/schemas/(\w+)"', orjson.dumps(DOCUMENT).decode())
     assert set(named) == set(schemas)
 
 
-@pytest.mark.parametrize("call", ENDPOINTS, ids=lambda call: call.name)
-def test_every_call_is_described_with_all_its_answers(call: Endpoint) -> None:
-    operation = DOCUMENT["paths"][call.path][call.method.lower()]
-    statuses = {str(reply.status) for reply in call.replies}
+@pytest.mark.parametrize("endpoint", ENDPOINTS, ids=lambda endpoint: endpoint.name)
+def test_every_endpoint_is_described_with_all_its_responses(endpoint: Endpoint) -> None:
+    operation = DOCUMENT["paths"][endpoint.path][endpoint.method.lower()]
+    statuses = {str(reply.status) for reply in endpoint.replies}
     assert statuses < set(operation["responses"])
-    for kind in call.problems:
+    for kind in endpoint.problems:
         response = operation["responses"][str(kind.status)]
         schema = response["content"]["application/problem+json"]["schema"]
         assert kind.code in schema["allOf"][1]["properties"]["code"]["examples"]
 
 
 @pytest.mark.parametrize(
-    "call", [call for call in ENDPOINTS if call.body], ids=lambda call: call.name
+    "endpoint",
+    [endpoint for endpoint in ENDPOINTS if endpoint.body],
+    ids=lambda endpoint: endpoint.name,
 )
-def test_a_body_is_described_by_the_type_that_decodes_it(call: Endpoint) -> None:
-    assert call.body is not None
-    schema = DOCUMENT["components"]["schemas"][call.body.__name__]
-    fields = msgspec.structs.fields(call.body)
+def test_a_body_is_described_by_the_type_that_decodes_it(endpoint: Endpoint) -> None:
+    assert endpoint.body is not None
+    schema = DOCUMENT["components"]["schemas"][endpoint.body.__name__]
+    fields = msgspec.structs.fields(endpoint.body)
     assert list(schema["properties"]) == [field.name for field in fields]
     assert schema["required"] == [field.name for field in fields if field.required]
     assert schema["additionalProperties"] is False
 
 
-def test_every_field_of_every_call_has_a_rule() -> None:
+def test_every_field_of_every_endpoint_has_a_rule() -> None:
     assert {field.name for field in FIELDS} == set(RULES)
 
 
-@pytest.mark.parametrize("call", ENDPOINTS, ids=lambda call: call.name)
-def test_an_address_belongs_to_one_call_path_only(call: Endpoint) -> None:
-    """The router takes the first template that fits, so no other may fit as well."""
-    segments = call.path.split("/")
-    others = {other.path for other in ENDPOINTS if other.path != call.path}
+@pytest.mark.parametrize("endpoint", ENDPOINTS, ids=lambda endpoint: endpoint.name)
+def test_path_templates_do_not_overlap(endpoint: Endpoint) -> None:
+    """The router takes the first matching template, so templates must not overlap."""
+    segments = endpoint.path.split("/")
+    others = {other.path for other in ENDPOINTS if other.path != endpoint.path}
     fitting = [path for path in others if _fits(path.split("/"), segments)]
     assert fitting == []
 
 
 def _fits(template: list[str], segments: list[str]) -> bool:
-    """Return whether an address can fit both templates."""
+    """Return whether some path matches both templates."""
     return len(template) == len(segments) and all(
         one == other or one.startswith("{") or other.startswith("{")
         for one, other in zip(template, segments, strict=True)
     )
 
 
-def test_the_ways_of_coordination_are_listed_and_their_use_is_told() -> None:
+def test_the_commit_protocols_are_documented_in_requests_and_responses() -> None:
     operation = DOCUMENT["paths"]["/wallet/transfer"]["post"]
     [header] = [p for p in operation["parameters"] if p["name"] == "Wallet-Coordination"]
     assert header["in"] == "header"
@@ -97,20 +99,20 @@ def test_the_ways_of_coordination_are_listed_and_their_use_is_told() -> None:
 
 
 def test_currencies_are_listed() -> None:
-    form = DOCUMENT["components"]["schemas"]["TransferRequest"]
-    assert form["properties"]["currency"]["enum"] == sorted(DECIMALS)
+    schema = DOCUMENT["components"]["schemas"]["TransferRequest"]
+    assert schema["properties"]["currency"]["enum"] == sorted(DECIMALS)
 
 
-def test_the_page_of_errors_explains_every_code_once_and_asks_no_other_host() -> None:
+def test_the_errors_page_explains_every_code_once_and_loads_nothing_external() -> None:
     page = read_files()["/docs/errors"].body.decode()
-    for code in (*(kind.code for kind in ALL_KINDS), *FIELD_FAULTS):
+    for code in (*(kind.code for kind in ALL_KINDS), *FIELD_ERRORS):
         assert page.count(f'id="{code}"') == 1
     assert re.findall(r"<script|src=|@import|url\(|https?://", page) == []
     assert set(re.findall(r'href="([^"]*)"', page)) <= set(read_files())
 
 
-def test_the_page_of_errors_escapes_what_it_shows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(FIELD_FAULTS, "strange", "<img src=x>")
+def test_the_errors_page_escapes_its_content(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(FIELD_ERRORS, "strange", "<img src=x>")
     assert b"<img" not in errors_page()
 
 
@@ -128,7 +130,7 @@ async def test_every_example_works_on_a_new_wallet(wallet: Wallet) -> None:
 
 
 def _examples(path: str, operation: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield address and body of each example, as a page that tries calls does."""
+    """Yield the URL and body of each example, as an API explorer would send them."""
     content = operation.get("requestBody", {}).get("content", {"application/json": {}})
     bodies = content["application/json"].get("examples", {"": {"value": None}})
     for name, body in bodies.items():

@@ -1,4 +1,4 @@
-"""The answer to a transfer says where the payee has the money, and from which sequence on."""
+"""A transfer's response gives the partition and sequence at which the payee was credited."""
 
 import asyncio
 from pathlib import Path
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.server
 
 
 @pytest.mark.parametrize("protocol", ["choreography", "orchestration", "tcc", "2pc"])
-async def test_the_payees_new_balance_can_be_read_with_the_answers_number(
+async def test_the_payees_new_balance_can_be_read_at_the_returned_sequence(
     tmp_path: Path, protocol: str
 ) -> None:
     """One of the two partitions has many more events than the other."""
@@ -27,7 +27,7 @@ async def test_the_payees_new_balance_can_be_read_with_the_answers_number(
         for number in range(5):
             await wallet.pay(near, f"before-{number}")
         for number, payee in enumerate((far, near, far), 1):
-            form = {
+            payload = {
                 "from_account_id": "issuer",
                 "to_account_id": payee,
                 "amount": "2.00",
@@ -35,7 +35,7 @@ async def test_the_payees_new_balance_can_be_read_with_the_answers_number(
                 "transaction_id": f"t{number}",
             }
             sent = wallet.client.post(
-                "/wallet/transfer", json=form, headers={"Wallet-Coordination": protocol}
+                "/wallet/transfer", json=payload, headers={"Wallet-Coordination": protocol}
             )
             async with sent as response:
                 done = await response.json()

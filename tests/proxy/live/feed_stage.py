@@ -1,4 +1,4 @@
-"""A feed between readers and clients, and everything that can happen between them."""
+"""A randomised simulation of a feed between readers and clients."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Ledger:
         ]
 
     def respond(self, gaps: Iterable[OpenGap[int]], tip: int) -> ChangesResponse:
-        """Answer as a reader that has read up to a sequence."""
+        """Respond as a reader that has consumed up to a sequence."""
         return ChangesResponse(0, tip, tip, [self._account(gap, tip) for gap, _ in gaps])
 
     def holds(self, account_id: str, sequence: int) -> bool:
@@ -71,7 +71,7 @@ class Ledger:
 
 
 class Reader:
-    """Follows the ledger at its own metrics, and pushes changes once it has heard a proxy."""
+    """Consumes the ledger at its own speed, and pushes changes after a proxy's heartbeat."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.ledger = ledger
@@ -83,7 +83,7 @@ class Reader:
         self.pushed = self.tip
         return ChangeFrame(0, after, self.tip, [])
 
-    def go_on(self, until: int) -> list[ChangeFrame]:
+    def advance(self, until: int) -> list[ChangeFrame]:
         """Read up to a sequence, in one frame or in one for each change."""
         until = min(max(until, self.tip), self.ledger.tip)
         changes = [each for each in self.ledger.changes if self.tip < each.sequence <= until]
@@ -100,16 +100,16 @@ class Reader:
 
 @dataclass
 class Client:
-    """Checks that no change is missing, comes twice or is out of order."""
+    """Checks that no change is missing, duplicated or out of order."""
 
     ledger: Ledger
     account_id: str
-    place: int | None
+    position: int | None
     """Sequence up to which it knows the account; None at the beginning."""
     was_there: bool = True
-    """Whether the account was open when the client came, which may have seen that."""
-    is_told: bool = False
-    """Whether this connection has brought a message."""
+    """Whether the account was open when the client subscribed, which the client may have seen."""
+    has_received: bool = False
+    """Whether this connection has delivered a message."""
     is_rejected: bool = False
     conflated: int = 0
     heard: list[int] = field(default_factory=list)
@@ -119,33 +119,33 @@ class Client:
         if message["type"] == "error":
             denied = message["code"] == "account_not_found"
             assert not (denied and self.was_there), "the account was there when it came"
-            assert denied or not self.is_told, "its sequence came from the wallet"
+            assert denied or not self.has_received, "its sequence came from the wallet"
             self.is_rejected = True
             return
-        self.is_told = True
+        self.has_received = True
         sequence, is_conflated = message["sequence"], message["conflated"]
         balance = len(self.ledger.of(self.account_id, 0, sequence))
         assert message["balance"] == f"{balance / 100:.2f}"
         if message["type"] == "change":
-            assert self.place is not None, "first of all it is told how the account stands"
-            assert sequence > self.place, "twice, or out of order"
+            assert self.position is not None, "the state comes first"
+            assert sequence > self.position, "twice, or out of order"
             assert message["transaction_id"] == f"t{sequence}"
-            missed = self.ledger.of(self.account_id, self.place, sequence - 1)
+            missed = self.ledger.of(self.account_id, self.position, sequence - 1)
             assert not missed, "a change is missing"
             self.heard.append(sequence)
-        elif self.place is not None:
-            assert sequence >= self.place
-            missed = self.ledger.of(self.account_id, self.place, sequence)
+        elif self.position is not None:
+            assert sequence >= self.position
+            missed = self.ledger.of(self.account_id, self.position, sequence)
             assert bool(missed) <= is_conflated, "a change is missing"
-            assert is_conflated <= (len(missed) > REPLAY_MAX), "it could have been told"
+            assert is_conflated <= (len(missed) > REPLAY_MAX), "it could have been replayed"
             self.conflated += is_conflated
-        self.place = sequence
+        self.position = sequence
 
     def check_complete(self) -> None:
         if not self.is_rejected:
-            assert self.place is not None
-            assert self.place <= self.ledger.tip, "what it claims to know never came"
-            assert not self.ledger.of(self.account_id, self.place, self.ledger.tip)
+            assert self.position is not None
+            assert self.position <= self.ledger.tip, "what it claims to know never came"
+            assert not self.ledger.of(self.account_id, self.position, self.ledger.tip)
             assert self.account_id in self.ledger.opened
 
 
@@ -162,10 +162,9 @@ class Stage:
         self.clients: dict[int, Client] = {}
         self.gone: list[Client] = []
         self.frames: list[ChangeFrame] = []
-        """Frames on their way to the proxy."""
-        self.asked: list[tuple[list[OpenGap[int]], int, int]] = []
-        """Unanswered gaps, each with its minimum sequence and the ledger's tip at that
-        time."""
+        """Frames in transit to the proxy."""
+        self.queried: list[tuple[list[OpenGap[int]], int, int]] = []
+        """Gaps that await a response, each with its minimum sequence and the ledger's tip then."""
         self.number = 0
 
     def play(self, steps: int) -> None:
@@ -175,7 +174,7 @@ class Stage:
             (self.follow, 6),
             (self.deliver, 8),
             (self.listen, 3),
-            (self.ask, 5),
+            (self.send_queries, 5),
             (self.respond, 5),
             (self.subscribe, 3),
             (self.unsubscribe, 2),
@@ -186,17 +185,17 @@ class Stage:
         for _ in range(steps):
             self.rng.choices(acts, weights)[0]()
 
-    def come_to_rest(self) -> None:
-        """Lose nothing more: the readers catch up, and all gaps are answered."""
+    def quiesce(self) -> None:
+        """Stop injecting faults: the readers catch up, and all gaps are backfilled."""
         self.lags = False
         for reader in self.readers:
-            self.frames += [*reader.go_on(self.ledger.tip), reader.hear()]
+            self.frames += [*reader.advance(self.ledger.tip), reader.hear()]
         while self.frames:
-            self.tell(self.feed.apply(self.frames.pop(0)))
-        self.ask()
-        while self.asked:
+            self.dispatch(self.feed.apply(self.frames.pop(0)))
+        self.send_queries()
+        while self.queried:
             self.respond(lost=0.0)
-            self.ask()
+            self.send_queries()
 
     # --- deeds ---
 
@@ -214,32 +213,32 @@ class Stage:
 
     def follow(self) -> None:
         reader = self.rng.choice(self.readers)
-        self.frames += reader.go_on(reader.tip + self.rng.randint(1, 5))
+        self.frames += reader.advance(reader.tip + self.rng.randint(1, 5))
 
     def deliver(self) -> None:
         if self.frames:
             at = 0 if self.rng.random() < 0.9 else self.rng.randrange(len(self.frames))
             frame = self.frames.pop(at)
             for _ in range(self.rng.choices((0, 1, 2), (1, 12, 1))[0]):
-                self.tell(self.feed.apply(frame))
+                self.dispatch(self.feed.apply(frame))
 
     def listen(self) -> None:
         self.frames += [each.hear() for each in self.readers if self.rng.random() < 0.9]
 
-    def ask(self) -> None:
+    def send_queries(self) -> None:
         for gaps in self.feed.next_gaps(self.rng.choice((1, 2, 9))):
-            self.asked.append((gaps, self.feed.seen or 0, self.ledger.tip))
+            self.queried.append((gaps, self.feed.seen or 0, self.ledger.tip))
 
     def respond(self, lost: float = 0.2) -> None:
-        if not self.asked:
+        if not self.queried:
             return
-        gaps, least, asked_at = self.asked.pop(self.rng.randrange(len(self.asked)))
+        gaps, least, asked_at = self.queried.pop(self.rng.randrange(len(self.queried)))
         reader = self.rng.choice(self.readers)
         if self.rng.random() < 0.8:
-            self.frames += reader.go_on(least)
+            self.frames += reader.advance(least)
         is_known = all(self.ledger.holds(gap.account_id, reader.tip) for gap, _ in gaps)
         if not is_known and not self.lags:
-            self.frames += reader.go_on(asked_at)
+            self.frames += reader.advance(asked_at)
         response: ChangesResponse | NotFound | None = None
         if self.rng.random() >= lost:
             response = NotFound(0, reader.tip, Missing.SEQUENCE)
@@ -250,7 +249,7 @@ class Stage:
                 )
                 if self.rng.random() < lost:
                     response = structs.replace(response, accounts=response.accounts[:1])
-        self.tell(self.feed.answered(gaps, response))
+        self.dispatch(self.feed.resolve(gaps, response))
 
     def subscribe(self) -> None:
         account_id = self.rng.choice((*ACCOUNTS, *NEWCOMERS[:2], "nobody"))
@@ -259,7 +258,7 @@ class Stage:
             client = self.gone.pop(self.rng.randrange(len(self.gone)))  # it comes back
             if client.is_rejected:
                 return
-            account_id, sequence = client.account_id, client.place
+            account_id, sequence = client.account_id, client.position
         elif self.rng.random() < 0.3:
             sequence = self.rng.randint(0, self.ledger.tip)
         elif self.rng.random() < 0.1:
@@ -283,7 +282,7 @@ class Stage:
         """Let a reader forget that a proxy listens."""
         self.readers[self.rng.randrange(2)] = Reader(self.ledger)
 
-    def tell(self, told: Iterable[Delivery[int]]) -> None:
-        for listeners, message in told:
+    def dispatch(self, delivered: Iterable[Delivery[int]]) -> None:
+        for listeners, message in delivered:
             for number in listeners:
                 self.clients[number].take(message)

@@ -1,4 +1,4 @@
-"""A wallet whose accounts can be watched. Its broker is in memory, and all other parts are real."""
+"""A wallet whose accounts can be watched. Only its in-memory broker is not real."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class LiveWallet:
             "currency": "USD",
             "transaction_id": transaction_id,
         }
-        headers = {"Wallet-Coordination": more["way"]} if "way" in more else {}
+        headers = {"Wallet-Coordination": more["protocol"]} if "protocol" in more else {}
         async with self.client.post("/wallet/transfer", json=form, headers=headers) as response:
             body = await response.json()
             assert response.status == 201, body
@@ -87,13 +87,13 @@ class Socket:
         await self.websocket.send_str(orjson.dumps(message).decode())
 
     async def hear(self) -> dict[str, Any]:
-        """Return the next message, which must be as described."""
+        """Return the next message, which must match the OpenAPI document."""
         async with asyncio.timeout(60):
             message: dict[str, Any] = orjson.loads(await self.websocket.receive_str())
         check_described(message)
         return message
 
-    async def hear_of(self, *account_ids: str) -> dict[str, dict[str, Any]]:
+    async def receive_from(self, *account_ids: str) -> dict[str, dict[str, Any]]:
         """Return one message of each account."""
         messages = [await self.hear() for _ in account_ids]
         heard = {message["account_id"]: message for message in messages}
@@ -101,8 +101,8 @@ class Socket:
         return heard
 
     async def subscribe(self, account_id: str, from_cursor: str | None = None) -> dict[str, Any]:
-        places = {} if from_cursor is None else {"from_cursor": {account_id: from_cursor}}
-        await self.say(op="subscribe", accounts=[account_id], **places)
+        cursors = {} if from_cursor is None else {"from_cursor": {account_id: from_cursor}}
+        await self.say(op="subscribe", accounts=[account_id], **cursors)
         return await self.hear()
 
 
@@ -126,7 +126,7 @@ async def run_live_wallet(
 
 @asynccontextmanager
 async def serve_live(world: World, gateway: Gateway, **options: Any) -> AsyncIterator[LiveWallet]:
-    watches = Watches(world.proxy_connection, world.slots, gateway.ask_partition)
+    watches = Watches(world.proxy_connection, world.slots, gateway.query_partition)
     server = HttpServer(App(gateway, watches, Coordination.TCC, list(Coordination), **options))
     open_port = await listen(server, host="127.0.0.1", port=0)
     host, port = open_port.sockets[0].getsockname()

@@ -1,4 +1,4 @@
-"""Readers, writers and the broker fail while accounts are watched: no change is lost or doubled."""
+"""No change is lost or duplicated when readers, writers or the broker fail."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
         yield live
 
 
-async def test_a_reader_that_is_started_again_loses_and_doubles_nothing(tmp_path: Path) -> None:
-    """The proxy asks for changes that no reader pushed."""
+async def test_a_reader_that_is_restarted_loses_and_duplicates_nothing(tmp_path: Path) -> None:
+    """The proxy backfills the changes that no reader pushed."""
     world = World(tmp_path)
     async with (
         asyncio.timeout(DEADLINE_S),
@@ -51,7 +51,7 @@ async def test_a_reader_that_is_started_again_loses_and_doubles_nothing(tmp_path
     ]
 
 
-async def test_a_lost_connection_to_the_broker_loses_and_doubles_nothing(
+async def test_a_lost_connection_to_the_broker_loses_and_duplicates_nothing(
     wallet: LiveWallet,
 ) -> None:
     async with wallet.socket() as client:
@@ -61,7 +61,7 @@ async def test_a_lost_connection_to_the_broker_loses_and_doubles_nothing(
             wallet.world.proxy_connection.cut()
             paying = asyncio.create_task(wallet.pay("ann", f"t{round_ + 1}"))
             await asyncio.sleep(0)
-            wallet.world.proxy_connection.mend()
+            wallet.world.proxy_connection.reconnect()
             sequences.append(await paying)
         heard = [await client.hear() for _ in sequences]
     assert [each["sequence"] for each in heard] == sequences

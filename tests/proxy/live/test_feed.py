@@ -11,28 +11,28 @@ from hypothesis import strategies as st
 from contracts.messages.changes import Change, ChangeFrame, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse, Gap
 from proxy.live.feed import Delivery, Feed, OpenGap
-from tests.drawing import examples
 from tests.proxy.live.feed_stage import Stage
+from tests.strategies import examples
 
 # --- whatever happens ---
 
 
 @examples(300)
 @given(st.integers(0, 2**32), st.integers(10, 400), st.booleans())
-def test_every_client_is_told_every_change_once_and_in_order(
+def test_every_client_receives_every_change_once_and_in_order(
     seed: int,
     steps: int,
     lags: bool,  # noqa: FBT001  # drawn
 ) -> None:
-    """Frames get lost, doubled or late, and readers restart or lag."""
+    """Frames are lost, duplicated or delayed, and readers restart or lag."""
     stage = Stage(seed, lags=lags)
     stage.play(steps)
-    stage.come_to_rest()
+    stage.quiesce()
     for client in stage.clients.values():
         client.check_complete()
 
 
-def test_the_stage_shows_what_it_should() -> None:
+def test_the_simulation_covers_replays_conflation_and_rejections() -> None:
     """The test above would prove little without replays, conflations and rejections."""
     seen = {"conflated": 0, "rejected": 0, "heard": 0}
     for seed in range(60):
@@ -57,21 +57,21 @@ def change(sequence: int, account_id: str = "ann") -> Change:
 
 
 def respond(sequence: int, *changes: Change, after: int | None = None) -> ChangesResponse:
-    """Return an answer about one account with all changes after a sequence."""
+    """Return a response about one account with all changes after a sequence."""
     complete_after = sequence if after is None else after
     found = AccountChanges("USD", 0, 5, 0, complete_after, list(changes))
     return ChangesResponse(0, sequence, 1, [found])
 
 
-def told(news: Iterable[Delivery[str]]) -> Iterator[tuple[list[str], str, int | str]]:
-    for listeners, each in news:
+def delivered(update: Iterable[Delivery[str]]) -> Iterator[tuple[list[str], str, int | str]]:
+    for listeners, each in update:
         if each["type"] == "error":
             yield listeners, "rejected", each["code"]
         else:
             yield listeners, "conflated" if each["conflated"] else each["type"], each["sequence"]
 
 
-def asked(feed: Feed[str]) -> list[OpenGap[str]]:
+def queried(feed: Feed[str]) -> list[OpenGap[str]]:
     """Return the gaps of the next query."""
     (gaps,) = feed.next_gaps(9)
     return gaps
@@ -84,111 +84,113 @@ def live() -> Feed[str]:
     feed.subscribe("one", "ann", None)
     assert feed.next_gaps(9) == [], "not before a reader was heard"
     assert feed.apply(frame(10, 10)) == []
-    assert list(told(feed.answered(asked(feed), respond(10)))) == [(["one"], "state", 10)]
+    assert list(delivered(feed.resolve(queried(feed), respond(10)))) == [(["one"], "state", 10)]
     return feed
 
 
-def test_what_several_readers_push_is_told_once(live: Feed[str]) -> None:
+def test_changes_pushed_by_several_readers_are_delivered_once(live: Feed[str]) -> None:
     frames = [
         frame(10, 14, change(12)),
         frame(10, 12, change(12)),
         frame(12, 16, change(15)),
         frame(14, 18, change(15), change(17)),
     ]
-    heard = [each for frame in frames for each in told(live.apply(frame))]
+    heard = [each for frame in frames for each in delivered(live.apply(frame))]
     assert heard == [(["one"], "change", sequence) for sequence in (12, 15, 17)]
 
 
-def test_a_gap_is_asked_for(live: Feed[str]) -> None:
+def test_a_gap_is_backfilled(live: Feed[str]) -> None:
     assert live.apply(frame(20, 22, change(21))) == []
-    gaps = asked(live)
+    gaps = queried(live)
     assert [gap for gap, _ in gaps] == [Gap("ann", 10)]
     found = respond(22, change(15), change(21), after=10)
-    assert list(told(live.answered(gaps, found))) == [
+    assert list(delivered(live.resolve(gaps, found))) == [
         (["one"], "change", 15),
         (["one"], "change", 21),
         (["one"], "state", 22),
     ]
-    assert list(told(live.apply(frame(22, 23, change(23))))) == [(["one"], "change", 23)]
+    assert list(delivered(live.apply(frame(22, 23, change(23))))) == [(["one"], "change", 23)]
 
 
-def test_a_client_that_comes_back_gets_what_it_missed_and_delays_no_other(
+def test_a_client_that_reconnects_gets_what_it_missed_and_delays_no_other(
     live: Feed[str],
 ) -> None:
-    """The account changes again before the answer comes. So a reader is asked for the rest."""
+    """The account changes again before the response arrives, so the rest is queried too."""
     live.subscribe("two", "ann", 4)
-    gaps = asked(live)
-    assert list(told(live.apply(frame(10, 12, change(12))))) == [(["one"], "change", 12)]
-    assert list(told(live.answered(gaps, respond(10, change(7), after=4)))) == [
+    gaps = queried(live)
+    assert list(delivered(live.apply(frame(10, 12, change(12))))) == [(["one"], "change", 12)]
+    assert list(delivered(live.resolve(gaps, respond(10, change(7), after=4)))) == [
         (["two"], "change", 7),
         (["two"], "state", 10),
     ]
-    gaps = asked(live)
+    gaps = queried(live)
     assert [gap for gap, _ in gaps] == [Gap("ann", 10)]
-    assert list(told(live.answered(gaps, respond(12, change(12), after=10)))) == [
+    assert list(delivered(live.resolve(gaps, respond(12, change(12), after=10)))) == [
         (["two"], "change", 12),
         (["two"], "state", 12),
     ]
-    assert list(told(live.apply(frame(12, 13, change(13))))) == [(["one", "two"], "change", 13)]
+    assert list(delivered(live.apply(frame(12, 13, change(13))))) == [
+        (["one", "two"], "change", 13)
+    ]
 
 
 def test_a_client_that_missed_too_much_is_told_so(live: Feed[str]) -> None:
     live.apply(frame(5_000, 5_000))
-    found = live.answered(asked(live), respond(5_000))
-    assert list(told(found)) == [(["one"], "conflated", 5_000)]
+    found = live.resolve(queried(live), respond(5_000))
+    assert list(delivered(found)) == [(["one"], "conflated", 5_000)]
 
 
-def test_a_client_that_claims_a_sequence_of_the_future_is_refused(live: Feed[str]) -> None:
+def test_a_client_that_claims_a_future_sequence_is_rejected(live: Feed[str]) -> None:
     """Its gap is in a query of its own, because a reader waits for its sequence."""
     live.subscribe("far", "ann", 99)
     live.subscribe("two", "ann", 10)
     near, far = live.next_gaps(9)
-    assert list(told(live.answered(far, respond(10)))) == [
+    assert list(delivered(live.resolve(far, respond(10)))) == [
         (["far"], "rejected", "sequence_not_reached")
     ]
-    assert list(told(live.answered(near, respond(10, after=10)))) == [(["two"], "state", 10)]
+    assert list(delivered(live.resolve(near, respond(10, after=10)))) == [(["two"], "state", 10)]
 
 
-def test_an_unknown_account_is_refused_by_a_reader_that_has_read_the_whole_journal(
+def test_an_unknown_account_is_rejected_by_a_reader_that_has_read_the_whole_journal(
     live: Feed[str],
 ) -> None:
     live.subscribe("two", "nobody", None)
     lagging = ChangesResponse(0, 10, 1, [None], is_up_to_date=False)
-    assert live.answered(asked(live), lagging) == []
-    rejected = live.answered(asked(live), ChangesResponse(0, 10, 1, [None]))
-    assert list(told(rejected)) == [(["two"], "rejected", "account_not_found")]
+    assert live.resolve(queried(live), lagging) == []
+    rejected = live.resolve(queried(live), ChangesResponse(0, 10, 1, [None]))
+    assert list(delivered(rejected)) == [(["two"], "rejected", "account_not_found")]
 
 
-def test_a_client_that_lost_its_account_in_a_lost_frame_is_refused(live: Feed[str]) -> None:
-    """Otherwise it would be asked for again, 50 times a second and for ever."""
+def test_a_client_that_lost_its_account_in_a_lost_frame_is_rejected(live: Feed[str]) -> None:
+    """Otherwise its gap would be queried 50 times per second, indefinitely."""
     assert live.apply(frame(20, 22)) == []
     not_its_own = ChangesResponse(0, 22, 1, [None])
-    assert list(told(live.answered(asked(live), not_its_own))) == [
+    assert list(delivered(live.resolve(queried(live), not_its_own))) == [
         (["one"], "rejected", "account_not_found")
     ]
     assert live.is_idle
 
 
-def test_a_client_that_comes_after_the_question_is_not_refused_by_its_answer() -> None:
+def test_a_client_that_subscribes_after_a_query_is_not_rejected_by_its_response() -> None:
     """The client may have seen the account opened in the meantime."""
     feed: Feed[str] = Feed(0, lambda _: None)
     feed.apply(frame(10, 10))
     feed.subscribe("early", "ann", None)
-    gaps = asked(feed)
+    gaps = queried(feed)
     feed.subscribe("opener", "ann", None)
-    rejected = feed.answered(gaps, ChangesResponse(0, 10, 1, [None]))
-    assert list(told(rejected)) == [(["early"], "rejected", "account_not_found")]
-    assert list(told(feed.answered(asked(feed), respond(11)))) == [(["opener"], "state", 11)]
+    rejected = feed.resolve(gaps, ChangesResponse(0, 10, 1, [None]))
+    assert list(delivered(rejected)) == [(["early"], "rejected", "account_not_found")]
+    assert list(delivered(feed.resolve(queried(feed), respond(11)))) == [(["opener"], "state", 11)]
 
 
 def test_clients_that_leave_leave_nothing_behind(live: Feed[str]) -> None:
     live.subscribe("two", "ann", 4)
     live.subscribe("three", "bob", None)
-    gaps = asked(live)
+    gaps = queried(live)
     live.subscribe("four", "bob", 7)
     for listener, account_id in (("one", "ann"), ("two", "ann"), ("three", "bob"), ("four", "bob")):
         live.unsubscribe(listener, account_id)
         live.unsubscribe(listener, account_id)
     assert live.is_idle
     assert not live.has_gaps
-    assert live.answered(gaps, respond(10)) == []
+    assert live.resolve(gaps, respond(10)) == []

@@ -41,7 +41,7 @@ def check(name: str, message: object) -> None:
 @pytest.mark.parametrize(
     "direction", [each for each in Direction if each is not Direction.SETTINGS]
 )
-def test_changes_are_as_described(direction: Direction) -> None:
+def test_changes_are_as_documented(direction: Direction) -> None:
     message = change_message(0, SETTINGS, replace(CHANGE, direction=direction))
     check("ChangeMessage", message)
     assert orjson.loads(orjson.dumps(message)) == {
@@ -64,7 +64,7 @@ def test_changes_are_as_described(direction: Direction) -> None:
 
 
 @pytest.mark.parametrize("is_conflated", [False, True])
-def test_states_are_as_described(is_conflated: bool) -> None:  # noqa: FBT001 # drawn
+def test_states_are_as_documented(is_conflated: bool) -> None:  # noqa: FBT001 # drawn
     response = ChangesResponse(0, 7, 1_700_000_000_000, [SETTINGS])
     state = state_message("ann", SETTINGS, response, is_conflated=is_conflated)
     check("StateMessage", state)
@@ -73,7 +73,7 @@ def test_states_are_as_described(is_conflated: bool) -> None:  # noqa: FBT001 # 
 
 
 @pytest.mark.parametrize("kind", ALL_KINDS, ids=lambda kind: kind.code)
-def test_errors_are_as_described(kind: Any) -> None:
+def test_errors_are_as_documented(kind: Any) -> None:
     check("LiveError", live_error(Problem(kind)))
 
 
@@ -85,7 +85,7 @@ def test_bad_identifiers_are_named_in_an_error() -> None:
     assert error["errors"][0]["field"] == "accounts"
 
 
-def test_pings_are_as_described() -> None:
+def test_pings_are_as_documented() -> None:
     check("Ping", {"op": "ping"})
     assert parse_operation('{"op":"ping"}') == Ping()
 
@@ -99,7 +99,7 @@ def test_the_longest_message_fits() -> None:
     check("Subscribe", orjson.loads(text))
 
 
-def test_what_the_schema_refuses_is_refused() -> None:
+def test_messages_that_violate_the_schema_are_rejected() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     for name, text in (
         ("Subscribe", '{"op":"subscribe"}'),

@@ -26,7 +26,7 @@ DEADLINE_S = 30.0
         ("", 403),
     ],
 )
-async def test_pages_of_strange_origins_may_not_watch(
+async def test_cross_origin_subscriptions_are_rejected(
     tmp_path: Path, origin: str | None, status: int
 ) -> None:
     async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path) as wallet:
@@ -40,8 +40,8 @@ async def test_pages_of_strange_origins_may_not_watch(
         assert got == status
 
 
-async def test_pages_of_other_origins_may_do_nothing(tmp_path: Path) -> None:
-    """Browsers don't let them read answers, or send JSON."""
+async def test_cross_origin_requests_are_not_allowed(tmp_path: Path) -> None:
+    """Browsers don't let them read responses or send JSON."""
     headers = {"Origin": "https://shop.example", "Access-Control-Request-Method": "POST"}
     async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path) as wallet:
         for method, path in (("GET", "/wallet/accounts/ann"), ("OPTIONS", "/wallet/transfer")):

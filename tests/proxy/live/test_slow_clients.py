@@ -1,4 +1,4 @@
-"""Clients that read slowly, nothing or not even pings, over WebSocket."""
+"""WebSocket clients that read slowly, stop reading, or ignore pings."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
 
 
 class SlowSocket:
-    """A client that reads from its connection only when it is told to."""
+    """A client that reads from its connection only on demand."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -90,18 +90,18 @@ async def test_a_slow_client_gets_the_newest_state_and_is_told_so(
 ) -> None:
     """Another client that watches the same account gets every change."""
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
-    monkeypatch.setattr(outbox, "OUTBOX_NEWS_MAX", 20)
+    monkeypatch.setattr(outbox, "OUTBOX_UPDATES_MAX", 20)
     async with slow_socket(wallet) as slow, wallet.socket() as quick:
         await quick.subscribe("ann")
         slow.say(op="subscribe", accounts=["ann"])
-        told: list[dict[str, Any]] = []
-        await pay_until_full(wallet, quick, told)
+        delivered: list[dict[str, Any]] = []
+        await pay_until_full(wallet, quick, delivered)
         heard = [await slow.hear_message()]
-        while heard[-1]["sequence"] < told[-1]["sequence"]:
+        while heard[-1]["sequence"] < delivered[-1]["sequence"]:
             heard.append(await slow.hear_message())
-    by_sequence = {each["sequence"]: each for each in told}
+    by_sequence = {each["sequence"]: each for each in delivered}
     assert list(by_sequence) == sorted(by_sequence)
-    assert not any(each["conflated"] for each in told)
+    assert not any(each["conflated"] for each in delivered)
     assert heard[0]["type"] == "state"
     assert any(each["conflated"] for each in heard)
     for before, after in pairwise(heard):
@@ -110,7 +110,7 @@ async def test_a_slow_client_gets_the_newest_state_and_is_told_so(
         assert after == same | {"conflated": bool(skipped)}
 
 
-async def test_what_waits_for_room_is_told_whole_while_it_is_not_too_much(
+async def test_queued_updates_are_not_conflated_below_the_limit(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A returning client can get a long replay."""
@@ -129,13 +129,15 @@ async def test_what_waits_for_room_is_told_whole_while_it_is_not_too_much(
     async with slow_socket(wallet) as slow:
         slow.say(op="subscribe", accounts=["ann"], from_cursor={"ann": cursor})
         heard = [await slow.hear_message() for _ in range(901)]
-    assert paused, "there was room all the time"
+    assert paused, "the buffer never filled up"
     assert [each["type"] for each in heard] == ["change"] * 900 + ["state"]
     assert not any(each["conflated"] for each in heard)
     assert [each["balance"] for each in heard[:900]] == [f"{n / 100:.2f}" for n in range(1, 901)]
 
 
-async def pay_until_full(wallet: LiveWallet, quick: Socket, told: list[dict[str, Any]]) -> None:
+async def pay_until_full(
+    wallet: LiveWallet, quick: Socket, delivered: list[dict[str, Any]]
+) -> None:
     """Pay until the connection is full, and some more."""
     paused = asyncio.Event()
     original = ClientOutbox.pause
@@ -149,12 +151,12 @@ async def pay_until_full(wallet: LiveWallet, quick: Socket, told: list[dict[str,
         patch.setattr(ClientOutbox, "pause", pause)
         while more:
             more -= paused.is_set()
-            number = len(told)
+            number = len(delivered)
             await asyncio.gather(*(wallet.pay("ann", f"t{number + n}", "0.01") for n in range(100)))
-            told += [await quick.hear() for _ in range(100)]
+            delivered += [await quick.hear() for _ in range(100)]
 
 
-async def test_a_client_that_reads_nothing_is_cut_off_and_told_why(
+async def test_a_client_that_reads_nothing_is_disconnected_and_told_why(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
@@ -198,7 +200,7 @@ class _Paused(asyncio.Protocol):
         self.is_paused = True
 
 
-async def test_the_kernel_keeps_little_of_what_is_not_read() -> None:
+async def test_the_kernel_buffers_little_unsent_data() -> None:
     """Otherwise pings and the newest changes would wait too long behind old ones."""
     loop, served = asyncio.get_running_loop(), _Paused()
     server = await loop.create_server(lambda: served, "127.0.0.1", 0)
@@ -231,7 +233,7 @@ async def test_a_quiet_connection_is_kept(tmp_path: Path, monkeypatch: pytest.Mo
         assert (await client.hear_message())["type"] == "change"
 
 
-async def test_a_connection_that_answers_no_ping_is_ended(
+async def test_a_connection_that_ignores_pings_is_closed(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(subscriptions, "HEARTBEAT_S", 0.1)
@@ -241,8 +243,8 @@ async def test_a_connection_that_answers_no_ping_is_ended(
             await client.hear_message()
 
 
-async def test_a_flood_of_messages_lets_others_have_their_turns(wallet: LiveWallet) -> None:
-    """Many messages arrive at once. Answering all of them in one turn would delay other clients."""
+async def test_a_flood_of_messages_does_not_starve_other_clients(wallet: LiveWallet) -> None:
+    """Handling a burst of messages without yielding would delay other clients."""
     messages, turns = 2_000, 0
 
     async def count() -> None:
@@ -259,7 +261,7 @@ async def test_a_flood_of_messages_lets_others_have_their_turns(wallet: LiveWall
         assert turns >= messages
 
 
-async def test_floods_over_many_connections_are_answered_a_few_messages_at_a_time(
+async def test_floods_over_many_connections_are_handled_a_few_messages_at_a_time(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a client could open hundreds of connections to delay the transfers of others."""

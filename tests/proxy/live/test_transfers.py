@@ -1,4 +1,4 @@
-"""Transfers over WebSocket, with real parts behind the server."""
+"""Transfers over WebSocket, with real components behind the server."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def payment(transaction_id: str, **other: Any) -> dict[str, Any]:
     } | other
 
 
-async def test_many_transfers_are_under_way_and_each_is_answered_by_its_id(
+async def test_concurrent_transfers_each_get_an_outcome_with_their_id(
     wallet: LiveWallet,
 ) -> None:
     ids = [f"t{number}" for number in range(600)]
@@ -58,7 +58,7 @@ async def test_many_transfers_are_under_way_and_each_is_answered_by_its_id(
         ({"op": "transfer"}, None, "invalid_request"),
     ],
 )
-async def test_a_refused_transfer_says_why(
+async def test_a_rejected_transfer_says_why(
     wallet: LiveWallet, message: dict[str, Any], transaction_id: str | None, code: str
 ) -> None:
     async with wallet.socket() as client:
@@ -69,7 +69,7 @@ async def test_a_refused_transfer_says_why(
     assert bool(outcome.get("errors")) == (code == "invalid_request")
 
 
-async def test_a_member_that_comes_twice_is_refused(wallet: LiveWallet) -> None:
+async def test_a_duplicate_json_member_is_rejected(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         for twice in ('"amount":"1.00","amount":"9.00"', '"amount":"1.00","op":"transfer"'):
             await client.websocket.send_str(

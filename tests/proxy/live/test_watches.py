@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from contracts.cursors import EventCursor
-from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTENS_UNTIL_MS
+from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, LISTEN_TIMEOUT_MS
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import Query, Response
 from contracts.subjects import change_subject
 from infra.runtime.process import until_closed
 from proxy.access.callers import Callers
-from proxy.access.identity import ANYBODY, Identity, Scope, identify
+from proxy.access.identity import UNRESTRICTED, Identity, Scope, identify
 from proxy.access.quota import Limits
 from proxy.gateway.gateway import Gateway
 from proxy.live.messages import AccountMessage
-from proxy.live.outbox import News
+from proxy.live.outbox import Update
 from proxy.live.watches import Watches
 from proxy.problems import QUERY_TIMEOUT, Problem
 from tests.proxy.world import World, running, submit
@@ -33,16 +33,16 @@ DEADLINE_S = 30.0
 
 
 class Watcher:
-    """A listener that remembers its news."""
+    """A listener that records its updates."""
 
-    def __init__(self, identity: Identity = ANYBODY, callers: Callers | None = None) -> None:
+    def __init__(self, identity: Identity = UNRESTRICTED, callers: Callers | None = None) -> None:
         self.identity = identity
         self.quota = (callers or Callers()).quota_of(identity.name)
         self.heard: list[AccountMessage] = []
         self._came = asyncio.Event()
 
-    def tell(self, news: News) -> None:
-        self.heard.append(news.message)
+    def deliver(self, update: Update) -> None:
+        self.heard.append(update.message)
         self._came.set()
 
     async def until(self, is_enough: Callable[[list[AccountMessage]], bool]) -> None:
@@ -54,7 +54,7 @@ class Watcher:
 
 @asynccontextmanager
 async def watches(world: World, gateway: Gateway) -> AsyncIterator[Watches]:
-    made = Watches(world.proxy_connection, world.slots, gateway.ask_partition)
+    made = Watches(world.proxy_connection, world.slots, gateway.query_partition)
     async with running(made.run()):
         yield made
 
@@ -84,9 +84,9 @@ async def test_changes_are_pushed_only_in_partitions_that_are_watched(world: Wor
             made.watch(watcher, watched, None)
             await watcher.until(bool)
             await submit(gateway, *(pay_within(pair, "t1") for pair in pairs))
-            await watcher.until(lambda told: told[-1]["type"] == "change")
+            await watcher.until(lambda delivered: delivered[-1]["type"] == "change")
             made.unwatch(watcher, watched)
-            await asyncio.sleep(2 * LISTENS_UNTIL_MS / 1_000)
+            await asyncio.sleep(2 * LISTEN_TIMEOUT_MS / 1_000)
             await submit(gateway, *(pay_within(pair, "t2") for pair in pairs))
     frames = [CHANGE_FRAME.decode(data) for data in heard]
     assert {frame.partition for frame in frames} == {0}
@@ -107,7 +107,7 @@ async def test_one_caller_watches_at_most_its_share(world: World) -> None:
             made.watch(watcher, "c", None)
 
 
-async def test_more_accounts_than_fit_into_one_query(world: World) -> None:
+async def test_a_backfill_may_span_several_queries(world: World) -> None:
     """This also holds when all of them have missed something."""
     number = 2 * CHANGES_QUERY_ACCOUNTS_MAX + 44
     ids = [f"a{each}" for each in range(number)]
@@ -117,7 +117,7 @@ async def test_more_accounts_than_fit_into_one_query(world: World) -> None:
             watcher = Watcher()
             for account_id in ids:
                 made.watch(watcher, account_id, None)
-            await watcher.until(lambda told: len(told) == number)
+            await watcher.until(lambda delivered: len(delivered) == number)
             assert {each.get("account_id") for each in watcher.heard} == set(ids)
             watcher.heard.clear()
             world.proxy_connection.cut()
@@ -126,28 +126,28 @@ async def test_more_accounts_than_fit_into_one_query(world: World) -> None:
             async with running(paying.run()):
                 await asyncio.sleep(0)
                 await submit(paying, *(pay(account_id) for account_id in ids))
-                world.proxy_connection.mend()
+                world.proxy_connection.reconnect()
                 await submit(paying, *(pay(account_id, "again") for account_id in ids[:2]))
             await watcher.until(
-                lambda told: sum(each["type"] == "change" for each in told) == number + 2
+                lambda delivered: sum(each["type"] == "change" for each in delivered) == number + 2
             )
-    told = [
+    delivered = [
         (each["account_id"], each["transaction_id"])
         for each in watcher.heard
         if each["type"] == "change"
     ]
-    assert sorted(told) == sorted(
+    assert sorted(delivered) == sorted(
         [*((each, f"once-{each}") for each in ids), *((each, f"again-{each}") for each in ids[:2])]
     )
 
 
-async def test_a_bug_in_telling_a_change_ends_the_process(world: World) -> None:
+async def test_a_bug_in_delivering_a_change_ends_the_process(world: World) -> None:
     """Otherwise the other listeners would miss the change unnoticed."""
 
     class Broken(Watcher):
-        def tell(self, news: News) -> None:
-            super().tell(news)
-            assert news.message["type"] != "change", "a bug"
+        def deliver(self, update: Update) -> None:
+            super().deliver(update)
+            assert update.message["type"] != "change", "a bug"
 
     payer, payee = accounts_in(world, 0, 2)
     async with world.gateway() as gateway, world.reader(), world.writer():
@@ -163,7 +163,7 @@ async def test_a_bug_in_telling_a_change_ends_the_process(world: World) -> None:
                     await ending
 
 
-async def test_a_sequence_of_the_future_is_refused_and_delays_no_other(world: World) -> None:
+async def test_a_future_sequence_is_rejected_and_delays_no_other(world: World) -> None:
     honest, *far = accounts_in(world, 0, 21)
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, *map(opening, (honest, *far)))
@@ -172,24 +172,24 @@ async def test_a_sequence_of_the_future_is_refused_and_delays_no_other(world: Wo
             for account_id in far:
                 made.watch(watcher, account_id, EventCursor(2**53, 2**53))
             made.watch(watcher, honest, None)
-            await watcher.until(lambda told: len(told) == 21)
+            await watcher.until(lambda delivered: len(delivered) == 21)
     first, *others = watcher.heard
     assert (first["type"], first.get("account_id")) == ("state", honest)
     assert {each.get("code") for each in others} == {"sequence_not_reached"}
 
 
-async def test_a_partition_without_a_reader_holds_up_no_other(world: World) -> None:
+async def test_a_partition_without_a_reader_blocks_no_other(world: World) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         near, far = (accounts_in(world, partition, 1)[0] for partition in (0, 1))
         await submit(gateway, opening(near), opening(far))
 
-        async def ask(partition: int, query: Query) -> Response:
+        async def query_partition(partition: int, query: Query) -> Response:
             if partition == 1:
                 await asyncio.sleep(DEADLINE_S)
                 raise Problem(QUERY_TIMEOUT)
-            return await gateway.ask_partition(partition, query)
+            return await gateway.query_partition(partition, query)
 
-        made = Watches(world.proxy_connection, world.slots, ask)
+        made = Watches(world.proxy_connection, world.slots, query_partition)
         async with running(made.run()):
             watcher = Watcher()
             made.watch(watcher, far, None)
@@ -199,8 +199,8 @@ async def test_a_partition_without_a_reader_holds_up_no_other(world: World) -> N
     assert (state["type"], state.get("account_id")) == ("state", near)
 
 
-async def test_a_busy_reader_is_not_asked_again_at_once(world: World) -> None:
-    """Otherwise the questions of live clients would keep it busy."""
+async def test_a_busy_reader_is_not_queried_again_immediately(world: World) -> None:
+    """Otherwise backfill queries would keep it overloaded."""
     seconds, queries = 10, 0
     async with world.gateway() as gateway, world.reader(), world.writer():
         await submit(gateway, opening("ann"))

@@ -1,4 +1,4 @@
-"""Watching accounts over WebSocket, with real parts behind the server."""
+"""Watching accounts over WebSocket, with real components behind the server."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ async def wallet(tmp_path: Path) -> AsyncIterator[LiveWallet]:
         yield live
 
 
-async def test_first_comes_the_present_state_and_then_every_change(wallet: LiveWallet) -> None:
+async def test_a_subscription_sends_the_current_state_and_then_every_change(
+    wallet: LiveWallet,
+) -> None:
     async with wallet.socket() as client:
         state = await client.subscribe("ann")
         sequence = await wallet.pay("ann", "t1", "10.50")
@@ -66,7 +68,7 @@ async def test_first_comes_the_present_state_and_then_every_change(wallet: LiveW
     }
 
 
-async def test_new_terms_bring_the_state_again(wallet: LiveWallet) -> None:
+async def test_a_settings_change_resends_the_state(wallet: LiveWallet) -> None:
     settings = {"status": "frozen", "overdraft_limit": "5.00", "owner": "shop"}
     async with wallet.socket() as client:
         await client.subscribe("ann")
@@ -84,11 +86,11 @@ async def test_many_accounts_on_one_connection_and_many_connections_on_one_accou
 ) -> None:
     async with wallet.socket() as both, wallet.socket() as one:
         await both.say(op="subscribe", accounts=["ann", "issuer"])
-        states = await both.hear_of("ann", "issuer")
+        states = await both.receive_from("ann", "issuer")
         assert {state["type"] for state in states.values()} == {"state"}
         await one.subscribe("ann")
         sequence = await wallet.pay("ann", "t1")
-        changes = await both.hear_of("ann", "issuer")
+        changes = await both.receive_from("ann", "issuer")
         assert {each["sequence"] for each in changes.values()} == {sequence}
         assert changes["issuer"]["direction"] == "debit"
         assert changes["issuer"]["available"] == "999.00"
@@ -98,7 +100,7 @@ async def test_many_accounts_on_one_connection_and_many_connections_on_one_accou
 async def test_a_client_that_unsubscribes_gets_no_more_changes(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         await client.say(op="subscribe", accounts=["ann", "bob"])
-        await client.hear_of("ann", "bob")
+        await client.receive_from("ann", "bob")
         await client.say(op="unsubscribe", accounts=["ann"])
         assert await client.hear() == {"type": "unsubscribed", "accounts": ["ann"]}
         await wallet.pay("ann", "t1")
@@ -106,7 +108,7 @@ async def test_a_client_that_unsubscribes_gets_no_more_changes(wallet: LiveWalle
         assert (await client.hear())["account_id"] == "bob"
 
 
-async def test_a_ping_is_answered_and_changes_nothing(wallet: LiveWallet) -> None:
+async def test_a_ping_gets_a_pong_and_changes_nothing(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         await client.say(op="ping")
         assert await client.hear() == {"type": "pong"}
@@ -118,10 +120,10 @@ async def test_a_ping_is_answered_and_changes_nothing(wallet: LiveWallet) -> Non
 
 
 async def test_a_client_that_reconnects_misses_nothing(wallet: LiveWallet) -> None:
-    place = await wallet.cursor()
+    position = await wallet.cursor()
     sequences = [await wallet.pay("ann", f"t{number}") for number in range(5)]
     async with wallet.socket() as client:
-        await client.say(op="subscribe", accounts=["ann"], from_cursor={"ann": place})
+        await client.say(op="subscribe", accounts=["ann"], from_cursor={"ann": position})
         heard = [await client.hear() for _ in range(6)]
         assert [each["type"] for each in heard] == ["change"] * 5 + ["state"]
         assert [each["sequence"] for each in heard[:5]] == sequences
@@ -144,7 +146,7 @@ async def test_a_client_that_missed_too_much_gets_a_conflated_state(
 
 
 @pytest.mark.parametrize("protocol", ["choreography", "orchestration", "tcc", "2pc"])
-async def test_holds_and_transfers_between_partitions_are_changes_too(
+async def test_holds_and_cross_partition_transfers_are_changes_too(
     tmp_path: Path, protocol: str
 ) -> None:
     async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path, 2) as wallet:
@@ -152,7 +154,7 @@ async def test_holds_and_transfers_between_partitions_are_changes_too(
         assert slots.partition_of("issuer") != slots.partition_of("ann")
         async with wallet.socket() as client:
             await client.say(op="subscribe", accounts=["ann", "issuer"])
-            await client.hear_of("ann", "issuer")
+            await client.receive_from("ann", "issuer")
             await wallet.pay("ann", "t1", "7.00", protocol=protocol)
             count = 3 if protocol == "tcc" else 2
             heard = [await client.hear() for _ in range(count)]
@@ -171,7 +173,9 @@ async def test_holds_and_transfers_between_partitions_are_changes_too(
         assert of_issuer[1]["held"] == "0.00"
 
 
-async def test_what_is_wrong_is_said_and_the_connection_goes_on(wallet: LiveWallet) -> None:
+async def test_an_invalid_message_gets_an_error_and_the_connection_stays_open(
+    wallet: LiveWallet,
+) -> None:
     messages: list[tuple[Any, str]] = [
         ("{", "invalid_json"),
         ("[]", "invalid_request"),
@@ -199,7 +203,7 @@ async def test_what_is_wrong_is_said_and_the_connection_goes_on(wallet: LiveWall
         assert (await client.subscribe("ann"))["type"] == "state"
 
 
-async def test_the_future_is_refused(wallet: LiveWallet) -> None:
+async def test_a_cursor_in_the_future_is_rejected(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         error = await client.subscribe("ann", "1000000-9000000000000")
         assert (error["code"], error["account_id"]) == ("sequence_not_reached", "ann")
@@ -213,7 +217,7 @@ async def test_a_message_that_is_too_long_ends_the_connection(wallet: LiveWallet
         assert client.websocket.close_code == aiohttp.WSCloseCode.MESSAGE_TOO_BIG
 
 
-async def test_the_accounts_of_a_connection_are_bounded(
+async def test_subscriptions_per_connection_are_limited(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "CONNECTION_ACCOUNTS_MAX", 1)
@@ -225,10 +229,10 @@ async def test_the_accounts_of_a_connection_are_bounded(
         assert state["type"] == "state", "a watched account begins again"
 
 
-async def test_what_a_process_watches_is_bounded(
+async def test_subscriptions_per_process_are_limited(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Accounts that are unsubscribed, rejected or left make room again."""
+    """Unsubscribing, a rejection or a disconnect frees capacity."""
     monkeypatch.setattr("proxy.live.watches.WATCHES_MAX", 1)
     async with wallet.socket() as client:
         assert (await client.subscribe("nobody"))["code"] == "account_not_found"
@@ -249,12 +253,12 @@ async def test_a_plain_request_is_told_to_speak_websocket(wallet: LiveWallet) ->
         assert (await response.json(content_type=None))["code"] == "upgrade_required"
 
 
-async def test_no_compression_is_agreed_to(wallet: LiveWallet) -> None:
+async def test_compression_is_not_negotiated(wallet: LiveWallet) -> None:
     async with wallet.socket(compress=15) as client:
         assert not client.websocket.compress
 
 
-async def test_a_proxy_that_ends_says_so(wallet: LiveWallet) -> None:
+async def test_a_stopping_proxy_sends_a_close_frame(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         await client.subscribe("ann")
         stopping = asyncio.create_task(wallet.open_port.close())

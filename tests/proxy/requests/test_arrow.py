@@ -1,4 +1,4 @@
-"""Transfers in an Arrow stream follow the same rules as in JSON, and no stream can do harm."""
+"""Arrow batches follow the same rules as JSON, and malicious streams are harmless."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def rejected(body: bytes) -> Problem:
 
 
 def commands(found: ArrowTransfers) -> list[Transfer]:
-    return [found.valid.command(place) for place in range(len(found.valid))]
+    return [found.valid.command(index) for index in range(len(found.valid))]
 
 
 PLAIN = rows({}, {"transaction_id": "t-2", "currency": "KRW", "reference": ""})
@@ -134,10 +134,10 @@ texts = st.sampled_from(
 def test_a_transfer_is_valid_if_it_is_valid_in_json(changes: list[dict[str, str]]) -> None:
     expected: list[Transfer | None] = []
     for change in changes:
-        form = ROW | change | {"amount": "1050" if change["currency"] == "KRW" else "10.50"}
-        del form["amount_minor"]
+        payload = ROW | change | {"amount": "1050" if change["currency"] == "KRW" else "10.50"}
+        del payload["amount_minor"]
         try:
-            expected.append(parse_transfer(orjson.dumps(form), PROTOCOL))
+            expected.append(parse_transfer(orjson.dumps(payload), PROTOCOL))
         except Problem:
             expected.append(None)
     table = pa.Table.from_pylist([ROW | change for change in changes], schema=PLAIN.schema)
@@ -147,7 +147,7 @@ def test_a_transfer_is_valid_if_it_is_valid_in_json(changes: list[dict[str, str]
 
 
 @pytest.mark.parametrize("name", [name for name in ROW if name != "reference"])
-def test_a_missing_value_is_refused_alone(name: str) -> None:
+def test_a_missing_value_is_rejected_alone(name: str) -> None:
     found = read(stream(rows({}, {name: None}, {})))
     assert found.is_valid.tolist() == [True, False, True]
 
@@ -159,13 +159,13 @@ def test_an_amount_is_above_zero(amount_minor: int) -> None:
 
 
 def test_a_long_text_that_is_used_often_takes_no_memory() -> None:
-    """Expanded, this column would have 100 GB."""
+    """Decoded, this column would take 100 GB."""
     table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_MAX // 2)).combine_chunks()
     long = pa.DictionaryArray.from_arrays(
         pa.array([0] * ARROW_TRANSFERS_MAX, pa.int8()), pa.array(["x" * 1_000_000])
     )
-    place = table.column_names.index("transaction_id")
-    found = read(stream(table.set_column(place, "transaction_id", long)))
+    index = table.column_names.index("transaction_id")
+    found = read(stream(table.set_column(index, "transaction_id", long)))
     assert not found.is_valid.any()
 
 
@@ -314,14 +314,14 @@ def test_memory_is_proportional_to_the_size_of_the_body(make: Callable[[], bytes
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_another_body_is_refused_with_what_is_expected(body: bytes, why: str) -> None:
+def test_an_invalid_stream_is_rejected_with_the_expected_format(body: bytes, why: str) -> None:
     problem = rejected(body)
     assert problem.kind is INVALID_ARROW
     assert "from_account_id" in problem.detail
     assert why in problem.detail
 
 
-def test_a_stream_with_too_many_transfers_is_refused() -> None:
+def test_a_stream_with_too_many_transfers_is_rejected() -> None:
     table = pa.concat_tables([PLAIN] * (ARROW_TRANSFERS_MAX // 2 + 1)).combine_chunks()
     assert rejected(stream(table)).kind is BODY_TOO_LARGE
 
@@ -334,11 +334,11 @@ BODIES = [stream(PLAIN), stream(ENCODED), stream(LARGE)]
     st.lists(st.tuples(st.integers(0, 5_000), st.integers(0, 255)), min_size=1, max_size=4),
     st.integers(0, 5_000),
 )
-def test_a_damaged_stream_is_read_or_refused(
+def test_a_damaged_stream_is_read_or_rejected(
     body: bytes, damage: list[tuple[int, int]], end: int
 ) -> None:
     damaged = bytearray(body)
-    for place, value in damage:
-        damaged[place % len(body)] = value
+    for index, value in damage:
+        damaged[index % len(body)] = value
     with suppress(Problem):
         commands(read(bytes(damaged[: end or None])))

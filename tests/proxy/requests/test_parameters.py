@@ -30,14 +30,14 @@ from proxy.requests.validation import Values, validate
 ANN = [("account_id", "ann")]
 
 
-def valid(form: type[Struct], pairs: Pairs) -> Values:
-    values, errors = validate(form, pairs)
+def valid(schema: type[Struct], pairs: Pairs) -> Values:
+    values, errors = validate(schema, pairs)
     assert errors == []
     return values
 
 
-def errors_of(form: type[Struct], pairs: Pairs) -> list[tuple[str, str]]:
-    return [(error["field"], error["code"]) for error in validate(form, pairs)[1]]
+def errors_of(schema: type[Struct], pairs: Pairs) -> list[tuple[str, str]]:
+    return [(error["field"], error["code"]) for error in validate(schema, pairs)[1]]
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def errors_of(form: type[Struct], pairs: Pairs) -> list[tuple[str, str]]:
         ("at=1970-01-01T01%3A00%3A01%2B01%3A00", AccountQuery("ann", at_ms=1_000)),
     ],
 )
-def test_an_account_is_asked_for_at_one_moment(query: str, expected: AccountQuery) -> None:
+def test_an_account_is_queried_at_one_point_in_time(query: str, expected: AccountQuery) -> None:
     assert AccountQuery(**valid(AccountParameters, ANN + split_query(query))) == expected
 
 
@@ -72,14 +72,18 @@ def test_an_account_is_asked_for_at_one_moment(query: str, expected: AccountQuer
         ("sequence=%EF%BC%91", [("sequence", "invalid_number")]),  # full-width 1
         ("sequence=%FF", [("sequence", "invalid_number")]),
         ("sequence=1%0A", [("sequence", "invalid_number")]),
-        ("at=yesterday", [("at", "invalid_instant")]),
+        ("at=yesterday", [("at", "invalid_timestamp")]),
         ("sequence=1&sequence=1", [("sequence", "duplicate_field")]),
         ("foo=1&bar", [("foo", "unknown_field"), ("bar", "unknown_field")]),
         ("limit=1", [("limit", "unknown_field")]),
         ("Sequence=1", [("Sequence", "unknown_field")]),
         (
             "at=x&min_sequence=y&z",
-            [("at", "invalid_instant"), ("min_sequence", "invalid_number"), ("z", "unknown_field")],
+            [
+                ("at", "invalid_timestamp"),
+                ("min_sequence", "invalid_number"),
+                ("z", "unknown_field"),
+            ],
         ),
     ],
 )
@@ -117,12 +121,12 @@ def test_a_bad_identifier_in_the_path_is_named(account_id: str) -> None:
         ),
     ],
 )
-def test_entries_are_asked_for_by_the_page(query: str, expected: EntriesQuery) -> None:
+def test_entries_are_paginated(query: str, expected: EntriesQuery) -> None:
     assert entries_query(valid(EntriesParameters, ANN + split_query(query)), None) == expected
 
 
 @pytest.mark.parametrize("token", ["", "77", "0-5", "-1", "\u00e9", "77-5\n", f"{2**63}-5"])
-def test_a_bad_page_is_refused(token: str) -> None:
+def test_a_bad_page_is_rejected(token: str) -> None:
     found = errors_of(EntriesParameters, [*ANN, ("page_token", token)])
     assert found == [("page_token", "invalid_page_token")]
 
@@ -130,8 +134,8 @@ def test_a_bad_page_is_refused(token: str) -> None:
 def test_bad_times_are_named_as_the_client_wrote_them() -> None:
     found = errors_of(EntriesParameters, [*ANN, ("from", "x"), ("until", "y"), ("since", "z")])
     assert found == [
-        ("from", "invalid_instant"),
-        ("until", "invalid_instant"),
+        ("from", "invalid_timestamp"),
+        ("until", "invalid_timestamp"),
         ("since", "unknown_field"),
     ]
 
@@ -144,13 +148,11 @@ def test_bad_times_are_named_as_the_client_wrote_them() -> None:
         ("page_token=bob", None, AccountsQuery(50, "bob")),
     ],
 )
-def test_accounts_are_asked_for_by_the_page(
-    query: str, owner: str | None, expected: AccountsQuery
-) -> None:
+def test_accounts_are_paginated(query: str, owner: str | None, expected: AccountsQuery) -> None:
     assert accounts_query(valid(AccountsParameters, split_query(query)), owner) == expected
 
 
-def test_transfers_are_asked_for_by_the_page() -> None:
+def test_transfers_are_paginated() -> None:
     query = split_query("limit=1&page_token=1700000000-3-77")
     assert valid(TransfersParameters, query) == {
         "limit": 1,
@@ -159,28 +161,28 @@ def test_transfers_are_asked_for_by_the_page() -> None:
 
 
 @pytest.mark.parametrize("token", ["", "1", "1-2", "1-2-3-4", "1-2-x", "1--3", f"1-2-{2**63}"])
-def test_a_bad_page_of_transfers_is_refused(token: str) -> None:
+def test_a_bad_page_of_transfers_is_rejected(token: str) -> None:
     expected = [("page_token", "invalid_page_token")]
     assert errors_of(TransfersParameters, [("page_token", token)]) == expected
 
 
-def test_a_bad_page_of_accounts_is_refused() -> None:
+def test_a_bad_page_of_accounts_is_rejected() -> None:
     expected = [("page_token", "invalid_page_token")]
     assert errors_of(AccountsParameters, [("page_token", "a b")]) == expected
 
 
-def test_a_transfer_is_asked_for_by_its_name() -> None:
+def test_a_transfer_is_queried_by_its_idempotency_key() -> None:
     given = [*ANN, ("transaction_id", "t-1"), ("final_at", "1970-01-01T00:00:01.000Z")]
     assert TransferQuery(**valid(TransferParameters, given[:2])) == TransferQuery("ann", "t-1")
-    asked = TransferQuery(**valid(TransferParameters, given))
-    assert asked == TransferQuery("ann", "t-1", at_ms=1_000)
+    query = TransferQuery(**valid(TransferParameters, given))
+    assert query == TransferQuery("ann", "t-1", at_ms=1_000)
 
 
-def test_a_call_without_parameters_takes_none() -> None:
+def test_an_endpoint_without_parameters_takes_none() -> None:
     assert errors_of(NoParameters, split_query("a=1")) == [("a", "unknown_field")]
 
 
-def test_unfinished_transfers_are_asked_for_up_to_a_limit() -> None:
+def test_unfinished_transfers_are_queried_up_to_a_limit() -> None:
     assert valid(UnfinishedParameters, []) == {"limit": 50}
     assert valid(UnfinishedParameters, [("limit", "500")]) == {"limit": 500}
     for limit in ("0", "501"):

@@ -1,4 +1,4 @@
-"""The header Prefer."""
+"""The `Prefer` header."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ def test_the_wallet_is_ready_with_a_writer_and_a_reader_for_every_partition() ->
     assert (is_ready(found), named(found)) == (True, [])
 
 
-def test_every_missing_part_is_named() -> None:
+def test_every_missing_part_is_reported() -> None:
     found = overview([writer("w", [led(1, 1)], [])], [ReaderStatus("r", [followed(0)])])
     assert not is_ready(found)
     assert named(found) == [
@@ -111,26 +111,26 @@ def test_every_missing_part_is_named() -> None:
     ]
 
 
-def test_a_missing_coordinator_is_named_and_leaves_the_wallet_ready() -> None:
+def test_a_missing_coordinator_is_reported_and_leaves_the_wallet_ready() -> None:
     found = overview([writer("w", [led(0, 1), led(1, 1)], [])], BOTH_FOLLOWED)
     assert (is_ready(found), named(found)) == (True, [("coordinator", "no_writer")])
 
 
-def test_a_refused_partition_is_named_and_leaves_the_others_ready() -> None:
-    damaged = WriterStatus("w", [led(0, 1)], [run()], rejected=[1])
+def test_a_quarantined_partition_is_reported_and_leaves_the_others_ready() -> None:
+    damaged = WriterStatus("w", [led(0, 1)], [run()], quarantined=[1])
     found = overview([damaged], BOTH_FOLLOWED)
-    assert (is_ready(found), named(found)) == (True, [("partition.1", "rejected")])
-    uncoordinated = WriterStatus("w", [led(0, 1)], [], rejected=[1, COORDINATOR])
+    assert (is_ready(found), named(found)) == (True, [("partition.1", "quarantined")])
+    uncoordinated = WriterStatus("w", [led(0, 1)], [], quarantined=[1, COORDINATOR])
     assert is_ready(overview([uncoordinated], BOTH_FOLLOWED))
     found = overview([damaged], [ReaderStatus("r", [followed(1)])])
     assert not is_ready(found), "the sound partition has no reader"
-    found = overview([WriterStatus("w", [], [run()], rejected=[0, 1])], BOTH_FOLLOWED)
+    found = overview([WriterStatus("w", [], [run()], quarantined=[0, 1])], BOTH_FOLLOWED)
     assert not is_ready(found), "no transfer can be made"
 
 
-def test_a_partition_that_another_writer_can_lead_is_not_refused() -> None:
+def test_a_partition_that_another_writer_can_lead_is_not_reported_as_quarantined() -> None:
     writers = [
-        WriterStatus("a", [led(0, 1)], [run()], rejected=[1]),
+        WriterStatus("a", [led(0, 1)], [run()], quarantined=[1]),
         WriterStatus("b", [], [], standing_by=[1]),
     ]
     found = overview(writers, BOTH_FOLLOWED)
@@ -144,28 +144,28 @@ def test_without_a_connection_nothing_else_is_claimed() -> None:
     assert (is_ready(found), named(found)) == (False, [("broker", "not_connected")])
 
 
-def test_a_nats_server_that_does_not_work_is_named_once_and_leaves_the_wallet_ready() -> None:
-    told = "The NATS server at http://nats-2:8222 does not answer."
+def test_a_nats_server_that_does_not_work_is_reported_once_and_leaves_the_wallet_ready() -> None:
+    detail = "The NATS server at http://nats-2:8222 does not answer."
     writers = [
-        WriterStatus(name, [led(0, 1), led(1, 1)], [run(1)], nats_faults=[told]) for name in "ab"
+        WriterStatus(name, [led(0, 1), led(1, 1)], [run(1)], nats_errors=[detail]) for name in "ab"
     ]
     found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)])])
-    assert found["missing"] == [{"field": "nats", "code": "server_fault", "detail": told}]
+    assert found["missing"] == [{"field": "nats", "code": "server_unhealthy", "detail": detail}]
     assert is_ready(found)
 
 
-def test_a_wrong_time_of_new_events_is_named_and_leaves_the_wallet_ready() -> None:
-    told = "New events are dated 3600.0 s behind."
-    writers = [WriterStatus("w", [led(0, 1), led(1, 1)], [run(1)], clock_fault=told)]
+def test_a_wrong_time_of_new_events_is_reported_and_leaves_the_wallet_ready() -> None:
+    detail = "New events are dated 3600.0 s behind."
+    writers = [WriterStatus("w", [led(0, 1), led(1, 1)], [run(1)], clock_error=detail)]
     found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)])])
-    assert found["missing"] == [{"field": "clock", "code": "wrong_time", "detail": told}]
+    assert found["missing"] == [{"field": "clock", "code": "clock_skew", "detail": detail}]
     assert is_ready(found)
 
 
-def test_a_process_without_memory_is_named_and_stops_no_transfers() -> None:
+def test_a_process_without_memory_is_reported_and_stops_no_transfers() -> None:
     writers = [WriterStatus("w", [led(0, 1), led(1, 1)], [run(1)], memory_percent=89)]
     found = overview(writers, [ReaderStatus("r", [followed(0), followed(1)], memory_percent=93)])
     assert found["memory_percent"] == {"w": 89, "r": 93}
-    assert named(found) == [("memory", "nearly_full")]
+    assert named(found) == [("memory", "low_memory")]
     assert "r uses 93 %" in found["missing"][0]["detail"]
     assert is_ready(found)

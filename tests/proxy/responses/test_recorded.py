@@ -1,4 +1,4 @@
-"""A recorded transfer shows the steps of both sides in one order, oldest first."""
+"""A recorded transfer shows the steps of both legs in one sequence, oldest first."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def respond(
     )
 
 
-def test_steps_of_both_sides_stand_in_the_order_of_time_the_payers_first() -> None:
+def test_steps_of_both_legs_are_ordered_by_time_with_the_payers_first() -> None:
     debit = [
         StepRecord(None, 2, 7, 1_000, None),
         StepRecord(Step.TRY_DEBIT, 2, 8, 1_000, None),
@@ -109,7 +109,7 @@ def test_every_step_can_be_shown_after_the_start(step: Step) -> None:
         assert names([start, other], []) == expected
 
 
-def test_one_sides_steps_stay_in_the_order_of_their_sequences() -> None:
+def test_the_steps_of_one_leg_stay_in_sequence_order() -> None:
     """A cancel can arrive before its try. Then it is the first step."""
     debit = [StepRecord(None, 2, 7, 1_000, None), StepRecord(Step.EXPIRE_DEBIT, 2, 8, 1_000, None)]
     rejected = Rejection.COORDINATION_TIMED_OUT
@@ -126,7 +126,7 @@ def test_time_comes_before_the_usual_order() -> None:
     assert names(debit, credit) == ["start", "complete", "credit"]
 
 
-def test_a_refused_step_says_why_and_others_say_nothing() -> None:
+def test_a_rejected_step_says_why_and_others_say_nothing() -> None:
     reason = Rejection.TO_ACCOUNT_NOT_FOUND
     debit = [StepRecord(None, 2, 8, 1_000, None), StepRecord(Step.REFUND, 2, 9, 3_000, reason)]
     credit = [StepRecord(Step.CREDIT, 0, 70, 2_000, reason)]
@@ -139,7 +139,7 @@ def test_a_refused_step_says_why_and_others_say_nothing() -> None:
     ]
 
 
-def test_a_transfer_under_way_is_pending_since_its_start() -> None:
+def test_a_transfer_in_progress_is_pending_since_its_start() -> None:
     debit = [StepRecord(None, 2, 9, 4_000, None)]
     shown = transfer_record(respond(debit, is_finished=False), [], 0)
     expected: RecordedPending = {

@@ -1,4 +1,4 @@
-"""The header Server-Timing."""
+"""The Server-Timing header."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from tests.proxy.live.live_wallet import run_live_wallet
 
 
 def timed(*, journaled: int, pushed: int) -> str:
-    """Received at 1,000 us, sent at 1,100, result at 3,000, answered at 3,200."""
+    """Received at 1,000 us, sent at 1,100, result at 3,000, response at 3,200."""
     clock = iter([1_000, 1_100, 3_000, 3_200])
     timing = Timing(lambda: next(clock))
     timing.sent()
-    timing.sent()  # again, when no answer came: the first time counts
-    timing.answered(journaled, pushed)
+    timing.sent()  # a resend, which is ignored
+    timing.result_received(journaled, pushed)
     return timing.header()
 
 
-def test_all_stretches_are_told_when_the_clocks_agree() -> None:
+def test_all_stages_are_reported_when_the_clocks_agree() -> None:
     assert timed(journaled=2_000, pushed=2_700) == (
         "batch;dur=0.100, wallet;dur=1.900, journal;dur=0.900, project;dur=0.700, push;dur=0.300,"
-        " answer;dur=0.200, total;dur=2.200"
+        " respond;dur=0.200, total;dur=2.200"
     )
 
 
@@ -33,12 +33,12 @@ def test_all_stretches_are_told_when_the_clocks_agree() -> None:
 )
 def test_times_from_clocks_that_disagree_are_left_out(journaled: int, pushed: int) -> None:
     assert timed(journaled=journaled, pushed=pushed) == (
-        "batch;dur=0.100, wallet;dur=1.900, answer;dur=0.200, total;dur=2.200"
+        "batch;dur=0.100, wallet;dur=1.900, respond;dur=0.200, total;dur=2.200"
     )
 
 
 @pytest.mark.server
-async def test_only_clients_that_ask_for_the_timing_get_it(tmp_path: Path) -> None:
+async def test_only_clients_that_request_the_timing_get_it(tmp_path: Path) -> None:
     async with run_live_wallet(tmp_path) as wallet:
         form = {
             "from_account_id": "issuer",
@@ -53,9 +53,9 @@ async def test_only_clients_that_ask_for_the_timing_get_it(tmp_path: Path) -> No
                 "/wallet/transfer", json=form, headers=headers
             ) as response:
                 assert response.status == 201
-                told = response.headers.get("Server-Timing", "")
-            assert bool(told) == (wish == "server-timing")
-            if told:
-                spans = dict(re.findall(r"(\w+);dur=([0-9.]+)", told))
-                parts = sum(float(spans[name]) for name in ("batch", "wallet", "answer"))
+                header = response.headers.get("Server-Timing", "")
+            assert bool(header) == (wish == "server-timing")
+            if header:
+                spans = dict(re.findall(r"(\w+);dur=([0-9.]+)", header))
+                parts = sum(float(spans[name]) for name in ("batch", "wallet", "respond"))
                 assert parts == pytest.approx(float(spans["total"]), abs=0.01)

@@ -1,4 +1,4 @@
-"""One partition's side of transfers between partitions: balances, holds and results."""
+"""One partition's leg of cross-partition transfers: balances, holds and results."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,7 +18,13 @@ from reader.core.rows import StepRow
 from tests.reader.books import Fact
 from tests.reader.desk import Desk
 from tests.reader.histories import incoming, opened_writer, transfer
-from tests.reader.journal_writer import CREDIT_PROTOCOLS, DEBIT_PROTOCOLS, Cause, GoOn, Writer
+from tests.reader.journal_writer import (
+    CREDIT_TRANSITIONS,
+    DEBIT_TRANSITIONS,
+    Advance,
+    Cause,
+    Writer,
+)
 
 CHOREOGRAPHY, ORCHESTRATION, TCC, TWO_PHASE = [protocol for protocol in Coordination if protocol]
 EXPIRED, SHORT = Rejection.HOLD_EXPIRED, Rejection.INSUFFICIENT_FUNDS
@@ -30,8 +36,8 @@ def out(coordination: Coordination) -> Transfer:
     return transfer("anna", "far-1", 30, "t", coordination)
 
 
-def on(protocol: int) -> GoOn:
-    return GoOn(0, protocol)
+def on(choice: int) -> Advance:
+    return Advance(0, choice)
 
 
 @pytest.mark.parametrize(
@@ -60,14 +66,14 @@ def test_a_payer_has_what_the_step_leaves_it(
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p", 1, [transfer("issuer", "anna", 100, "fund")])])
     desk.take_all(writer.frames)
-    for protocol, posted, held, *outcome in rows:
-        cause = out(coordination) if protocol is None else on(protocol)
-        results = desk.take(writer.write([("p" if protocol is None else "w", 1, [cause])]))
-        told = [
+    for choice, posted, held, *outcome in rows:
+        cause = out(coordination) if choice is None else on(choice)
+        results = desk.take(writer.write([("p" if choice is None else "w", 1, [cause])]))
+        reported = [
             Result(2, each, posted, len(writer.facts), writer.at_ms, False, coordination)  # noqa: FBT003  # a row
             for each in outcome
         ]
-        assert results == ({"p": told} if told else {})
+        assert results == ({"p": reported} if reported else {})
         assert columns(desk.projection, "anna") == (posted, held)
     assert desk.projection.coordinated.unfinished_count == 0
 
@@ -93,13 +99,13 @@ def test_a_payee_has_what_the_step_gives_it(
     """Rows: (steps taken, posted). No proxy gets a result."""
     writer, desk = opened_writer(), Desk(tmp_path)
     desk.take_all(writer.frames)
-    for protocol, posted in rows:
-        cause = incoming("anna", 30, "t", coordination, protocol)
+    for choice, posted in rows:
+        cause = incoming("anna", 30, "t", coordination, choice)
         assert desk.take(writer.write([("w", 1, [cause])])) == {}
         assert columns(desk.projection, "anna") == (posted, 0)
 
 
-def test_a_credit_to_an_account_that_was_never_opened_is_refused_there(tmp_path: Path) -> None:
+def test_a_credit_to_an_account_that_was_never_opened_is_rejected_there(tmp_path: Path) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     causes = [
         incoming("nobody", 5, f"t{protocol}", protocol, 2) for protocol in (CHOREOGRAPHY, TCC)
@@ -114,7 +120,7 @@ def test_a_credit_to_an_account_that_was_never_opened_is_refused_there(tmp_path:
 
 
 def test_every_request_gets_the_outcome(tmp_path: Path) -> None:
-    """The results come with the finish. Only the first request gets it as not repeated."""
+    """Results are sent when the transfer finishes. All but the first are marked as duplicates."""
     writer, desk = opened_writer(), Desk(tmp_path)
     desk.take_all(writer.frames)
     assert desk.take(writer.write([("p1", 1, [out(TCC)])])) == {}
@@ -125,18 +131,18 @@ def test_every_request_gets_the_outcome(tmp_path: Path) -> None:
     finished = len(writer.facts) - 1
     results = desk.take(data)
     assert results == writer.expected[-1]
-    told = {
+    reported = {
         proxy_id: [(result.sequence, result.duplicate) for result in responses]
         for proxy_id, responses in results.items()
     }
-    assert told == {
+    assert reported == {
         "p1": [(finished - 1, False), (finished, False), (finished, True)],
         "p2": [(finished, True)],
         "p3": [(finished, True)],
     }
 
 
-def test_another_transfer_with_the_same_name_is_a_conflict_at_once(tmp_path: Path) -> None:
+def test_another_transfer_with_the_same_key_is_a_conflict_at_once(tmp_path: Path) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     desk.take_all(writer.frames)
     other = transfer("anna", "far-1", 31, "t")
@@ -146,16 +152,16 @@ def test_another_transfer_with_the_same_name_is_a_conflict_at_once(tmp_path: Pat
     assert result.coordination is Coordination.NONE
 
 
-@pytest.mark.parametrize("protocol", [0, 1])
-def test_a_repeat_after_the_end_gets_the_sequence_of_the_outcome(
-    tmp_path: Path, protocol: int
+@pytest.mark.parametrize("choice", [0, 1])
+def test_a_duplicate_after_the_end_gets_the_sequence_of_the_outcome(
+    tmp_path: Path, choice: int
 ) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p", 1, [out(CHOREOGRAPHY)])])
     desk.take_all(writer.frames)
-    (first,) = desk.take(writer.write([("w", 5, [on(protocol)])]))["p"]
+    (first,) = desk.take(writer.write([("w", 5, [on(choice)])]))["p"]
     (again,) = desk.take(writer.write([("p", 5, [out(CHOREOGRAPHY)])]))["p"]
-    assert (first.duplicate, first.rejection) == (False, [None, UNKNOWN][protocol])
+    assert (first.duplicate, first.rejection) == (False, [None, UNKNOWN][choice])
     assert again == duplicate_transfer(again.request_number, first.sequence)
 
 
@@ -166,7 +172,7 @@ def test_a_repeat_after_the_end_gets_the_sequence_of_the_outcome(
 def test_a_restart_forgets_the_waiting_requests_and_nothing_else(
     tmp_path: Path, steps: Sequence[Step], before: tuple[int, int]
 ) -> None:
-    """The proxies repeat them each second."""
+    """The proxies resend them every second."""
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p1", 1, [out(TCC)])])
     writer.write([("w", 1, [on(0)] * len(steps))])
@@ -183,7 +189,7 @@ def test_a_restart_forgets_the_waiting_requests_and_nothing_else(
 
 
 @pytest.mark.parametrize("where", ["pending", "written", "merged"])
-def test_steps_names_and_holds_are_found_wherever_they_are(tmp_path: Path, where: str) -> None:
+def test_steps_keys_and_holds_are_found_wherever_they_are(tmp_path: Path, where: str) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p", 1, [out(TCC)])])
     credit = incoming("bert", 5, "in", TCC)
@@ -246,7 +252,7 @@ def test_a_finish_without_a_start_is_a_bug(tmp_path: Path) -> None:
         desk.take(writer.frame([Source("w", 1, writer.at_ms, 1)], 1, writer.tip.epoch, {}))
 
 
-def test_amounts_between_partitions_reach_the_bounds_of_64_bits(tmp_path: Path) -> None:
+def test_amounts_between_partitions_reach_the_limits_of_64_bits(tmp_path: Path) -> None:
     most = 2**63 - 1
     writer, desk = Writer(), Desk(tmp_path)
     ids = ["mint-1", "mint-2", "mint-3"]
@@ -262,9 +268,9 @@ def test_amounts_between_partitions_reach_the_bounds_of_64_bits(tmp_path: Path) 
 
 
 def test_the_tables_of_the_writer_know_every_step() -> None:
-    """So random histories reach each of them."""
-    tables = (*DEBIT_PROTOCOLS.values(), *CREDIT_PROTOCOLS.values())
-    assert {protocol.step for protocols in tables for protocol in protocols} == set(Step)
+    """This ensures that random histories can reach each of them."""
+    tables = (*DEBIT_TRANSITIONS.values(), *CREDIT_TRANSITIONS.values())
+    assert {each.step for transitions in tables for each in transitions} == set(Step)
 
 
 def columns(projection: Projection, account_id: str) -> tuple[int, int]:

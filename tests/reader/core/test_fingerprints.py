@@ -1,4 +1,4 @@
-"""Names are found by fingerprints, so no two names may share one."""
+"""Idempotency keys are looked up by fingerprint, so no two keys may share one."""
 
 from itertools import product
 
@@ -17,22 +17,22 @@ def fingerprints(key: bytes) -> KeyFingerprints:
 
 
 @given(st.lists(st.tuples(ids, ids), unique=True))
-def test_a_name_has_one_fingerprint_whichever_names_come_with_it(
+def test_a_key_has_one_fingerprint_whichever_keys_come_with_it(
     names: list[tuple[str, str]],
 ) -> None:
     keyed = fingerprints(b"key")
-    found = fingerprints_of(keyed.names(names))
-    assert found == [each for name in names for each in fingerprints_of(keyed.names([name]))]
+    found = fingerprints_of(keyed.of_keys(names))
+    assert found == [each for name in names for each in fingerprints_of(keyed.of_keys([name]))]
     assert len({*found}) == len(names)
 
 
-def test_similar_names_have_different_fingerprints() -> None:
-    """Also with payer and transaction id in each other's place, or cut at another letter."""
+def test_similar_keys_have_different_fingerprints() -> None:
+    """Including keys with payer and transaction id swapped, or split at another character."""
     words = ["a", "b", "aa", "ab", "ba", "aaaa", "aaaaa", "a" * 64, "a" * 63]
     names = [*product(words, words)]
-    assert len({*fingerprints_of(fingerprints(b"key").names(names))}) == len(names)
+    assert len({*fingerprints_of(fingerprints(b"key").of_keys(names))}) == len(names)
 
 
-def test_another_key_gives_other_fingerprints() -> None:
-    one, other = (fingerprints_of(fingerprints(key).names([("a", "b")])) for key in (b"1", b"2"))
+def test_another_secret_gives_other_fingerprints() -> None:
+    one, other = (fingerprints_of(fingerprints(key).of_keys([("a", "b")])) for key in (b"1", b"2"))
     assert one != other

@@ -16,7 +16,6 @@ from contracts.messages.frames import DECIDED_BATCH, Source
 from contracts.messages.results import Result
 from contracts.rejections import Rejection
 from reader.core.snapshot import dump_state
-from tests.drawing import examples
 from tests.reader.books import Fact
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import (
@@ -28,9 +27,10 @@ from tests.reader.histories import (
     written_frames,
 )
 from tests.reader.journal_writer import Writer
+from tests.strategies import examples
 
 Outcome = tuple[Rejection | None, int, int, bool]
-"""(rejection, balance, sequence, repeated)"""
+"""(rejection, balance, sequence, is duplicate)"""
 
 
 def check(tmp_path: Path, *rows: tuple[Command, Outcome]) -> None:
@@ -41,11 +41,11 @@ def check(tmp_path: Path, *rows: tuple[Command, Outcome]) -> None:
     desk.take_all(writer.frames)
     for command, expected in rows:
         (result,) = desk.take(writer.write([("p", 1, [command])]))["p"]
-        told = (result.rejection, result.balance_minor, result.sequence, result.duplicate)
-        assert told == expected, command
+        reported = (result.rejection, result.balance_minor, result.sequence, result.duplicate)
+        assert reported == expected, command
 
 
-def test_a_payer_is_told_its_own_balance(tmp_path: Path) -> None:
+def test_a_payer_receives_its_own_balance(tmp_path: Path) -> None:
     check(
         tmp_path,
         (transfer("issuer", "anna", 70, "t1"), (None, -70, 6, False)),
@@ -55,7 +55,7 @@ def test_a_payer_is_told_its_own_balance(tmp_path: Path) -> None:
     )
 
 
-def test_a_repeat_gets_only_the_sequence_of_the_first_outcome(tmp_path: Path) -> None:
+def test_a_duplicate_gets_only_the_sequence_of_the_first_outcome(tmp_path: Path) -> None:
     check(
         tmp_path,
         (transfer("issuer", "anna", 70, "t1"), (None, -70, 6, False)),
@@ -75,7 +75,7 @@ def test_a_conflict_leaves_the_first_outcome_as_it_is(tmp_path: Path) -> None:
     )
 
 
-def test_a_refusal_that_is_not_remembered_leaves_the_name_free(tmp_path: Path) -> None:
+def test_a_provisional_rejection_does_not_consume_the_key(tmp_path: Path) -> None:
     rejected = Rejection.WRONG_PARTITION
     check(
         tmp_path,
@@ -93,7 +93,7 @@ def test_an_unknown_payer_has_a_balance_of_zero(tmp_path: Path) -> None:
     )
 
 
-def test_an_opening_again_gets_the_balance_it_had_then(tmp_path: Path) -> None:
+def test_a_duplicate_opening_gets_the_original_balance(tmp_path: Path) -> None:
     check(
         tmp_path,
         (transfer("issuer", "anna", 70, "t1"), (None, -70, 6, False)),
@@ -102,7 +102,7 @@ def test_an_opening_again_gets_the_balance_it_had_then(tmp_path: Path) -> None:
     )
 
 
-def test_amounts_reach_the_bounds_of_64_bits(tmp_path: Path) -> None:
+def test_amounts_reach_the_limits_of_64_bits(tmp_path: Path) -> None:
     most = 2**63 - 1
     check(
         tmp_path,
@@ -131,22 +131,24 @@ def test_an_event_about_an_account_that_was_never_opened_is_a_bug(tmp_path: Path
         desk.take(writer.frame([Source("p", 1, writer.at_ms, 1)], 1, writer.tip.epoch, {}))
 
 
-def test_a_list_that_moves_money_of_an_account_that_was_never_opened_is_a_bug(
+def test_a_batch_that_moves_money_of_an_account_that_was_never_opened_is_a_bug(
     tmp_path: Path,
 ) -> None:
     writer, desk = issuer_and_anna(), Desk(tmp_path)
     desk.take_all(writer.frames)
     transfers = [transfer("issuer", "anna", 1, f"t{number}") for number in range(3)]
-    decided = DECIDED_BATCH.decode(writer.write_list("p1", 1, transfers))
-    told = msgspec.structs.replace(decided.outcomes, accounts=np.array([0, -1], "<i4").tobytes())
+    decided = DECIDED_BATCH.decode(writer.write_batch("p1", 1, transfers))
+    reported = msgspec.structs.replace(
+        decided.outcomes, accounts=np.array([0, -1], "<i4").tobytes()
+    )
     with pytest.raises(AssertionError, match="were opened"):
-        desk.take(DECIDED_BATCH.encode(msgspec.structs.replace(decided, outcomes=told)))
+        desk.take(DECIDED_BATCH.encode(msgspec.structs.replace(decided, outcomes=reported)))
 
 
 @examples(60)
 @given(written_frames, st.data())
-def test_every_result_is_what_the_books_say(frames: list, data: st.DataObject) -> None:  # type: ignore[type-arg] # drawn
-    """Wherever the groups are cut and written, each proxy gets its results, in order."""
+def test_every_result_matches_the_model(frames: list, data: st.DataObject) -> None:  # type: ignore[type-arg] # drawn
+    """Wherever groups are split and flushed, each proxy gets its results in order."""
     writer = written(frames)
     with TemporaryDirectory() as folder:
         desk = Desk(Path(folder))
@@ -167,7 +169,7 @@ def test_every_result_is_what_the_books_say(frames: list, data: st.DataObject) -
 
 @examples(60)
 @given(written_frames)
-def test_a_decided_list_leaves_the_same_as_its_events_one_by_one(
+def test_a_decided_batch_has_the_same_effect_as_its_events_one_by_one(
     frames: list,  # type: ignore[type-arg] # drawn
 ) -> None:
     writer, left = written(frames), []

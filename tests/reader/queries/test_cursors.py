@@ -1,4 +1,4 @@
-"""A reader accepts every cursor that it has given out, and none of another history."""
+"""A reader accepts every cursor that it issued, and none from a different history."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -21,21 +21,21 @@ from contracts.messages.queries import (
     TransfersQuery,
     TransfersResponse,
 )
-from infra.runtime.waiting import Progress
+from infra.runtime.waits import Progress
 from reader.core.projection import COLUMNS_MIN
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.lookups import Lookups
-from tests.drawing import examples
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, transfer, written, written_frames
 from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running
+from tests.strategies import examples
 
 
 async def is_replaced(
     dispatcher: QueryDispatcher, account_id: str, sequence: int, at_ms: int
 ) -> bool:
-    """Return whether a cursor is rejected. Statements, lists and live balances must agree."""
+    """Return whether a cursor is rejected. Statements, listings and live balances must agree."""
     entries = await dispatcher.respond(EntriesQuery(account_id, 1, sequence, before_ms=at_ms))
     transfers = await dispatcher.respond(TransfersQuery(1, Rank(at_ms, 0, sequence)))
     live = await dispatcher.respond(ChangesQuery([Gap(account_id, sequence, None, at_ms)], 1))
@@ -64,7 +64,7 @@ async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> Non
             Progress(writer.tip.sequence),
             Progress(0),
             end,
-            past=desk.history,
+            history=desk.history,
             lookups=Lookups(thread),
             on_damage=lambda _: None,
         )
@@ -93,7 +93,7 @@ def test_a_cursor_is_valid_only_with_the_time_of_its_event(frames: Any, stored_f
 async def test_cursors_within_a_long_batch_are_valid(tmp_path: Path) -> None:
     writer = issuer_and_anna()
     batch = [transfer("issuer", "anna", 1, f"t{number}") for number in range(COLUMNS_MIN)]
-    writer.write_list("p1", 1, batch)
+    writer.write_batch("p1", 1, batch)
     for stored_frames in (0, len(writer.frames)):
         await check_cursors(writer, stored_frames, tmp_path / str(stored_frames))
 
@@ -107,10 +107,10 @@ async def test_a_cursor_beyond_the_tip_is_awaited_unless_the_journal_is_past_its
     frame = writer.write([("p1", 1, [transfer("issuer", "anna", 7, name) for name in "xy"])])
     tip = writer.tip
     async with Running(journals, tmp_path) as reader:
-        lost = await reader.ask(EntriesQuery("anna", 10, tip.sequence, before_ms=earlier_ms))
+        lost = await reader.query(EntriesQuery("anna", 10, tip.sequence, before_ms=earlier_ms))
         assert lost == NotFound(0, before, Missing.HISTORY)
         query = EntriesQuery("anna", 10, tip.sequence, before_ms=tip.at_ms)
-        waiting = asyncio.create_task(reader.ask(query))
-        await reader.ask(EntriesQuery("anna", 10))
+        waiting = asyncio.create_task(reader.query(query))
+        await reader.query(EntriesQuery("anna", 10))
         await journals.append([frame])
         assert await waiting == writer.books.entries("anna", 10, tip.sequence, tip=tip.sequence)

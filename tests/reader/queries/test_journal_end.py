@@ -1,4 +1,4 @@
-"""Queries about unknown accounts ask for the journal's end."""
+"""Queries about unknown accounts make the reader catch up with the journal's end."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from contracts.messages.queries import (
     Query,
     Response,
 )
-from infra.runtime.waiting import Progress
+from infra.runtime.waits import Progress
 from infra.storage.checked_file import CorruptFileError
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.lookups import Lookups
@@ -35,14 +35,14 @@ def _no_damage(damage: CorruptFileError) -> None:
 
 
 class Leader:
-    """The leader of a journal's stream, which answers when the test lets it."""
+    """The leader of a journal's stream, which responds when the test allows it."""
 
     def __init__(self) -> None:
         self.end = READ
         self.was_asked = asyncio.Event()
         self.may_say = asyncio.Event()
 
-    async def ask(self) -> int:
+    async def query(self) -> int:
         end = self.end
         self.was_asked.set()
         await self.may_say.wait()
@@ -62,13 +62,13 @@ class Scene:
             self._desk.projection,
             Progress(0),
             self.position,
-            self.leader.ask,
-            past=self._desk.history,
+            self.leader.query,
+            history=self._desk.history,
             lookups=Lookups(self._threads),
             on_damage=_no_damage,
         )
 
-    async def ask(self, query: Query | None = None) -> Response:
+    async def query(self, query: Query | None = None) -> Response:
         return await self._dispatcher.respond(query or ChangesQuery([Gap("nobody", None)], 1))
 
     def close(self) -> None:
@@ -89,26 +89,26 @@ async def test_a_query_has_one_timeout_for_all_that_it_waits_for(
     """The request for the journal's end counts too."""
     monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
     async with asyncio.timeout(60):
-        assert await scene.ask() == denied(is_up_to_date=False)
+        assert await scene.query() == denied(is_up_to_date=False)
 
 
 async def test_a_payment_is_denied_only_at_the_journals_end(scene: Scene) -> None:
     scene.leader.end = READ + 1
     scene.leader.may_say.set()
-    asked = asyncio.create_task(scene.ask(CreditStepsQuery("b", "a", "t1", is_paid=True)))
+    request = asyncio.create_task(scene.query(CreditStepsQuery("b", "a", "t1", is_paid=True)))
     await scene.leader.was_asked.wait()
-    await asyncio.wait([asked], timeout=0.01)
-    assert not asked.done()
+    await asyncio.wait([request], timeout=0.01)
+    assert not request.done()
     scene.position.advance(READ + 1)
-    assert await asked == CreditStepsResponse(0, 0, [])
+    assert await request == CreditStepsResponse(0, 0, [])
 
 
 async def test_without_the_journals_end_no_payment_is_denied(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("reader.queries.dispatcher._JOURNAL_END_S", 0.01)
-    asked = CreditStepsQuery("b", "a", "t1", is_paid=True)
-    assert await scene.ask(asked) == NotFound(0, 0, Missing.SEQUENCE)
+    request = CreditStepsQuery("b", "a", "t1", is_paid=True)
+    assert await scene.query(request) == NotFound(0, 0, Missing.SEQUENCE)
 
 
 def denied(*, is_up_to_date: bool = True) -> ChangesResponse:

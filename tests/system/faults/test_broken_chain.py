@@ -1,4 +1,4 @@
-"""An archived part is changed or misplaced, with valid checksums: every program says so."""
+"""Every program detects an archived part that was altered or misplaced, despite valid checksums."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack
 from tests.system.faults.test_damage import missing
-from tests.system.faults.test_shortened_journals import REFERENCE, await_parts
+from tests.system.faults.test_truncated_journals import REFERENCE, await_parts
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -87,7 +87,7 @@ async def pay(client: AsyncWalletClient, payer: str, payee: str) -> None:
 
 
 def await_deletions(stack: Stack) -> None:
-    """Return when NATS no longer has the first part of either partition."""
+    """Wait until NATS no longer has the first part of either partition."""
     deadline, log = time.monotonic() + STALL_S_MAX, stack.data / "logs" / "writer.log"
     while log.read_text().count("is archived up to") < len(ACCOUNTS):
         assert time.monotonic() < deadline
@@ -109,11 +109,11 @@ def change_an_amount(archive: Archive, copies: list[Path]) -> int:
 
 
 async def check_rejected(stack: Stack, reason: str) -> None:
-    """Start as on a new machine. Writer and reader must reject partition 0, and serve the other."""
-    for folder in ("history", "witness", "logs"):
+    """Start as on a new machine. Writer and reader must quarantine partition 0 only."""
+    for folder in ("history", "high-water-marks", "logs"):
         shutil.rmtree(stack.data / folder)
     async with aiohttp.ClientSession(stack.start().url, headers=PATIENT) as session:
-        while ("partition.0", "rejected") not in (await missing(session) or []):
+        while ("partition.0", "quarantined") not in (await missing(session) or []):
             pass
         async with session.get(f"/wallet/accounts/{ACCOUNTS[1][1]}") as response:
             assert (await response.json())["balance"] == f"{TRANSFERS}.00"

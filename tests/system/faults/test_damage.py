@@ -1,4 +1,4 @@
-"""A stopped wallet's journal is damaged: the next start rejects its partition."""
+"""If a stopped wallet's journal is corrupted, the next start quarantines that partition."""
 
 import shutil
 from pathlib import Path
@@ -20,7 +20,7 @@ def last_block(stack: Stack, partition: int) -> Path:
 
 
 def damages(sound: bytes) -> list[bytes]:
-    """Return a block with a flipped bit in the last transfer, and one with its end cut off."""
+    """Return a block with a flipped bit in the last transfer, and a truncated block."""
     at = sound.rindex(b"USD")
     return [sound[:at] + bytes([sound[at] ^ 4]) + sound[at + 1 :], sound[:-10]]
 
@@ -33,7 +33,7 @@ async def missing(session: aiohttp.ClientSession) -> list[tuple[str, str]] | Non
         return [(each["field"], each["code"]) for each in (await response.json())["missing"]]
 
 
-async def test_a_damaged_journal_is_refused(stack: Stack) -> None:
+async def test_a_wallet_refuses_to_start_with_a_corrupt_journal(stack: Stack) -> None:
     stack.start()
     await some_transfers(stack.url, 5)
     stack.kill_everything()
@@ -51,9 +51,9 @@ def check_damage_is_rejected(stack: Stack) -> None:
     shutil.copytree(store, copy)
     for damaged in damages(sound):
         last_block(stack, 0).write_bytes(damaged)
-        said = stack.rejects_to_start()
-        assert "EVT_0" in said
-        assert "backup" in said
+        output = stack.refuses_to_start()
+        assert "EVT_0" in output
+        assert "backup" in output
         shutil.rmtree(store)
         shutil.copytree(copy, store)
     shutil.rmtree(copy)
@@ -74,7 +74,7 @@ async def test_a_damaged_partition_keeps_no_other_from_starting(
     for _ in range(2):
         stack.start()
         async with aiohttp.ClientSession(stack.url, headers=PATIENT) as session:
-            while ("partition.1", "rejected") not in (await missing(session) or []):
+            while ("partition.1", "quarantined") not in (await missing(session) or []):
                 pass
             account = {"currency": "USD", "overdraft_limit": "1000.00"}
             async with session.put(f"/wallet/accounts/{names[1]}", json=account) as response:

@@ -1,4 +1,4 @@
-"""After a message that is no frame got into a journal, its writer reads the journal again."""
+"""When a foreign message is appended to a journal, its writer replays the journal."""
 
 import pytest
 
@@ -6,14 +6,14 @@ from contracts.messages.events import EpochOpened, TransferCompleted
 from contracts.subjects import journal_subject
 from ewallet.nats.permissions import Role
 from ewallet_client import AsyncWalletClient
-from tests.connecting import connected
+from tests.connections import connected
 from tests.system.bank import STALL_S_MAX, some_transfers
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
 
-async def test_a_writer_survives_a_refused_append_and_moves_no_money_twice(stack: Stack) -> None:
+async def test_a_writer_survives_a_rejected_append_and_moves_no_money_twice(stack: Stack) -> None:
     stack.start()
     await some_transfers(stack.url, 3)
     (pid,) = stack.pids("writer")

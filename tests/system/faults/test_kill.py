@@ -1,4 +1,4 @@
-"""Each process is killed in turn, while clients use all ways of coordination and others watch."""
+"""Each process is killed in turn, while clients use every commit protocol and others watch."""
 
 import asyncio
 import signal
@@ -23,7 +23,7 @@ from tests.system.bank import (
     read_model,
 )
 from tests.system.embedded_stack import STOP_S_MAX, Stack
-from tests.system.journaled import Journaled, check_legs, check_told, check_watched
+from tests.system.journaled import Journaled, check_legs, check_reported, check_watched
 from tests.system.second_reader import second_reader
 from tests.system.watcher import Watcher
 
@@ -31,10 +31,12 @@ pytestmark = [pytest.mark.server, pytest.mark.faults]
 
 PARTITIONS: Final = 4
 OUTCOMES: Final = 4 * CLIENTS
-"""How many must become known between two faults."""
+"""Outcomes required between two faults."""
 
 
-async def test_whichever_process_dies_nothing_is_lost_doubled_or_left_untold(stack: Stack) -> None:
+async def test_whichever_process_dies_nothing_is_lost_duplicated_or_unreported(
+    stack: Stack,
+) -> None:
     stack.configure(
         EWALLET_PROXIES="2",
         EWALLET_WRITERS="2",
@@ -47,13 +49,13 @@ async def test_whichever_process_dies_nothing_is_lost_doubled_or_left_untold(sta
     await open_accounts(stack.url)
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
         watching = [asyncio.create_task(each.run()) for each in watchers]
-        await _told(watchers, dict.fromkeys(ACCOUNTS, 1))
+        await _await_watchers(watchers, dict.fromkeys(ACCOUNTS, 1))
         clients = [asyncio.create_task(bank.run_client(session, n)) for n in range(CLIENTS)]
-        await _harm_one_after_the_other(session, stack, other, bank, watchers)
+        await _kill_each_in_turn(session, stack, other, bank, watchers)
         with second_reader(stack, other, partitions=PARTITIONS) as second:
             bank.is_over = True
             await asyncio.gather(*clients)
-            await _told(watchers, await _newest_entries(session, stack.url))
+            await _await_watchers(watchers, await _newest_entries(session, stack.url))
             shown = await read_model(session, stack.url, bank)
             second.send_signal(signal.SIGTERM)
             assert second.wait(STOP_S_MAX) == 0
@@ -64,7 +66,7 @@ async def test_whichever_process_dies_nothing_is_lost_doubled_or_left_untold(sta
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     assert journaled.survivors, "transfers between partitions outlived the writers they began with"
     check_legs(journaled)
-    check_told(journaled, bank, shown)
+    check_reported(journaled, bank, shown)
     for watcher in watchers:
         assert watcher.losses, "the death of its proxy was noticed"
         check_watched(journaled, watcher, SlotMap(PARTITIONS))
@@ -77,7 +79,7 @@ async def test_whichever_process_dies_nothing_is_lost_doubled_or_left_untold(sta
         assert one[:count] == two[:count]
 
 
-async def _harm_one_after_the_other(
+async def _kill_each_in_turn(
     session: aiohttp.ClientSession,
     stack: Stack,
     other: Path,
@@ -85,7 +87,7 @@ async def _harm_one_after_the_other(
     watchers: list[Watcher],
 ) -> None:
     """Kill each process, and all of a kind where there are two. Only dead proxies cause errors."""
-    harm = partial(_harm, bank, watchers)
+    harm = partial(_kill, bank, watchers)
     left: list[asyncio.Task[int]] = []
 
     def kill_writers() -> None:
@@ -105,38 +107,40 @@ async def _harm_one_after_the_other(
     await harm(lambda: stack.kill_all("proxy"))
 
 
-async def _harm(bank: Bank, watchers: list[Watcher], strike: Callable[[], None]) -> None:
-    """Kill processes under load, and return when clients and watchers go on.
+async def _kill(bank: Bank, watchers: list[Watcher], strike: Callable[[], None]) -> None:
+    """Kill processes under load, and wait until clients and watchers make progress again.
 
-    One watcher reads nothing until another one got a change of every account.
+    One watcher reads nothing until another has received a change for every account.
     """
     pausing, other, *_ = watchers
     async with asyncio.timeout(STALL_S_MAX):
-        await bank.reach(len(bank.told) + OUTCOMES)
+        await bank.reach(len(bank.reported) + OUTCOMES)
         pausing.reads.clear()
         strike()
-        before, places = len(bank.told), dict(pausing.places)
+        before, sequences = len(bank.reported), dict(pausing.sequences)
         await bank.reach(before + OUTCOMES)
-        await other.reach({name: place + 1 for name, place in places.items()})
-    untold = [name for name, place in places.items() if pausing.places[name] == place]
-    assert len(untold) >= len(places) - 1, "it reads what it waited for, and nothing more"
+        await other.reach({name: sequence + 1 for name, sequence in sequences.items()})
+    unreported = [
+        name for name, sequence in sequences.items() if pausing.sequences[name] == sequence
+    ]
+    assert len(unreported) >= len(sequences) - 1, "it reads what it waited for, and nothing more"
     pausing.reads.set()
 
 
-async def _told(watchers: list[Watcher], places: dict[str, int]) -> None:
+async def _await_watchers(watchers: list[Watcher], sequences: dict[str, int]) -> None:
     async with asyncio.timeout(STALL_S_MAX):
         for watcher in watchers:
-            await watcher.reach(places)
+            await watcher.reach(sequences)
 
 
 async def _unfinished(session: aiohttp.ClientSession, url: str) -> int:
-    """Return how many transfers are under way."""
+    """Return the number of transfers in progress."""
     async with session.get(f"{url}/wallet/transfers/unfinished") as response:
         return int((await response.json())["count"])
 
 
 async def _newest_entries(session: aiohttp.ClientSession, url: str) -> dict[str, int]:
-    """Return each account's newest entry, once no transfer is under way."""
+    """Return each account's latest entry, once no transfer is in progress."""
     async with asyncio.timeout(STALL_S_MAX):
         while await _unfinished(session, url):
             pass

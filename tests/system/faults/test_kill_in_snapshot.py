@@ -9,18 +9,18 @@ import pytest
 
 from tests.system.bank import CLIENTS, Bank, open_accounts, read_model
 from tests.system.embedded_stack import Stack
-from tests.system.journaled import Journaled, check_legs, check_told
+from tests.system.journaled import Journaled, check_legs, check_reported
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
 CUT_SHORT = 4
-"""Files that are to be cut short by a kill."""
+"""The files whose writing a kill should interrupt."""
 DEADLINE_S = 200.0
-"""Only to end a test that hangs: on a slow machine a file is often whole before the kill."""
+"""Hang guard. On a slow machine a file is often complete before the kill."""
 
 
 async def until(holds: Callable[[], bool]) -> None:
-    """Return when a condition about another process's files holds."""
+    """Wait until a condition about another process's files holds."""
     while not holds():  # noqa: ASYNC110  # nothing tells it
         await asyncio.sleep(0)
 
@@ -38,15 +38,15 @@ async def test_a_writer_killed_while_it_writes_its_files_loses_nothing(stack: St
                 stack.kill("writer")
                 cut_short += bool(list(folder.glob("*.new")))
                 await until(lambda: not list(folder.glob("*.new")))  # the next writer tidies up
-                await bank.reach(len(bank.told) + CLIENTS)
-            await bank.reach(len(bank.told) + CLIENTS)
+                await bank.reach(len(bank.reported) + CLIENTS)
+            await bank.reach(len(bank.reported) + CLIENTS)
             bank.is_over = True
             await asyncio.gather(*clients)
         shown = await read_model(session, stack.url, bank)
     stack.stop()
     journaled = Journaled([stack.events()])
     check_legs(journaled)
-    check_told(journaled, bank, shown)
+    check_reported(journaled, bank, shown)
     assert not bank.errors, "a failover looks like latency, not like errors"
     assert not list(folder.glob("*.new"))
     log = (stack.data / "logs" / "writer.log").read_text()

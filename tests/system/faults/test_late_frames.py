@@ -1,4 +1,4 @@
-"""Late frames of a replaced writer may get into the journal, but every process ignores them."""
+"""Fencing: a deposed writer's late frames may reach the journal, but every process ignores them."""
 
 import asyncio
 import os
@@ -20,7 +20,7 @@ from ewallet.nats.permissions import Role
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import AppendRejectedError
 from infra.storage.partition_store import history_folder
-from tests.connecting import connected
+from tests.connections import connected
 from tests.system.bank import PATIENT, open_accounts
 from tests.system.embedded_stack import Stack
 from writer.core.machine import Machine, QueuedFrame
@@ -31,10 +31,10 @@ STREAM: Final = journal_stream(0)
 WRITERS: Final = 2
 LIMIT: Final = "1000.00"
 LATE_MINOR: Final = 490_00
-"""A program that counts two payments rejects the next one."""
+"""Large enough that a program that applied two such payments would reject the next one."""
 PAID: Final = 20
 WAIT_S_MAX: Final = 60.0
-"""Only to end a test that hangs."""
+"""Hang guard."""
 
 
 def in_flight(machine: Machine, *transaction_ids: str) -> list[bytes]:
@@ -82,7 +82,7 @@ async def replayed(broker: NatsBroker) -> Machine:
 
 
 class Client:
-    """Pays from a to b, and keeps the balances that it was told."""
+    """Pays from a to b and records the balances in the responses."""
 
     def __init__(self, session: aiohttp.ClientSession, url: str) -> None:
         self._session = session
@@ -108,7 +108,7 @@ class Client:
         self.paid += 1
 
     async def check_read_model(self) -> None:
-        """Check that present and past balances are those that this client was told."""
+        """Check that current and historical balances match what this client received."""
         at = f"min_sequence={self._sequence}"
         for account_id, sign in (("a", "-"), ("b", "")):
             path = f"/wallet/accounts/{account_id}"
@@ -128,7 +128,7 @@ class Client:
                 await asyncio.sleep(0.05)
 
     async def until_shared(self) -> None:
-        """Return when each writer leads one partition. Otherwise a partition may move and open an epoch."""
+        """Wait until each writer leads one partition, so that no rebalancing opens an epoch."""
         async with asyncio.timeout(WAIT_S_MAX):
             while True:
                 status = await self._get("/wallet/status")
@@ -146,7 +146,7 @@ class Client:
 
 
 async def change_writers(stack: Stack, client: Client, name: str) -> None:
-    """Kill all writers one after the other. Each time another one goes on from the journal."""
+    """Kill the writers one at a time. Each successor resumes from the journal."""
     for number, pid in enumerate(stack.pids("writer")):
         os.kill(pid, 9)
         await client.pay(f"{name}-{number}")
@@ -168,7 +168,7 @@ async def until_snapshot(stack: Stack, client: Client, *, above: int) -> None:
 
 
 async def test_a_deposed_writers_late_frames_are_stored_and_ignored(stack: Stack) -> None:
-    """They don't count for leaders, standbys, readers, snapshots, and recovering writers."""
+    """Leaders, standbys, readers, snapshots and recovering writers all ignore them."""
     stack.configure(EWALLET_WRITERS=str(WRITERS), EWALLET_SNAPSHOT_EVENTS="4").start()
     async with aiohttp.ClientSession() as session:
         client = Client(session, stack.url)

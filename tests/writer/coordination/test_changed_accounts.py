@@ -1,4 +1,4 @@
-"""An account may be changed at any moment of a transfer to another partition."""
+"""An account may be changed at any point during a cross-partition transfer."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def test_a_frozen_account_receives_from_another_partition_but_does_not_pay(
 
 
 @ALL_PROTOCOLS
-def test_a_transfer_to_a_closed_account_is_refused_and_the_payer_keeps_its_money(
+def test_a_transfer_to_a_closed_account_is_rejected_and_the_payer_keeps_its_money(
     protocol: Coordination,
 ) -> None:
     world = World(2)
@@ -71,10 +71,10 @@ def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(
 @pytest.mark.parametrize("salary", [0, 30])
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
 @pytest.mark.parametrize(("status", "limit"), [(CLOSED, 100), (OPEN, 0)])
-def test_no_step_breaks_the_new_terms_whenever_an_account_is_changed(
+def test_no_step_violates_the_new_settings_whenever_an_account_is_changed(
     protocol: Coordination, salary: int, payee: str, status: AccountStatus, limit: int
 ) -> None:
-    """A refund, a hold or a reserved amount could come after a closing. That one is rejected."""
+    """Closing is rejected while a refund, a hold or a reserved amount could still arrive."""
     for after in range(12):
         for name in ("alice", "bob"):
             world = World(2)
@@ -114,7 +114,7 @@ def test_an_account_is_not_closed_while_a_refund_a_hold_or_a_payment_may_come() 
 
 
 def test_a_change_waits_while_its_account_is_locked() -> None:
-    """The vote of a locked account depends on its terms."""
+    """The vote of a locked account depends on its settings."""
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))

@@ -1,4 +1,4 @@
-"""Transfers between partitions happen wholly or not at all, and once, in each of the four ways."""
+"""Cross-partition transfers are atomic and execute exactly once, under all four protocols."""
 
 from random import Random
 
@@ -20,7 +20,7 @@ from contracts.messages.events import (
 from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.drawing import examples
+from tests.strategies import examples
 from tests.writer.world import World, opened, outcomes, shake, transfer
 
 ALL_PROTOCOLS = pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -39,7 +39,7 @@ def test_a_transfer_reaches_another_partition(protocol: Coordination) -> None:
 
 @ALL_PROTOCOLS
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
-def test_the_journals_of_both_sides_name_the_reference(protocol: Coordination, payee: str) -> None:
+def test_the_journals_of_both_legs_record_the_reference(protocol: Coordination, payee: str) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
     world.command(
@@ -61,7 +61,7 @@ def test_the_journals_of_both_sides_name_the_reference(protocol: Coordination, p
         (30, "full", Rejection.BALANCE_LIMIT_EXCEEDED),
     ],
 )
-def test_a_refused_transfer_moves_nothing(
+def test_a_rejected_transfer_moves_nothing(
     protocol: Coordination, amount: int, payee: str, reason: Rejection
 ) -> None:
     world = World(2)
@@ -84,10 +84,10 @@ def test_a_refused_transfer_moves_nothing(
 
 
 @ALL_PROTOCOLS
-def test_a_payee_is_not_asked_about_an_amount_that_the_payer_does_not_have(
+def test_the_funds_check_runs_before_the_payee_is_contacted(
     protocol: Coordination,
 ) -> None:
-    """Its answer would tell a stranger how much room is left above its balance."""
+    """The payee's response would reveal its headroom, and so its balance."""
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     (event,) = world.command(transfer(ids["alice"], ids["bob"], 101, protocol=protocol))
@@ -97,7 +97,7 @@ def test_a_payee_is_not_asked_about_an_amount_that_the_payer_does_not_have(
 
 
 @ALL_PROTOCOLS
-def test_an_early_repeat_waits_for_the_outcome_and_a_later_one_gets_it(
+def test_an_early_retry_waits_for_the_outcome_and_a_later_one_replays_it(
     protocol: Coordination,
 ) -> None:
     world = World(2)
@@ -121,7 +121,7 @@ def test_an_early_repeat_waits_for_the_outcome_and_a_later_one_gets_it(
 
 
 @ALL_PROTOCOLS
-def test_every_step_may_come_twice(protocol: Coordination) -> None:
+def test_every_step_is_idempotent(protocol: Coordination) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
@@ -138,7 +138,7 @@ def test_every_step_may_come_twice(protocol: Coordination) -> None:
 @ALL_PROTOCOLS
 @pytest.mark.parametrize("amount", [30, 101])
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
-def test_any_party_may_die_after_any_message(
+def test_any_partition_may_crash_after_any_message(
     protocol: Coordination, amount: int, payee: str
 ) -> None:
     """Each run crashes one partition after one more message than the run before."""
@@ -162,10 +162,10 @@ def test_any_party_may_die_after_any_message(
 
 @ALL_PROTOCOLS
 @pytest.mark.parametrize("partition", [0, 1, COORDINATOR])
-def test_a_party_that_comes_back_asks_at_once_for_what_it_waits_for(
+def test_a_recovered_partition_resends_its_pending_requests_immediately(
     protocol: Coordination, partition: int
 ) -> None:
-    """No time passes here, so no partition sends a reminder."""
+    """No time passes here, so no partition resends on a tick."""
     for dies_at in range(12):
         world = World(2)
         ids = opened(world, alice=0, bob=1)
@@ -182,7 +182,9 @@ def test_a_party_that_comes_back_asks_at_once_for_what_it_waits_for(
 
 @examples(240)
 @given(st.sampled_from(list(PROTOCOLS)), st.integers(0, 2**32))
-def test_whatever_is_lost_doubled_delayed_or_dies(protocol: Coordination, seed: int) -> None:
+def test_transfers_stay_atomic_under_loss_duplication_delay_and_crashes(
+    protocol: Coordination, seed: int
+) -> None:
     rng = Random(seed)
     world = World(3)
     ids = opened(world, a=0, b=1, c=2, d=0)
@@ -195,7 +197,7 @@ def test_whatever_is_lost_doubled_delayed_or_dies(protocol: Coordination, seed: 
         shake(world, rng, 8)
         world.command(rng.choice(sent))
     world.settle()
-    for command in sent:  # proxies repeat commands that waited for a lock when a writer died
+    for command in sent:  # proxies resend commands that waited for a lock when a writer died
         world.command(command)
     world.settle()
     world.check_settled()

@@ -1,4 +1,4 @@
-"""The hard cases of transfers between partitions, by name."""
+"""The hard cases of cross-partition transfers, one test each."""
 
 import pytest
 
@@ -34,7 +34,7 @@ from writer.core.legs import content_of
 
 
 @pytest.mark.parametrize(
-    ("protocol", "asks", "gives_up"),
+    ("protocol", "requested", "aborts"),
     [
         (Coordination.TCC, Step.TRY_CREDIT, Step.CANCEL_CREDIT),
         (Coordination.TCC, Step.TRY_DEBIT, Step.CANCEL_DEBIT),
@@ -43,7 +43,7 @@ from writer.core.legs import content_of
     ],
 )
 def test_a_try_that_its_cancel_overtook_has_no_effect(
-    protocol: Coordination, asks: Step, gives_up: Step
+    protocol: Coordination, requested: Step, aborts: Step
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
@@ -52,15 +52,15 @@ def test_a_try_that_its_cancel_overtook_has_no_effect(
     suspended: TakeStep | None = None
     for _ in range(4):
         for each in list(world.bag):
-            if isinstance(each.message, TakeStep) and each.message.step is asks:
+            if isinstance(each.message, TakeStep) and each.message.step is requested:
                 suspended, partition = each.message, each.partition
                 world.bag.remove(each)
         if world.bag:
             world.deliver()
     assert suspended is not None
     world.give_up()
-    world.bag = [each for each in world.bag if getattr(each.message, "step", None) is not asks]
-    world.deliver(gives_up)
+    world.bag = [each for each in world.bag if getattr(each.message, "step", None) is not requested]
+    world.deliver(aborts)
     world.bag.clear()
     assert world.step(partition, suspended) == []
     (response,) = (each.message for each in world.bag)
@@ -72,7 +72,7 @@ def test_a_try_that_its_cancel_overtook_has_no_effect(
 
 
 @pytest.mark.parametrize("protocol", [Coordination.TCC, Coordination.TWO_PHASE_COMMIT])
-def test_a_transfer_is_given_up_if_a_party_never_answers(protocol: Coordination) -> None:
+def test_a_transfer_is_aborted_if_a_partition_never_responds(protocol: Coordination) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=protocol))
@@ -80,7 +80,7 @@ def test_a_transfer_is_given_up_if_a_party_never_answers(protocol: Coordination)
     events: list[Event] = []
     for _ in range(STEP_RESPONSE_TICKS_MAX + 1):
         world.lose_all()
-        assert list(world.machines[COORDINATOR].rules.unanswered())
+        assert list(world.machines[COORDINATOR].rules.pending_requests())
         events += world.tick(COORDINATOR)
     assert [type(event) for event in events] == [CoordinationTimedOut]
 
@@ -109,9 +109,7 @@ def test_a_hold_is_not_available_and_expires_on_its_own() -> None:
     world.check_settled()
 
 
-def test_a_capture_that_comes_after_the_hold_expired_is_refused_and_the_payee_gets_nothing() -> (
-    None
-):
+def test_a_capture_after_the_hold_expired_is_rejected_and_the_payee_gets_nothing() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
@@ -149,7 +147,7 @@ def test_commands_on_a_locked_account_wait_in_order() -> None:
 
 
 @pytest.mark.parametrize("ahead_ms", [0, 3_600_000])
-def test_a_command_that_its_proxy_gave_up_does_not_wait_for_a_lock_for_ever(ahead_ms: int) -> None:
+def test_an_abandoned_command_does_not_wait_for_a_lock_indefinitely(ahead_ms: int) -> None:
     """Its client may have been told that the transfer will never happen.
 
     The journal's time may stand still, because a writer's clock was wrong before.
@@ -170,7 +168,7 @@ def test_a_command_that_its_proxy_gave_up_does_not_wait_for_a_lock_for_ever(ahea
     assert done == ["t3"]
 
 
-def test_a_command_that_its_proxy_gave_up_is_dropped_also_after_a_second_lock() -> None:
+def test_an_abandoned_command_is_dropped_even_after_a_second_lock() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     first, second = (
@@ -195,7 +193,7 @@ def test_a_command_that_its_proxy_gave_up_is_dropped_also_after_a_second_lock() 
     assert world.machines[0].waiting_count == 0
 
 
-def test_opposite_transfers_by_2pc_do_not_wait_for_each_other() -> None:
+def test_opposite_2pc_transfers_do_not_deadlock() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     protocol = Coordination.TWO_PHASE_COMMIT
@@ -221,7 +219,7 @@ def test_waiting_commands_are_bounded() -> None:
 
 
 def test_a_refund_always_fits() -> None:
-    """Amounts that the payer receives meanwhile leave room for the refund."""
+    """Amounts that the payer receives in the meantime must leave headroom for the refund."""
     world = World(2)
     top = world.account("top", 0)
     bank = world.account("bank", 0)
@@ -238,7 +236,7 @@ def test_a_refund_always_fits() -> None:
 
 
 @pytest.mark.parametrize("protocol", [Coordination.TCC, Coordination.CHOREOGRAPHY])
-def test_what_is_set_aside_stays_in_64_bits(protocol: Coordination) -> None:
+def test_held_and_reserved_amounts_fit_in_64_bits(protocol: Coordination) -> None:
     """Funds may be almost 2^64: a balance of 2^63 - 1 with an overdraft of as much."""
     world = World(2)
     top, bank = world.account("top", 0), world.account("bank", 0)
@@ -259,7 +257,7 @@ def test_what_is_set_aside_stays_in_64_bits(protocol: Coordination) -> None:
     assert world.columns(top) == (0, 0, 0)
 
 
-def test_a_refused_credit_stays_refused_when_the_account_is_opened_later() -> None:
+def test_a_rejected_credit_stays_rejected_when_the_account_is_opened_later() -> None:
     world = World(2)
     ids = opened(world, alice=0)
     late = world.account("late", 1)
@@ -272,7 +270,7 @@ def test_a_refused_credit_stays_refused_when_the_account_is_opened_later() -> No
     assert world.columns(late) == world.columns(ids["alice"]) == (0, 0, 0)
 
 
-def test_the_coordinator_dies_in_each_stage_of_each_way_and_goes_on() -> None:
+def test_the_coordinator_recovers_from_a_crash_in_each_stage_of_each_protocol() -> None:
     reached = set()
     for protocol in COORDINATED:
         for payee in ("bob", "nobody"):
@@ -298,7 +296,7 @@ def test_the_coordinator_dies_in_each_stage_of_each_way_and_goes_on() -> None:
     assert len(missing) <= 4, missing
 
 
-def test_a_coordinator_that_was_down_asks_before_it_gives_a_transfer_up() -> None:
+def test_a_coordinator_that_was_down_resends_before_it_aborts_a_transfer() -> None:
     """A failover must look like latency: the coordinator's own absence doesn't count."""
     for protocol in (Coordination.TCC, Coordination.TWO_PHASE_COMMIT):
         world = World(2)
@@ -314,7 +312,7 @@ def test_a_coordinator_that_was_down_asks_before_it_gives_a_transfer_up() -> Non
 
 
 def test_a_command_that_waits_for_a_lock_is_forgotten_with_the_epoch() -> None:
-    """Its sender sends it again to the next leader."""
+    """Its sender resends it to the next leader."""
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
@@ -359,7 +357,7 @@ def test_unfinished_transfers_are_bounded(
     sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", protocol) for number in range(12)]
     started = [event for each in sent for event in world.command(each)]
     assert len(started) == 10
-    assert len(world.command(sent[0])) == 1, "a repeat is noted"
+    assert len(world.command(sent[0])) == 1, "a duplicate is recorded"
     assert len(world.command(transfer(ids["alice"], ids["carol"], 1, "near"))) == 1
     world.settle()
     assert len([event for each in sent for event in world.command(each)]) == 12
@@ -367,7 +365,7 @@ def test_unfinished_transfers_are_bounded(
     assert world.columns(ids["bob"])[0] == 12
 
 
-def test_a_repeat_is_answered_while_its_account_is_locked() -> None:
+def test_a_duplicate_gets_its_response_while_its_account_is_locked() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     near = transfer(ids["alice"], ids["carol"], 5, "near")
@@ -383,7 +381,7 @@ def test_a_repeat_is_answered_while_its_account_is_locked() -> None:
     assert isinstance(again, TransferDeduplicated)
     before = len(world.bag)
     assert world.step(credit.partition, credit.message) == []
-    assert len(world.bag) == before + 1, "the credit is answered again"
+    assert len(world.bag) == before + 1, "the credit's response is replayed"
     world.settle()
 
 

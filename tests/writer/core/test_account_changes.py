@@ -43,7 +43,7 @@ def test_only_an_account_with_a_balance_of_0_can_be_closed() -> None:
     """)
 
 
-def test_an_overdraft_limit_can_not_be_lowered_below_what_is_used_of_it() -> None:
+def test_an_overdraft_limit_cannot_be_lowered_below_the_amount_in_use() -> None:
     check("""
         open alice USD 100 ann                       accepted
         open bob   USD 0 ben                         accepted
@@ -57,7 +57,7 @@ def test_an_overdraft_limit_can_not_be_lowered_below_what_is_used_of_it() -> Non
     """)
 
 
-def test_a_change_is_refused_if_its_client_does_not_know_the_newest_terms() -> None:
+def test_a_change_based_on_stale_settings_is_rejected() -> None:
     check("""
         open alice USD 0 ann                         accepted
         change alice@1 ann 0 frozen                  accepted
@@ -67,7 +67,7 @@ def test_a_change_is_refused_if_its_client_does_not_know_the_newest_terms() -> N
     """)
 
 
-def test_a_change_that_comes_again_or_late_changes_nothing_more() -> None:
+def test_a_duplicate_or_late_change_has_no_further_effect() -> None:
     check("""
         open alice USD 9 ann                         accepted
         open bob   USD 0 ben                         accepted
@@ -79,7 +79,7 @@ def test_a_change_that_comes_again_or_late_changes_nothing_more() -> None:
     """)
 
 
-def test_an_opening_that_comes_again_after_a_change_is_still_a_repeat() -> None:
+def test_an_opening_retried_after_a_change_is_still_a_duplicate() -> None:
     check("""
         open alice USD 9 ann                         accepted
         change alice@1 ben 5 frozen                  accepted
@@ -88,12 +88,12 @@ def test_an_opening_that_comes_again_after_a_change_is_still_a_repeat() -> None:
     """)
 
 
-def test_accounts_of_other_partitions_can_not_be_changed() -> None:
+def test_accounts_of_other_partitions_cannot_be_changed() -> None:
     # Of 2 partitions foo (slot 12182) is in 1.
     check("change foo@1 ann 0 frozen wrong_partition", Partition(0, SlotMap(2)))
 
 
-def test_a_change_leaves_what_it_does_not_name() -> None:
+def test_a_change_keeps_the_settings_it_omits() -> None:
     check("""
         open alice USD 9 ann                         accepted
         open bob   USD 0 ben                         accepted
@@ -103,12 +103,12 @@ def test_a_change_leaves_what_it_does_not_name() -> None:
     """)
 
 
-def test_accounts_of_others_can_not_be_changed() -> None:
+def test_accounts_of_other_owners_cannot_be_changed() -> None:
     check("""
         open alice USD 9 ann                         accepted
-        ben:  change alice@1 ben 9 open              not_your_account
-        ben:  change ghost@1 ben 9 open              not_your_account
+        ben:  change alice@1 ben 9 open              account_not_owned
+        ben:  change ghost@1 ben 9 open              account_not_owned
         ann:  change alice@1 * 5 open                accepted
         bank: change alice@4 ben * open              accepted
-        ann:  change alice@5 ann * open              not_your_account
+        ann:  change alice@5 ann * open              account_not_owned
     """)

@@ -23,9 +23,9 @@ def test_an_account_is_debited_by_its_owner_and_by_callers_for_every_account() -
         open alice USD 100 ann                       accepted
         open cash  USD 100                           accepted      # has no owner
         ann:  move t1 alice cash 10 USD              accepted
-        ben:  move t2 alice cash 10 USD              not_your_account
+        ben:  move t2 alice cash 10 USD              account_not_owned
         bank: move t3 alice cash 10 USD              accepted
-        ann:  move t4 cash alice 1 USD               not_your_account
+        ann:  move t4 cash alice 1 USD               account_not_owned
         bank: move t5 cash alice 1 USD               accepted
         show alice=-19 cash=19
     """)
@@ -50,37 +50,37 @@ def test_everyone_may_pay_to_the_accounts_of_others() -> None:
     """)
 
 
-def test_a_stranger_can_not_find_out_which_accounts_exist() -> None:
+def test_an_unauthorised_caller_cannot_enumerate_accounts() -> None:
     check("""
         open alice USD 100 ann                       accepted
-        ben:  move t1 alice alice 1 USD              not_your_account
-        ben:  move t1 ghost ghost 1 USD              not_your_account
+        ben:  move t1 alice alice 1 USD              account_not_owned
+        ben:  move t1 ghost ghost 1 USD              account_not_owned
         bank: move t1 ghost alice 1 USD              from_account_not_found
     """)
 
 
-def test_a_strangers_attempt_uses_up_no_transaction_id_and_learns_nothing_about_it() -> None:
+def test_a_forbidden_transfer_neither_consumes_nor_reveals_an_idempotency_key() -> None:
     check("""
         open alice USD 100 ann                       accepted
         open bob   USD 0 ben                         accepted
-        ben: move t1 alice bob 10 USD                not_your_account
+        ben: move t1 alice bob 10 USD                account_not_owned
         ann: move t1 alice bob 30 USD                accepted
-        ben: move t1 alice bob 30 USD                not_your_account
-        ben: move t1 alice bob 10 USD                not_your_account
+        ben: move t1 alice bob 30 USD                account_not_owned
+        ben: move t1 alice bob 10 USD                account_not_owned
         ann: move t1 alice bob 30 USD                repeated@4
-        ben: move t2 late bob 5 USD                  not_your_account
+        ben: move t2 late bob 5 USD                  account_not_owned
         open late  USD 5 ben                         accepted
         ben: move t2 late bob 5 USD                  accepted
     """)
 
 
-def test_a_new_owner_takes_the_place_of_the_old_one() -> None:
+def test_a_new_owner_replaces_the_old_one() -> None:
     check("""
         open alice USD 100 ann                       accepted
         open bob   USD 0                             accepted
         ann: move t1 alice bob 10 USD                accepted
         change alice@1 ben 100 open                  accepted
-        ann: move t2 alice bob 10 USD                not_your_account
+        ann: move t2 alice bob 10 USD                account_not_owned
         ben: move t1 alice bob 10 USD                repeated@3
         ben: move t2 alice bob 10 USD                accepted
     """)
@@ -101,14 +101,14 @@ def test_a_former_owner_can_retry_its_own_transfers_and_learns_nothing_of_others
         ann: move t1 bar baz 11 USD                  idempotency_conflict
         ann: move t2 bar baz 999 USD                 repeated@4
         ann: move t3 bar foo 10 USD                  awaited
-        ann: move t4 bar baz 10 USD                  not_your_account
-        ann: move t5 bar foo 10 USD                  not_your_account
-        ann: move t6 bar baz 10 USD                  not_your_account
+        ann: move t4 bar baz 10 USD                  account_not_owned
+        ann: move t5 bar foo 10 USD                  account_not_owned
+        ann: move t6 bar baz 10 USD                  account_not_owned
         change bar@6 eve 100 open                    accepted
         ann: move t3 bar foo 10 USD                  awaited
-        ann: move t4 bar baz 10 USD                  not_your_account
-        ben: move t1 bar baz 10 USD                  not_your_account
-        ben: move t3 bar foo 10 USD                  not_your_account
+        ann: move t4 bar baz 10 USD                  account_not_owned
+        ben: move t1 bar baz 10 USD                  account_not_owned
+        ben: move t3 bar foo 10 USD                  account_not_owned
         ben: move t4 bar baz 10 USD                  repeated@7
         ben: move t5 bar foo 10 USD                  awaited
         eve: move t6 bar baz 10 USD                  accepted
@@ -122,9 +122,9 @@ def test_the_payers_partition_checks_who_debits_it_for_another_partition() -> No
     check(
         """
         open bar USD 100 ann                         accepted
-        ben: move t1 bar foo 10 USD                  not_your_account
+        ben: move t1 bar foo 10 USD                  account_not_owned
         ann: move t1 bar foo 10 USD                  started
-        ben: move t1 bar foo 10 USD                  not_your_account
+        ben: move t1 bar foo 10 USD                  account_not_owned
         ann: move t1 bar foo 10 USD                  awaited
         ann: move t1 foo bar 10 USD                  wrong_partition
         """,
@@ -132,7 +132,7 @@ def test_the_payers_partition_checks_who_debits_it_for_another_partition() -> No
     )
 
 
-def test_a_repeat_must_have_the_same_reference() -> None:
+def test_a_retry_must_have_the_same_reference() -> None:
     check(
         """
         open bar USD 100                             accepted

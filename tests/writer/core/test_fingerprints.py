@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import columns_of
 from contracts.messages.commands import Transfer
-from tests.transfer_lists import batch_frame_of
+from tests.transfer_batches import batch_frame_of
 from writer.core.fingerprints import CONTENT_BYTES, Fingerprints, TransferFingerprints
 
 KEY = bytes.fromhex("2b7e151628aed2a6abf7158809cf4f3c")
@@ -38,13 +38,13 @@ IDS = st.text(ascii_letters + "-", min_size=1, max_size=ID_LENGTH_MAX)
         max_size=5,
     )
 )
-def test_fingerprints_of_a_list_are_those_of_its_transfers(transfers: list[Transfer]) -> None:
-    fingerprints, listed = TransferFingerprints(2 * KEY), batch_frame_of(transfers)
-    columns = columns_of(listed)
-    accounts, names, contents = fingerprints.of_batch(listed, columns)
+def test_batch_fingerprints_equal_those_of_single_transfers(transfers: list[Transfer]) -> None:
+    fingerprints, batched = TransferFingerprints(2 * KEY), batch_frame_of(transfers)
+    columns = columns_of(batched)
+    accounts, keys, contents = fingerprints.of_batch(batched, columns)
     assert (fingerprints.accounts([*map(bytes.decode, columns.account_ids)]) == accounts).all()
-    assert [number.tobytes() for number in names] == [
-        fingerprints.name(each.from_account_id, each.transaction_id) for each in transfers
+    assert [number.tobytes() for number in keys] == [
+        fingerprints.of_key(each.from_account_id, each.transaction_id) for each in transfers
     ]
     assert [number.tobytes()[:CONTENT_BYTES] for number in contents] == [
         fingerprints.content(each.to_account_id, each.amount_minor, each.currency, each.reference)

@@ -1,12 +1,12 @@
-"""The outcomes of decided transfers are found, wherever their records are."""
+"""The idempotency store finds outcomes wherever their records are."""
 
 import pytest
 
 from contracts.messages.events import TransferCompleted
 from contracts.rejections import Rejection
-from infra.storage.ids import by_name
+from infra.storage.sorted_runs import by_fingerprint
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES, TransferFingerprints
-from writer.core.idempotency import Decided, IdempotencyStore
+from writer.core.idempotency import IdempotencyRecord, IdempotencyStore
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
 FINGERPRINTS = TransferFingerprints(KEY)
@@ -17,42 +17,44 @@ def completed(transaction_id: str, reference: str = "") -> TransferCompleted:
     return TransferCompleted("payer", "payee", 7, "USD", transaction_id, reference)
 
 
-def test_an_outcome_is_found_before_while_and_after_its_record_leaves() -> None:
+def test_an_outcome_is_found_before_during_and_after_a_flush() -> None:
     outcomes = IdempotencyStore()
     outcomes.set_key(KEY)
     known = {
-        "t1": Decided(5, outcomes.content(completed("t1")), None),
-        "t2": Decided(2**48 - 1, outcomes.content(completed("t2")), Rejection.INSUFFICIENT_FUNDS),
+        "t1": IdempotencyRecord(5, outcomes.content(completed("t1")), None),
+        "t2": IdempotencyRecord(
+            2**48 - 1, outcomes.content(completed("t2")), Rejection.INSUFFICIENT_FUNDS
+        ),
     }
 
-    def found() -> dict[str, Decided | None]:
+    def found() -> dict[str, IdempotencyRecord | None]:
         return {each: outcomes.find("payer", each) for each in known}
 
     for transaction_id, decided in known.items():
-        outcomes.remember(completed(transaction_id), decided.first_sequence, decided.reason)
+        outcomes.insert(completed(transaction_id), decided.first_sequence, decided.reason)
     assert found() == known
-    records = by_name(outcomes.begin_writing())
+    records = by_fingerprint(outcomes.begin_flush())
     with pytest.raises(KeyError):
-        found()  # the files were not asked yet
+        found()  # the keys were not prefetched yet
     unknown = dict.fromkeys(records, b"")
-    outcomes.look_up(list(records), unknown)
+    outcomes.prefetch(list(records), unknown)
     assert found() == known
-    outcomes.fail_writing()
-    outcomes.look_up(list(records), unknown)
+    outcomes.abort_flush()
+    outcomes.prefetch(list(records), unknown)
     assert found() == known
-    assert by_name(outcomes.begin_writing()) == records
-    outcomes.remember(completed("t3"), 6, None)
-    outcomes.end_writing()
+    assert by_fingerprint(outcomes.begin_flush()) == records
+    outcomes.insert(completed("t3"), 6, None)
+    outcomes.finish_flush()
     assert outcomes.find("payer", "t3") is not None
-    outcomes.look_up(list(records), unknown)
+    outcomes.prefetch(list(records), unknown)
     assert found() == dict.fromkeys(known)
-    outcomes.look_up(list(records), records)
+    outcomes.prefetch(list(records), records)
     assert found() == known
 
 
-def test_names_and_contents_are_told_apart_whole() -> None:
-    assert FINGERPRINTS.name("a", "b-c") != FINGERPRINTS.name("a-b", "c")
+def test_distinct_keys_and_contents_have_distinct_fingerprints() -> None:
+    assert FINGERPRINTS.of_key("a", "b-c") != FINGERPRINTS.of_key("a-b", "c")
     assert FINGERPRINTS.content("a1", 1, "USD") != FINGERPRINTS.content("a", 11, "USD")
     assert FINGERPRINTS.content("a", 1, "USD") != FINGERPRINTS.content("a", 1, "USD", "rent")
-    assert FINGERPRINTS.name("a", "b") != OTHERS.name("a", "b")
+    assert FINGERPRINTS.of_key("a", "b") != OTHERS.of_key("a", "b")
     assert FINGERPRINTS.content("a", 1, "USD") != OTHERS.content("a", 1, "USD")

@@ -1,4 +1,4 @@
-"""Funds and headroom hold to the minor unit, however a transfer is sent.
+"""The funds check and the headroom check are exact to the minor unit, however a transfer is sent.
 
 Batches have their own vectorised checks, and each commit protocol has its own steps. All of them
 must count holds, and amounts that may still arrive.
@@ -24,8 +24,8 @@ from contracts.messages.events import (
 from contracts.messages.frames import decode_event_frame
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from tests.drawing import drawn_at_once, examples
-from tests.transfer_lists import queued
+from tests.strategies import combinations_of, examples
+from tests.transfer_batches import queued
 from tests.writer.world import World, changed, transfer
 
 MAX: Final = AMOUNT_MINOR_MAX
@@ -78,7 +78,7 @@ class Ledger:
         transfers = [transfer(*payment, self._new_id()) for payment in payments]
         if isinstance(route, Coordination):
             return [self._finish(replace(each, coordination=route)) for each in transfers]
-        send = self.world.transfer_list if route == "batch" else self.world.command
+        send = self.world.transfer_batch if route == "batch" else self.world.command
         return [*map(_reason, send(*transfers))]
 
     def balance(self, account: str) -> int:
@@ -199,14 +199,14 @@ def test_a_batch_neither_debits_nor_reveals_the_transfers_of_another_owner() -> 
     world, ann = World(1), Caller("ann", may_debit_any=False)
     world.command(OpenAccount("alice", "USD", 100, ann.name), OpenAccount("bob", "USD", 0))
     paid = replace(transfer("alice", "bob", 10, "paid"), caller=ann)
-    world.transfer_list(paid)
+    world.transfer_batch(paid)
     by_ben = replace(paid, caller=Caller("ben", may_debit_any=False))
     machine, batch = world.machines[0], queued([by_ben, replace(by_ben, transaction_id="new")], 9)
     decision = machine.decide_batch(batch, machine.batch(batch, world.now_ms), {})
     if decision is not None:  # otherwise its transfers are decided one by one
         assert decision.data is not None
         reasons = map(_reason, decode_event_frame(decision.data).events)
-        assert [*reasons] == [Rejection.NOT_YOUR_ACCOUNT] * 2
+        assert [*reasons] == [Rejection.ACCOUNT_NOT_OWNED] * 2
     assert world.columns("alice") == (-10, 0, 0)
 
 
@@ -220,7 +220,7 @@ def test_a_retry_finds_its_first_outcome_after_billions_of_events(
     world.machines[0].tip = replace(world.machines[0].tip, sequence=sequence - 1)
     paid = transfer("alice", "bob", 10)
     first, retry = (
-        world.transfer_list if route == "batch" else world.command
+        world.transfer_batch if route == "batch" else world.command
         for route in (first_route, retry_route)
     )
     first(paid)
@@ -233,11 +233,11 @@ SMALL: Final = range(1, 21)
 @pytest.mark.parametrize("route", ["single", "batch"])
 @given(
     st.lists(
-        drawn_at_once(lambda *each: each, (0, 30), (40, MAX - 40), SMALL, SMALL),
+        combinations_of(lambda *each: each, (0, 30), (40, MAX - 40), SMALL, SMALL),
         min_size=3,
         max_size=3,
     ),
-    st.lists(drawn_at_once(lambda *each: each, range(3), (1, 2), SMALL), min_size=1, max_size=8),
+    st.lists(combinations_of(lambda *each: each, range(3), (1, 2), SMALL), min_size=1, max_size=8),
 )
 @examples(50)
 def test_a_transfer_succeeds_exactly_if_funds_and_headroom_allow_it(

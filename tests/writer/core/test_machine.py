@@ -1,6 +1,6 @@
-"""Random histories: conservation, limits, exactly once, and replay equal to live.
+"""Random histories: conservation, limits, exactly-once execution, and replay equal to live.
 
-The model is written the naive way: dictionaries, a list of outcomes per name, sums.
+The model is deliberately naive: dictionaries, a list of outcomes per idempotency key, and sums.
 """
 
 from collections import defaultdict
@@ -41,7 +41,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import COMMAND_FRAME, EVENT_FRAME, CommandFrame
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from tests.drawing import drawn_at_once, examples
+from tests.strategies import combinations_of, examples
 from tests.writer.stories import outcome
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedFrame
@@ -59,7 +59,7 @@ CALLERS = (
     Caller("ann", may_debit_any=False),
     Caller("ben", may_debit_any=False),
 )
-TRANSFERS = drawn_at_once(
+TRANSFERS = combinations_of(
     Transfer,
     (*IDS, "unknown"),
     (*IDS, "unknown"),
@@ -71,17 +71,17 @@ TRANSFERS = drawn_at_once(
     CALLERS,
 )
 COMMANDS: st.SearchStrategy[ClientCommand] = st.one_of(
-    drawn_at_once(OpenAccount, IDS, CURRENCIES, LIMITS, OWNERS),
+    combinations_of(OpenAccount, IDS, CURRENCIES, LIMITS, OWNERS),
     TRANSFERS,
     TRANSFERS,
-    drawn_at_once(ChangeAccount, IDS, range(2, 8), OWNERS, LIMITS, tuple(AccountStatus)),
+    combinations_of(ChangeAccount, IDS, range(2, 8), OWNERS, LIMITS, tuple(AccountStatus)),
 )
 FRAMES = st.lists(st.lists(COMMANDS, min_size=1, max_size=6), min_size=1, max_size=12)
 
 
 @dataclass
 class NaiveAccount:
-    """An account as it was opened, and its present terms."""
+    """An account as it was opened, and its current settings."""
 
     opened: OpenAccount
     opened_sequence: int
@@ -93,7 +93,7 @@ class NaiveAccount:
 
 @dataclass
 class NaiveBank:
-    """Says what must be answered, from first principles."""
+    """The reference model: derives the expected outcomes from first principles."""
 
     accounts: dict[str, NaiveAccount] = field(default_factory=dict)
     posted: dict[str, int] = field(default_factory=dict)
@@ -125,13 +125,13 @@ class NaiveBank:
 
     def _change(self, command: ChangeAccount, sequence: int) -> str:
         if not self._may_debit(command.caller, command.account_id):
-            return "not_your_account"
+            return "account_not_owned"
         account = self.accounts.get(command.account_id)
         if account is None:
             return "account_changed"
-        present = account.owner, account.limit_minor, account.status
-        owner, limit_minor, status = wanted = command.applied_to(*present)
-        if present != wanted and account.settings_sequence != command.known_sequence:
+        current = account.owner, account.limit_minor, account.status
+        owner, limit_minor, status = wanted = command.applied_to(*current)
+        if current != wanted and account.settings_sequence != command.known_sequence:
             return "account_changed"
         posted = self.posted[command.account_id]
         if posted < -limit_minor:
@@ -149,7 +149,7 @@ class NaiveBank:
         name = (command.from_account_id, command.transaction_id)
         has_made = command.caller is not None and self.owners.get(name) == command.caller.name
         if not (has_made or self._may_debit(command.caller, command.from_account_id)):
-            return "not_your_account"
+            return "account_not_owned"
         content = replace(command, caller=None)
         if name in self.decided:
             first, first_sequence = self.decided[name]
@@ -232,7 +232,7 @@ def live(frames: list[list[ClientCommand]]) -> tuple[Machine, list[Decision]]:
 
 @given(FRAMES)
 @examples(300)
-def test_every_answer_is_the_naive_banks_and_money_is_conserved_at_every_step(
+def test_every_outcome_matches_the_naive_model_and_money_is_always_conserved(
     frames: list[list[ClientCommand]],
 ) -> None:
     bank, machine = NaiveBank(), new_machine()
@@ -263,7 +263,7 @@ def test_replay_gives_the_same_state_and_tip_as_live(frames: list[list[ClientCom
 
 
 @given(FRAMES, st.data())
-def test_grouping_frames_changes_no_answer(
+def test_grouping_frames_changes_no_outcome(
     frames: list[list[ClientCommand]], data: st.DataObject
 ) -> None:
     single, written = live(frames)
@@ -329,7 +329,7 @@ def test_events_happen_when_they_are_decided_and_time_never_runs_backwards() -> 
         assert machine.tip.at_ms == max(5_000, now_ms)
 
 
-def test_a_closed_past_changes_nothing_but_the_time() -> None:
+def test_closing_a_timestamp_changes_nothing_but_the_time() -> None:
     machine = new_machine()
     machine.open_epoch("writer", KEY, 1_000)
     frame = CommandFrame("proxy", 1, [CloseTimestamp("a")])

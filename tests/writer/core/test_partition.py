@@ -1,4 +1,4 @@
-"""The rules about money as tables: commands, their answers, and the balances after them."""
+"""The money rules as table tests: commands, their outcomes, and the resulting balances."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def test_an_account_pays_down_to_its_overdraft_limit_and_no_further() -> None:
     """)
 
 
-def test_the_same_transfer_is_answered_as_the_first_time_for_ever() -> None:
+def test_a_retried_transfer_always_gets_its_original_outcome() -> None:
     check("""
         open bank  USD 1000                  accepted
         open alice USD 0                     accepted
@@ -83,7 +83,7 @@ def test_reasons_come_in_the_order_of_their_precedence() -> None:
     """)
 
 
-def test_opening_again_is_a_repeat_and_opening_otherwise_a_conflict() -> None:
+def test_reopening_is_a_duplicate_if_identical_and_a_conflict_otherwise() -> None:
     check("""
         open alice USD 10                    accepted
         open alice USD 10                    repeated@1
@@ -93,7 +93,7 @@ def test_opening_again_is_a_repeat_and_opening_otherwise_a_conflict() -> None:
     """)
 
 
-def test_no_balance_leaves_64_bits() -> None:
+def test_no_balance_overflows_64_bits() -> None:
     top = AMOUNT_MINOR_MAX
     check(f"""
         open a JPY {top}                     accepted
@@ -111,7 +111,7 @@ def test_no_balance_leaves_64_bits() -> None:
     """)
 
 
-def test_commands_for_accounts_of_other_partitions_are_refused() -> None:
+def test_commands_for_accounts_of_other_partitions_are_rejected() -> None:
     # Of 2 partitions foo (slot 12182) is in 1, bar (slot 5061) in 0.
     check(
         """
@@ -124,10 +124,10 @@ def test_commands_for_accounts_of_other_partitions_are_refused() -> None:
     )
 
 
-@pytest.mark.parametrize("story", ["move t1 x y 1 USD from_account_not_found"])
-def test_a_refusal_for_an_unknown_payer_is_remembered_too(story: str) -> None:
+@pytest.mark.parametrize("table", ["move t1 x y 1 USD from_account_not_found"])
+def test_a_rejection_for_an_unknown_payer_also_consumes_the_idempotency_key(table: str) -> None:
     check(f"""
-        {story}
+        {table}
         open x USD 5                         accepted
         open y USD 5                         accepted
         move t1 x y 1 USD                    repeated@1

@@ -15,9 +15,9 @@ from contracts.messages.commands import AccountStatus, OpenAccount
 from contracts.messages.events import AccountOpened
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
-from infra.storage.ids import by_name
+from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.states import state_of
-from tests.drawing import examples
+from tests.strategies import examples
 from tests.writer.world import World, changed, opened, shake, transfer
 from writer.core.machine import Machine
 from writer.core.snapshot import dump_state, load_state
@@ -44,11 +44,11 @@ def frozen(world: World, partition: int) -> Iterator[bytes]:
     return dump_state(world.machines[partition], STREAM_SEQUENCE)
 
 
-def shaken(seed: int, turns: int) -> World:
+def busy_world(seed: int, rounds: int) -> World:
     """Return a wallet in the middle of its work."""
     rng, world = Random(seed), World(3)
     ids = list(opened(world, alice=0, bob=1, carol=2, dave=0).values())
-    for number in range(turns):
+    for number in range(rounds):
         payer, payee = rng.sample(ids, 2)
         amount = rng.choice([1, 7, 60, 101])
         protocol, reference = rng.choice(PROTOCOLS), rng.choice(["", "rent"])
@@ -65,8 +65,8 @@ def shaken(seed: int, turns: int) -> World:
 
 @examples(60)
 @given(st.integers(min_value=0, max_value=2**32), st.integers(min_value=0, max_value=25))
-def test_a_restored_machine_equals_the_live_and_the_replayed_one(seed: int, turns: int) -> None:
-    world = shaken(seed, turns)
+def test_a_restored_machine_equals_the_live_and_the_replayed_one(seed: int, rounds: int) -> None:
+    world = busy_world(seed, rounds)
     for partition, live in world.machines.items():
         chunks = list(frozen(world, partition))
         again = replayed(world, partition)
@@ -78,7 +78,7 @@ def test_a_restored_machine_equals_the_live_and_the_replayed_one(seed: int, turn
 
 def test_every_kind_of_state_is_in_a_snapshot() -> None:
     """Otherwise the property above would prove less than it seems to."""
-    worlds = [shaken(seed, 25) for seed in range(12)]
+    worlds = [busy_world(seed, 25) for seed in range(12)]
     legs = [rules.legs for world in worlds for rules in world.partitions()]
     assert any(each.locked for each in legs)
     assert any(each.expired(2**62) for each in legs)
@@ -93,11 +93,13 @@ def test_every_kind_of_state_is_in_a_snapshot() -> None:
 
 @examples(30)
 @given(st.integers(min_value=0, max_value=2**32))
-def test_a_restored_machine_goes_on_as_the_one_that_was_frozen(seed: int) -> None:
-    """With the same messages, both write the same journals, also when ids come from files."""
-    world, other = shaken(seed, 12), shaken(seed, 12)
+def test_a_restored_machine_continues_exactly_like_the_original(seed: int) -> None:
+    """Given the same messages, both write the same journals, also after a flush."""
+    world, other = busy_world(seed, 12), busy_world(seed, 12)
     for partition in world.machines:
-        other.stored[partition] = by_name(other.machines[partition].rules.outcomes.begin_writing())
+        other.stored[partition] = by_fingerprint(
+            other.machines[partition].rules.outcomes.begin_flush()
+        )
         chunks = list(frozen(other, partition))
         other.machines[partition] = restored(chunks, partition, other.slots)
         # Waiting messages are not in snapshots, so they are removed on both sides.
@@ -112,8 +114,8 @@ def test_a_restored_machine_goes_on_as_the_one_that_was_frozen(seed: int) -> Non
 
 @examples(40)
 @given(st.integers(min_value=0, max_value=2**32), st.integers(min_value=0, max_value=12))
-def test_later_events_are_not_in_a_frozen_snapshot(seed: int, later: int) -> None:
-    world = shaken(seed, 10)
+def test_a_snapshot_excludes_events_after_it_was_taken(seed: int, later: int) -> None:
+    world = busy_world(seed, 10)
     at_once = {partition: list(frozen(world, partition)) for partition in world.machines}
     waiting = {partition: frozen(world, partition) for partition in world.machines}
     made: dict[int, list[bytes]] = {partition: [] for partition in waiting}
@@ -176,7 +178,7 @@ def test_a_snapshot_of_another_version_is_not_used() -> None:
             load_state(Machine(0, world.slots), iter(chunks))
 
 
-def test_money_that_does_not_sum_up_never_gets_into_a_snapshot() -> None:
+def test_unbalanced_books_never_get_into_a_snapshot() -> None:
     world = World(1)
     opened(world, alice=0)
     world.partitions()[0].accounts.posted_minor[0] += 1

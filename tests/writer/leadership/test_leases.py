@@ -1,4 +1,4 @@
-"""Each writer works out from the renewals that it hears which writer leads which partition."""
+"""Each writer derives the leader of every partition from the renewals that it receives."""
 
 from collections.abc import Collection, Iterable
 from itertools import accumulate
@@ -14,15 +14,15 @@ COORDINATOR = 1024
 ALL = [*PARTITIONS, COORDINATOR]
 
 Renewals = Iterable[tuple[int, str]]
-"""(time, writer id) of each renewal that is heard."""
+"""(time, writer id) of each received renewal."""
 
 
-def said(ready: Collection[int], leads: Collection[int], epoch: int = 1) -> Renewal:
+def renewal_of(ready: Collection[int], leads: Collection[int], epoch: int = 1) -> Renewal:
     return Renewal(frozenset(ready), dict.fromkeys(leads, epoch))
 
 
 def all_heard(own_id: str, **renewals: Renewal) -> Leases:
-    """Return the leases of a writer that has heard all others twice."""
+    """Return the leases of a writer that has received two renewals from every other."""
     leases = Leases(own_id)
     for writer_id, renewal in 2 * [*renewals.items()]:
         leases.renewed(writer_id, renewal, 0)
@@ -40,11 +40,11 @@ def to_lead(leases: Leases, own_id: str = "b") -> list[int]:
 
 
 def listen(leases: Leases, renewals: Renewals, until_ms: int) -> set[str]:
-    """Hear all renewals before a time, and return the writers whose leases ended."""
+    """Receive all renewals before a time, and return the writers whose leases expired."""
     over = set[str]()
     for at_ms, writer_id in sorted(renewals):
         if at_ms < until_ms:
-            leases.renewed(writer_id, said(ALL, ()), at_ms)
+            leases.renewed(writer_id, renewal_of(ALL, ()), at_ms)
             living = set(leases.live)
             leases.expire(at_ms)
             over |= living - set(leases.live)
@@ -61,20 +61,20 @@ def heard(writer_id: str, *times_ms: Iterable[int]) -> list[tuple[int, str]]:
 
 
 @pytest.mark.parametrize("order", ["ab", "ba"])
-def test_all_writers_assign_alike_whatever_they_heard_first(order: str) -> None:
+def test_all_writers_assign_alike_whatever_they_received_first(order: str) -> None:
     views = []
     for own_id in "ab":
         leases = Leases(own_id)
         for writer_id in 2 * order:
-            leases.renewed(writer_id, said(ALL, ()), 0)
+            leases.renewed(writer_id, renewal_of(ALL, ()), 0)
         views.append(to_lead(leases, own_id))
     assert sorted(views[0] + views[1]) == sorted(ALL)
 
 
-def test_a_silent_writer_counts_as_dead_after_its_lease() -> None:
+def test_a_silent_writer_is_presumed_dead_when_its_lease_expires() -> None:
     leases = Leases("b")
-    leases.renewed("b", said(ALL, ()), 0)
-    leases.renewed("a", said(ALL[1:], [0]), 0)
+    leases.renewed("b", renewal_of(ALL, ()), 0)
+    leases.renewed("a", renewal_of(ALL[1:], [0]), 0)
     listen(leases, heard("b", every(LEASE_RENEWED_MS, 0, LEASE_MS)), LEASE_MS)
     assert 0 not in to_lead(leases)
     leases.expire(LEASE_MS - 1)
@@ -85,10 +85,10 @@ def test_a_silent_writer_counts_as_dead_after_its_lease() -> None:
 
 def test_a_writer_that_was_cut_off_takes_nothing_until_others_had_time() -> None:
     leases = Leases("b")
-    leases.renewed("a", said([], ALL), 0)
+    leases.renewed("a", renewal_of([], ALL), 0)
     deaf_until = 10 * LEASE_MS
     leases.expire(deaf_until)
-    leases.renewed("b", said(ALL, ()), deaf_until)
+    leases.renewed("b", renewal_of(ALL, ()), deaf_until)
     assert to_lead(leases) == [], "a may live"
     over_ms = deaf_until + LEASE_MS
     listen(leases, heard("b", every(LEASE_RENEWED_MS, deaf_until, over_ms)), over_ms)
@@ -97,10 +97,10 @@ def test_a_writer_that_was_cut_off_takes_nothing_until_others_had_time() -> None
     assert to_lead(leases) == ALL
 
 
-def test_a_writer_that_does_not_hear_itself_takes_no_other_for_dead() -> None:
+def test_a_writer_that_misses_its_own_renewals_presumes_no_other_dead() -> None:
     leases = Leases("b")
-    leases.renewed("b", said(ALL, ()), 0)
-    leases.renewed("a", said([], ALL), 0)
+    leases.renewed("b", renewal_of(ALL, ()), 0)
+    leases.renewed("a", renewal_of([], ALL), 0)
     leases.expire(LEASE_MS)
     assert "a" in leases.live
     assert to_lead(leases) == []
@@ -131,7 +131,7 @@ def test_a_writer_that_does_not_hear_itself_takes_no_other_for_dead() -> None:
         "none for longer than a lease",
     ],
 )
-def test_as_long_as_a_writer_does_not_hear_itself_others_have_more_time(
+def test_leases_are_extended_while_a_writer_misses_its_own_renewals(
     own: list[int], other: list[int], over_ms: int
 ) -> None:
     leases = Leases("b")
@@ -143,10 +143,10 @@ def test_as_long_as_a_writer_does_not_hear_itself_others_have_more_time(
 
 
 @given(st.lists(st.integers(1, 2 * LEASE_RENEWED_MS), min_size=8), st.integers(0, 199))
-def test_a_dead_writer_is_judged_after_its_lease_however_unevenly_others_are_heard(
+def test_a_dead_writers_lease_expires_however_unevenly_renewals_arrive(
     intervals: list[int], died_ms: int
 ) -> None:
-    """Not even each second renewal of its own needs to be heard."""
+    """This holds even if fewer than half of the writer's own renewals arrive."""
     leases = Leases("b")
     own = [*accumulate(intervals, initial=0)]
     own += every(LEASE_RENEWED_MS, own[-1], died_ms + LEASE_MS)
@@ -158,10 +158,10 @@ def test_a_dead_writer_is_judged_after_its_lease_however_unevenly_others_are_hea
 
 
 @given(st.integers(0, LEASE_MS), st.integers(401, LEASE_MS - LEASE_RENEWED_MS))
-def test_one_renewal_of_its_own_that_is_lost_delays_a_judgement_by_less_than_three(
+def test_losing_an_own_renewal_delays_failure_detection_by_under_three_intervals(
     last_ms: int, gap_ms: int
 ) -> None:
-    """The other writer died at 0, and the last that is heard in time comes at last_ms."""
+    """The other writer died at 0, and the last timely renewal arrives at `last_ms`."""
     leases = Leases("b")
     over_ms = LEASE_MS + 3 * LEASE_RENEWED_MS
     own = [*every(-LEASE_RENEWED_MS, last_ms, -LEASE_MS)]
@@ -174,7 +174,7 @@ def test_one_renewal_of_its_own_that_is_lost_delays_a_judgement_by_less_than_thr
 @given(st.lists(st.integers(1, 1_000)))
 @example(20 * [550])
 @example(10 * [550, 200])
-def test_a_writer_that_always_hears_itself_late_still_replaces_a_dead_one(
+def test_a_writer_whose_own_renewals_are_always_late_still_replaces_a_dead_one(
     intervals: list[int],
 ) -> None:
     """The other writer died at 0. Renewals may come at any times, as long as they come."""
@@ -191,10 +191,10 @@ REGULAR = 30 * [LEASE_RENEWED_MS]
 
 @given(st.integers(0, 3_000), st.integers(0, LEASE_RENEWED_MS), intervals, intervals)
 @example(600, 100, REGULAR, REGULAR)
-def test_while_no_writer_can_be_heard_none_is_taken_for_dead(
+def test_while_no_renewals_arrive_no_writer_is_presumed_dead(
     silent_ms: int, later_ms: int, of_a: list[int], of_b: list[int]
 ) -> None:
-    """The bucket has no leader for a moment, and all writers try to renew their leases."""
+    """The lease bucket is briefly leaderless, and all writers keep trying to renew."""
     silence = range(1_000, 1_000 + silent_ms)
     tried = heard("a", accumulate(of_a, initial=0)) + heard("b", accumulate(of_b, initial=later_ms))
     renewals = [(at_ms, writer_id) for at_ms, writer_id in tried if at_ms not in silence]
@@ -205,8 +205,8 @@ def test_while_no_writer_can_be_heard_none_is_taken_for_dead(
 
 def test_a_writer_that_stops_is_replaced_at_once() -> None:
     leases = Leases("b")
-    leases.renewed("b", said(ALL, ()), 0)
-    leases.renewed("a", said([], ALL), 0)
+    leases.renewed("b", renewal_of(ALL, ()), 0)
+    leases.renewed("a", renewal_of([], ALL), 0)
     assert to_lead(leases) == []
     leases.ended("a")
     assert to_lead(leases) == ALL
@@ -214,25 +214,26 @@ def test_a_writer_that_stops_is_replaced_at_once() -> None:
 
 def test_a_new_writer_gets_its_share_when_it_is_ready() -> None:
     leases = Leases("a")
-    leases.renewed("a", said([], ALL), 0)
-    leases.renewed("b", said([], ()), 0)
+    leases.renewed("a", renewal_of([], ALL), 0)
+    leases.renewed("b", renewal_of([], ()), 0)
     assert leases.assigned() == dict.fromkeys(ALL, "a")
-    leases.renewed("b", said(ALL, ()), 1)
+    leases.renewed("b", renewal_of(ALL, ()), 1)
     assert [partition for partition, heir in leases.assigned().items() if heir == "b"] == [0, 1]
 
 
 def test_a_leader_that_failed_is_replaced_by_the_least_loaded_ready_writer() -> None:
     for writer_id in "abc":
         leases = all_heard(
-            writer_id, a=said([], [3]), b=said([0], [1, 2]), c=said([0], [COORDINATOR])
+            writer_id,
+            a=renewal_of([], [3]),
+            b=renewal_of([0], [1, 2]),
+            c=renewal_of([0], [COORDINATOR]),
         )
         assert leases.assigned()[0] == "c"
 
 
 @pytest.mark.parametrize(("epoch_of_a", "leader"), [(1, "b"), (2, "b"), (3, "a")])
-def test_of_two_writers_that_both_lead_the_one_of_the_later_epoch_counts(
-    epoch_of_a: int, leader: str
-) -> None:
-    """The other one was paused. Its frames no longer count."""
-    leases = all_heard("a", a=said([], [0], epoch_of_a), b=said([], [0], 2))
+def test_of_two_writers_that_both_lead_the_later_epoch_wins(epoch_of_a: int, leader: str) -> None:
+    """The other one was paused, and its frames are fenced."""
+    leases = all_heard("a", a=renewal_of([], [0], epoch_of_a), b=renewal_of([], [0], 2))
     assert leases.leaders == leases.assigned() == {0: leader}

@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 import msgspec
 
+from ewallet_client._batch_sender import transfer_batch
 from ewallet_client._batches import Transfers, split
-from ewallet_client._bulk import transfer_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
 from ewallet_client._values import Amount, amount_text

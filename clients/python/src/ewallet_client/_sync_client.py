@@ -19,8 +19,8 @@ from ewallet_client._async_client import (
     warn_when_dropped,
 )
 from ewallet_client._background import background_loop, started_loop
+from ewallet_client._batch_sender import transfer_batch
 from ewallet_client._batches import Transfers, split
-from ewallet_client._bulk import transfer_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import CLOSED
 from ewallet_client.types import AccountUpdate, TransferOutcome

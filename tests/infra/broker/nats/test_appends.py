@@ -1,4 +1,4 @@
-"""An append that its stream's former leader will never answer is given up soon."""
+"""An append that its stream's former leader will never acknowledge times out early."""
 
 import asyncio
 from pathlib import Path
@@ -9,22 +9,24 @@ import pytest
 from contracts.subjects import LEADER_ELECTED, journal_stream, journal_subject
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import AppendTimeoutError
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
 from tests.infra.broker.implementations import all_sent, over_nats
 
 PARTITION = 7
-"""No stream stores its journal here: the test answers for its leaders."""
+"""No stream stores its journal here: the test responds in place of its leaders."""
 
 
 @pytest.mark.server
-async def test_after_an_election_appends_are_answered_soon_or_given_up(tmp_path: Path) -> None:
+async def test_after_an_election_appends_are_acknowledged_or_time_out_quickly(
+    tmp_path: Path,
+) -> None:
     """Long before their own deadline. Other streams' appends are left alone."""
     async with over_nats(tmp_path) as connect, asyncio.timeout(DEADLINE_S):
         broker = await connect()
         assert isinstance(broker, NatsBroker)
-        await broker.provide_streams(1)
-        await broker.follow(journal_stream(0), after=None)  # it hears of elections now
-        address = broker._client.connected_url  # noqa: SLF001  # the tests know no other way
+        await broker.ensure_streams(1)
+        await broker.consume(journal_stream(0), after=None)  # it hears of elections now
+        address = broker._client.connected_url  # noqa: SLF001  # no public accessor
         assert address is not None
         leader = await nats.connect(address.geturl())
         taken = [

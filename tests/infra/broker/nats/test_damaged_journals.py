@@ -12,7 +12,7 @@ from contracts.subjects import journal_stream
 from ewallet.nats.binary import find_nats_server
 from infra.broker.nats.monitoring import damaged_journals
 from infra.broker.port import Consumer, FatalBrokerError
-from tests.connecting import DEADLINE_S, connected
+from tests.connections import DEADLINE_S, connected
 from tests.infra.broker.nats.test_sync import free_address
 from tests.written_journal import write_journal
 
@@ -66,17 +66,17 @@ async def test_nothing_after_lost_messages_is_read_and_the_loss_is_reported(
     with server(store) as (url, monitor_url):
         async with connected(url) as broker:
             assert await asyncio.to_thread(damaged_journals, monitor_url) == [journal_stream(0)]
-            consumer = await broker.follow(journal_stream(0), after=None)
+            consumer = await broker.consume(journal_stream(0), after=None)
             read: list[int] = []
             with pytest.raises(FatalBrokerError, match=f"EVT_0: messages {lost} to {lost}"):
                 await read_on(consumer, read)
             last = await broker.stored_message(journal_stream(0), len(FRAMES))
             with pytest.raises(FatalBrokerError, match="EVT_0: the server lost stored messages"):
-                await broker.follow(journal_stream(0), after=last)
+                await broker.consume(journal_stream(0), after=last)
         assert read == list(range(1, lost))
 
 
-async def test_a_whole_journal_lacks_nothing(tmp_path: Path) -> None:
+async def test_an_intact_journal_reports_no_loss(tmp_path: Path) -> None:
     store = tmp_path / "store"
     await asyncio.to_thread(write_journal, store, 0, FRAMES)
     with server(store) as (url, monitor_url):

@@ -13,7 +13,7 @@ from nats.aio.client import Client
 from contracts.subjects import command_subject, inbox_prefix, journal_stream, journal_subject
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError
-from tests.connecting import connected
+from tests.connections import connected
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import provide
 
@@ -62,7 +62,7 @@ async def append(broker: NatsBroker, data: bytes) -> int:
             await asyncio.sleep(RETRY_S)
 
 
-async def test_no_answer_to_a_proxy_is_stored_on_any_server(
+async def test_no_response_to_a_proxy_is_stored_on_any_server(
     cluster: NatsCluster, broker: NatsBroker
 ) -> None:
     """Proxies have an account of their own on every server."""
@@ -93,11 +93,11 @@ async def send_command(proxy: Client) -> int:
 
 
 @pytest.mark.parametrize("broker", [HANG_S], indirect=True)
-async def test_an_append_to_a_lost_leader_is_unknown_and_the_next_leader_takes_the_next_one(
+async def test_an_append_to_a_lost_leader_times_out_and_the_new_leader_accepts_the_next(
     cluster: NatsCluster, leader: int, broker: NatsBroker
 ) -> None:
     async with asyncio.timeout(HANG_S):
-        consumer = await broker.follow(STREAM, after=None)
+        consumer = await broker.consume(STREAM, after=None)
         first = await append(broker, b"first")
         cluster.pause(leader)
         with pytest.raises(AppendTimeoutError, match="new leader"):
@@ -111,7 +111,7 @@ async def test_an_append_to_a_lost_leader_is_unknown_and_the_next_leader_takes_t
     assert (read[first], read[last]) == (b"first", b"last")
 
 
-async def test_a_server_that_is_stopped_as_planned_hands_its_journal_over_before_it_ends(
+async def test_a_server_hands_over_its_journal_during_a_graceful_shutdown(
     cluster: NatsCluster, leader: int, broker: NatsBroker
 ) -> None:
     assert await asyncio.to_thread(cluster.retire, leader) == 0

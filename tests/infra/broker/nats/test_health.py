@@ -9,7 +9,7 @@ import pytest
 
 from infra.broker.nats import monitoring
 from infra.broker.nats.monitoring import watch_health
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
 from tests.infra.broker.nats.test_damaged_journals import server
 
 pytestmark = pytest.mark.server
@@ -17,24 +17,24 @@ pytestmark = pytest.mark.server
 
 async def until(holds: Callable[[], bool]) -> None:
     async with asyncio.timeout(DEADLINE_S):
-        while not holds():  # noqa: ASYNC110  # nothing tells of a fault
+        while not holds():  # noqa: ASYNC110  # no event to await
             await asyncio.sleep(0.01)
 
 
-async def test_a_server_that_stops_answering_is_named_until_it_is_back(
+async def test_an_unresponsive_server_is_reported_until_it_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(monitoring, "_PAUSE_S", 0.01)
+    monkeypatch.setattr(monitoring, "_CHECK_INTERVAL_S", 0.01)
     with server(tmp_path / "store") as (_, url):
-        faults = {url: "It was away."}
-        watching = asyncio.create_task(watch_health(url, faults))
-        await until(lambda: not faults)
-    await until(lambda: "does not answer" in faults.get(url, ""))
+        problems = {url: "It was away."}
+        watching = asyncio.create_task(watch_health(url, problems))
+        await until(lambda: not problems)
+    await until(lambda: "is not responding" in problems.get(url, ""))
     watching.cancel()
     await asyncio.gather(watching, return_exceptions=True)
 
 
-async def test_a_server_whose_jetstream_has_ended_is_named_with_its_own_words() -> None:
+async def test_a_server_with_jetstream_disabled_is_reported_with_its_error() -> None:
     """This happens after its disk was full."""
     said = b'{"status":"unavailable","error":"JetStream has been disabled"}'
 
@@ -48,9 +48,9 @@ async def test_a_server_whose_jetstream_has_ended_is_named_with_its_own_words() 
     listening = await asyncio.start_server(respond, "127.0.0.1", 0, family=socket.AF_INET)
     async with listening:
         url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
-        faults: dict[str, str] = {}
-        watching = asyncio.create_task(watch_health(url, faults))
-        await until(lambda: bool(faults))
+        problems: dict[str, str] = {}
+        watching = asyncio.create_task(watch_health(url, problems))
+        await until(lambda: bool(problems))
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
-    assert "JetStream has been disabled" in faults[url]
+    assert "JetStream has been disabled" in problems[url]

@@ -12,7 +12,7 @@ from infra.broker.nats import broker as nats_broker
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError
 from tests.client.relay import Relay, run_relay
-from tests.connecting import DEADLINE_S, connected
+from tests.connections import DEADLINE_S, connected
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = pytest.mark.server
@@ -29,8 +29,8 @@ async def lines(folder: Path, count: int) -> AsyncIterator[list[Relay]]:
     async with over_nats(folder) as connect:
         direct = await connect()
         assert isinstance(direct, NatsBroker)
-        await direct.provide_streams(1)
-        address = direct._client.connected_url  # noqa: SLF001  # tests.infra.broker knows no other way
+        await direct.ensure_streams(1)
+        address = direct._client.connected_url  # noqa: SLF001  # no public accessor
         assert address is not None
         async with AsyncExitStack() as stack:
             yield [
@@ -44,7 +44,7 @@ def urls(relays: list[Relay]) -> str:
 
 
 async def test_after_a_loss_another_server_is_tried_first(tmp_path: Path) -> None:
-    """A paused server does not answer, and each try takes seconds."""
+    """A paused server does not respond, and each attempt takes seconds."""
     async with lines(tmp_path, 2) as relays, connected(urls(relays)):
         used, spare = sorted(relays, key=lambda each: -each.accepted)
         for _ in range(LOSSES):
@@ -60,7 +60,7 @@ async def test_connections_are_spread_over_the_servers(tmp_path: Path) -> None:
         assert all(each.accepted for each in relays)
 
 
-async def test_a_connection_that_is_closed_is_not_called_lost(
+async def test_a_closed_connection_is_not_logged_as_lost(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise that is the last line in the log of each process that was stopped."""
@@ -69,7 +69,7 @@ async def test_a_connection_that_is_closed_is_not_called_lost(
     assert "is lost" not in caplog.text
 
 
-async def test_tries_that_fail_alike_are_logged_once(
+async def test_identical_connection_errors_are_logged_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """There are ten in a second."""
@@ -85,23 +85,23 @@ async def lose(used: Relay, spare: Relay) -> None:
     used.is_silent = True
     used.cut()
     async with asyncio.timeout(DEADLINE_S):
-        while spare.accepted == taken:  # noqa: ASYNC110  # theirs
+        while spare.accepted == taken:  # noqa: ASYNC110  # no event to await
             await asyncio.sleep(RETRY_S)
     assert used.accepted == tried
     used.is_silent = False
 
 
-async def test_a_following_closed_while_disconnected_stays_closed(tmp_path: Path) -> None:
+async def test_a_consumer_closed_while_disconnected_stays_closed(tmp_path: Path) -> None:
     """Otherwise its consumer would live as long as the connection."""
     async with lines(tmp_path, 1) as (relay,), connected(urls([relay])) as broker:
-        subscribed = broker._client._subs  # noqa: SLF001  # the server tells only of numbers
-        kept = await broker.follow(queue_stream(0), after=None, may_rewind=True)
+        subscribed = broker._client._subs  # noqa: SLF001  # the server reports only counts
+        kept = await broker.consume(queue_stream(0), after=None, may_rewind=True)
         before = len(subscribed)
-        closed = await broker.follow(queue_stream(0), after=None, may_rewind=True)
+        closed = await broker.consume(queue_stream(0), after=None, may_rewind=True)
         relay.is_silent = True
         relay.cut()
         async with asyncio.timeout(DEADLINE_S):
-            while broker._client.is_connected:  # noqa: ASYNC110, SLF001  # theirs
+            while broker._client.is_connected:  # noqa: ASYNC110, SLF001  # no event to await
                 await asyncio.sleep(RETRY_S)
             await closed.close()
             assert len(subscribed) == before

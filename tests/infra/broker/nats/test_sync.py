@@ -24,7 +24,7 @@ def free_address() -> str:
 
 @contextmanager
 def server(folder: Path, sync_interval: str, address: str) -> Iterator[str]:
-    """Run a nats-server, and yield its monitoring address, which answers after some time."""
+    """Run a nats-server, and yield its monitoring address, which responds once it has started."""
     conf = folder / f"{address}.conf"
     conf.write_text(
         f'listen: "{free_address()}"\nhttp: "{address}"\n'
@@ -38,7 +38,7 @@ def server(folder: Path, sync_interval: str, address: str) -> Iterator[str]:
         process.wait(DEADLINE_S)
 
 
-async def test_a_silent_server_is_asked_when_it_is_back(tmp_path: Path) -> None:
+async def test_an_unreachable_server_is_checked_when_it_returns(tmp_path: Path) -> None:
     here, away = free_address(), free_address()
     with server(tmp_path, "always", here) as url:
         async with asyncio.timeout(DEADLINE_S):
@@ -58,15 +58,15 @@ async def test_a_silent_server_is_asked_when_it_is_back(tmp_path: Path) -> None:
                 await check_sync_always(f"{url},http://{away}")
 
 
-async def test_a_server_without_an_answer_is_not_trusted() -> None:
+async def test_a_server_that_does_not_respond_is_not_trusted() -> None:
     with pytest.raises(BrokerError, match="does not tell"):
         await check_sync_always(f"http://{free_address()}")
     with pytest.raises(FatalBrokerError, match="names 1 servers and EWALLET_REPLICAS is 3"):
         await check_sync_always(f"http://{free_address()}", replicas=3)
 
 
-async def test_a_server_that_dies_while_it_answers_is_silent() -> None:
-    """It is asked again later, and a writer continues with the other servers."""
+async def test_a_server_that_dies_mid_response_counts_as_unreachable() -> None:
+    """It is checked again later, and a writer continues with the other servers."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")

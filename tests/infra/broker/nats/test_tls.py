@@ -10,14 +10,14 @@ from infra.broker.nats import broker as nats_broker
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, FatalBrokerError
 from tests.certificates import make_certificate
-from tests.connecting import connected
+from tests.connections import connected
 from tests.nats_cluster import SERVERS, clustered
 from writer.bootstrap import provide
 
 pytestmark = pytest.mark.server
 
 
-async def test_a_cluster_with_certificates_takes_new_ones_while_it_works(
+async def test_a_cluster_rotates_its_certificates_without_downtime(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     used, new = make_certificate(tmp_path), make_certificate(tmp_path, "new")
@@ -39,14 +39,14 @@ async def test_a_cluster_with_certificates_takes_new_ones_while_it_works(
             used.replace_by(new)
             cluster.reload()
             async with trusting(new.certificate):
-                await broker.provide_streams(1)
+                await broker.ensure_streams(1)
         monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 2.0)
         with pytest.raises(BrokerError, match="CERTIFICATE_VERIFY_FAILED"):
             await NatsBroker.connect(urls, name="test", role="writer", ca_file=str(old))
 
 
 async def test_a_server_without_tls_gets_no_password(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An attacker on the way could otherwise pretend that the server has no certificate."""
+    """An on-path attacker could otherwise pretend that the server has no certificate."""
     monkeypatch.setattr(nats_broker, "_CONNECT_TIMEOUT_S", 0.5)
     connections = []
 
@@ -66,7 +66,7 @@ async def test_a_server_without_tls_gets_no_password(monkeypatch: pytest.MonkeyP
             await writer.wait_closed()
 
 
-async def test_a_missing_authority_is_named(tmp_path: Path) -> None:
+async def test_a_missing_ca_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(FatalBrokerError, match="EWALLET_NATS_CA_FILE names"):
         await NatsBroker.connect(
             "tls://127.0.0.1:1", name="test", role="writer", ca_file=str(tmp_path / "none")

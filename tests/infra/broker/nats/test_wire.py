@@ -17,9 +17,9 @@ from nats.aio.client import Client, ServerVersion
 
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
-from infra.broker.nats.wire import Wire, ended_within
+from infra.broker.nats.wire import Wire, run_with_timeout
 from infra.broker.port import DisconnectedError, FatalBrokerError
-from tests.connecting import DEADLINE_S
+from tests.connections import DEADLINE_S
 
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER of a socket that is reset when it is closed, as by a process that is killed."""
@@ -44,7 +44,7 @@ async def _bounded(work: Callable[[], Awaitable[None]]) -> None:
 
 
 @pytest.fixture(autouse=True)
-def _flush_waits_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+def _flush_never_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a flush that hangs last until the deadline ends the test. nats-py gives up after 10 s."""
     monkeypatch.setattr(Client.flush, "__defaults__", (10 * int(DEADLINE_S),))
 
@@ -105,7 +105,7 @@ def test_writing_to_a_broken_connection_raises_nothing(run: Loop) -> None:
 
 @pytest.mark.server
 @pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
-def test_a_connection_that_is_given_up_for_another_one_ends(run: Loop) -> None:
+def test_an_abandoned_connection_is_closed(run: Loop) -> None:
     """nats-py connects again when a server accepts a connection and then stays silent."""
 
     async def work() -> None:
@@ -178,7 +178,7 @@ async def test_a_connection_attempt_that_swallows_its_cancellation_ends() -> Non
         await asyncio.Event().wait()
 
     with pytest.raises(TimeoutError):
-        await ended_within(0, connect())
+        await run_with_timeout(0, connect())
     assert swallowed == 2
 
 

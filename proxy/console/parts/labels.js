@@ -1,0 +1,67 @@
+// Display labels for the API's codes.
+
+const unknown = (accountId) =>
+  `There is no account ${accountId}. Check the id, or open the account under Accounts.`;
+
+/** Why a transfer was rejected: the reason in a few words, and what to do. */
+const REJECTIONS = {
+  insufficient_funds: ["Insufficient funds",
+    ({ from_account_id: payer }) => `Send less, or send money to ${payer} first. Money enters the `
+      + "wallet through an account that may go below zero, such as a bank's. Operators allow that "
+      + "with “Change account”."],
+  from_account_not_found: ["Payer unknown", ({ from_account_id: payer }) => unknown(payer)],
+  to_account_not_found: ["Payee unknown", ({ to_account_id: payee }) => unknown(payee)],
+  from_account_not_open: ["Payer frozen or closed",
+    ({ from_account_id: payer }) => `${payer} can't pay. An operator can open it again.`],
+  to_account_closed: ["Payee closed",
+    ({ to_account_id: payee }) => `${payee} can't receive money. Choose another account.`],
+  account_not_owned: ["Not your account",
+    ({ from_account_id: payer }) => `${payer} is not yours or does not exist. Pay from one of yours.`],
+  same_account: ["Same account", () => "Choose two different accounts."],
+  currency_mismatch: ["Wrong currency",
+    () => "Payer, payee and transfer need the same currency. Choose accounts that share one."],
+  balance_limit_exceeded: ["Balance too large",
+    () => "An account can't hold this much. Send less, or to another account."],
+  hold_expired: ["Timed out", () => "The transfer was rolled back. Try again."],
+  coordination_timed_out: ["Timed out", () => "The transfer was rolled back. Try again."],
+  transfer_not_found: ["No such transfer", ({ from_account_id: payer }) =>
+    `${payer} has made no transfer with this id so far. Check the payer and the id.`],
+  transfer_not_visible: ["Not visible to you", ({ from_account_id: payer }) =>
+    `Only the owner of ${payer} can look up its transfers. Payments to you are in your statement.`],
+};
+
+export const reason = (code) => REJECTIONS[code]?.[0] ?? code.replaceAll("_", " ");
+
+/** Return what to do about a rejection, or an empty text. */
+export const advice = (code, transfer) => REJECTIONS[code]?.[1](transfer) ?? "";
+
+/** The commit protocols that users may choose. */
+export const CHOICES = {
+  choreography: "saga (choreography)",
+  orchestration: "saga (orchestration)",
+  tcc: "try, confirm, cancel",
+};
+
+export const PROTOCOLS = { ...CHOICES, "2pc": "two-phase commit" };
+
+/** Labels for the steps of a cross-partition transfer. */
+const STEPS = {
+  start: "Started", debit: "Payer debited", credit: "Payee credited", complete: "Completed",
+  refund: "Payer refunded",
+  try_debit: "Held for payee", try_credit: "Payee can accept",
+  confirm_debit: "Payer debited", confirm_credit: "Payee credited",
+  cancel_debit: "Hold released", cancel_credit: "Credit cancelled", expire_debit: "Hold expired",
+  prepare_debit: "Payer locked", prepare_credit: "Payee locked",
+  commit_debit: "Payer debited", commit_credit: "Payee credited",
+  abort_debit: "Payer unlocked", abort_credit: "Payee unlocked",
+};
+
+/** The steps that a partition may reject. Others undo what was done before a rejection. */
+const REJECTABLE = new Set([
+  "debit", "credit", "try_debit", "try_credit", "prepare_debit", "prepare_credit"]);
+
+export function stepLabel({ name, code }, protocol) {
+  if (code && REJECTABLE.has(name)) return `Rejected: ${reason(code).toLowerCase()}`;
+  const words = name === "start" && protocol === "choreography" ? "Payer debited" : STEPS[name] ?? name;
+  return code ? `${words}: ${reason(code).toLowerCase()}` : words;
+}

@@ -1,0 +1,43 @@
+// Retries a transfer with the same idempotency key until it has an outcome, so the money moves once.
+//
+// Each transfer stays in local storage until its outcome has been shown, even if the tab is closed. Until
+// then, the page opens its receipt instead of an empty form, so that users don't pay twice by mistake.
+
+import { request, retryUntilSettled } from "./api.js";
+import { transferAddress } from "./parts/tables.js";
+
+const responses = new Map(); // to this tab's transfers, by receipt URL
+
+/** Return the response to a transfer that this tab has sent, or undefined. */
+export const responseTo = (transfer) => responses.get(transferAddress(transfer));
+
+/** Return a transfer that was sent and whose outcome was not shown yet, or null. */
+export const unseen = (transfer) => JSON.parse(localStorage.getItem(transferAddress(transfer)));
+
+export const forget = (transfer) => localStorage.removeItem(transferAddress(transfer));
+
+/** Show the receipt of a transfer whose outcome was not shown yet. Return whether there is one. */
+export function showUnseen() {
+  const address = Object.keys(localStorage).find((key) => key.startsWith("#/transfers/"));
+  if (address) location.replace(address);
+  return Boolean(address);
+}
+
+export function newTransactionId() {
+  const drawn = crypto.getRandomValues(new Uint32Array(3));
+  return `console-${[...drawn].map((each) => each.toString(36)).join("")}`;
+}
+
+const warn = (event) => event.preventDefault(); // a closed tab stops retrying
+
+/** Send a transfer, and return the response with its outcome. `onDelay(sentence)` explains each delay. */
+export async function send(transfer, { protocol, onDelay = () => {} } = {}) {
+  const headers = { Prefer: "server-timing", ...(protocol && { "Wallet-Coordination": protocol }) };
+  localStorage.setItem(transferAddress(transfer), JSON.stringify(transfer));
+  addEventListener("beforeunload", warn);
+  const response = await retryUntilSettled(
+    () => request("POST", "/wallet/transfer", { body: transfer, headers }), onDelay);
+  removeEventListener("beforeunload", warn);
+  responses.set(transferAddress(transfer), response);
+  return response;
+}

@@ -1,0 +1,148 @@
+"""Fully buffered responses, whose status line, headers and body are sent in one write.
+
+aiohttp's Response builds and serialises a header map for every response, which costs a fifth of the
+proxy's time per transfer. This module concatenates precomputed bytes instead.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Any, Final
+from wsgiref.handlers import format_date_time
+
+import orjson
+from aiohttp import HttpVersion10, web
+
+from proxy.problems import Problem, document
+
+JSON: Final = "application/json"
+JSON_LINES: Final = "application/x-ndjson"
+ARROW: Final = "application/vnd.apache.arrow.stream"
+PROBLEM_JSON: Final = "application/problem+json"
+
+SEND_TIMEOUT_S: float = 10.0
+"""How long a client with a full receive window may stall before it is disconnected."""
+
+_SMALL_BYTES: Final = 16 * 1_024
+"""Responses up to this size are written without waiting for the write buffer to drain."""
+
+_CHUNK_BYTES: Final = 64 * 1_024
+"""Larger responses are written in chunks of this size, each subject to `SEND_TIMEOUT_S`."""
+
+RETRYABLE_STATUSES: Final = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
+"""Statuses whose responses carry `Retry-After`."""
+
+HeaderLines = Iterable[tuple[str, str]]
+
+
+@lru_cache(64)
+def _head_prefix(status: int, content_type: str, cache_control: str) -> bytes:
+    return (
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\n"
+        f"Content-Type: {content_type}\r\n"
+        f"Cache-Control: {cache_control}\r\n"
+        "X-Content-Type-Options: nosniff\r\n"
+    ).encode("ascii")
+
+
+@lru_cache(1)  # formatted once per second
+def _date_line(second: int) -> bytes:
+    return f"Date: {format_date_time(second)}\r\n".encode("ascii")
+
+
+class WholeResponse(web.StreamResponse):
+    """A response that is sent in one write.
+
+    Date, Content-Length and Connection are added on sending, and HEAD gets no body. Header values
+    must never contain raw client input. The default is `no-store`, because caches must not keep
+    financial data.
+    """
+
+    def __init__(
+        self,
+        status: int,
+        content_type: str,
+        body: bytes,
+        headers: HeaderLines = (),
+        cache_control: str = "no-store",
+    ) -> None:
+        super().__init__(status=status)
+        lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
+        self._head = _head_prefix(status, content_type, cache_control) + lines.encode("ascii")
+        self._content = body
+        self._reuses_connection = True
+
+    @property
+    def keep_alive(self) -> bool:
+        """Whether the connection stays open after this response."""
+        return self._reuses_connection
+
+    def force_close(self) -> None:
+        """Close the connection after this response."""
+        self._reuses_connection = False
+
+    def add_lines(self, lines: bytes) -> None:
+        """Append raw header lines, each terminated by CRLF."""
+        self._head += lines
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        """Send the whole response, disconnecting a client that does not read it in time.
+
+        If the request body is incomplete, the connection closes after the response. aiohttp then
+        drains the rest of the body, only so that the client can read the response.
+        """
+        if not (request.keep_alive and request.content.is_eof()):
+            self.force_close()
+        connection = b""
+        if not self._reuses_connection:
+            connection = b"Connection: close\r\n"
+        elif request.version == HttpVersion10:
+            connection = b"Connection: keep-alive\r\n"
+        head = self._head_bytes(connection)
+        await _send(request, head if request.method == "HEAD" else head + self._content)
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        """Do nothing, because `prepare` has sent everything."""
+
+    def serialize_with_close(self) -> bytes:
+        """Return the serialised response, for a connection that is about to be closed."""
+        return self._head_bytes(b"Connection: close\r\n") + self._content
+
+    def _head_bytes(self, connection: bytes) -> bytes:
+        length = b"Content-Length: %d\r\n\r\n" % len(self._content)
+        return b"".join((self._head, _date_line(int(time.time())), connection, length))
+
+
+async def _send(request: web.BaseRequest, data: bytes) -> None:
+    """Write with flow control. Raise ConnectionError if the client has gone or stops reading."""
+    transport = request.transport
+    if transport is None or transport.is_closing():
+        raise ConnectionResetError("the client has disconnected")
+    if len(data) <= _SMALL_BYTES and not transport.get_write_buffer_size():
+        transport.write(data)
+        return
+    try:
+        for start in range(0, len(data), _CHUNK_BYTES):
+            async with asyncio.timeout(SEND_TIMEOUT_S):
+                await request.writer.write(data[start : start + _CHUNK_BYTES])
+                await request.writer.drain()
+    except TimeoutError:
+        transport.abort()
+        raise ConnectionResetError("the client is not reading its responses") from None
+
+
+def json_response(status: int, body: Any, headers: HeaderLines = ()) -> WholeResponse:
+    """Return a JSON response."""
+    return WholeResponse(status, JSON, orjson.dumps(body), headers)
+
+
+def problem_response(problem: Problem) -> WholeResponse:
+    """Return an error response with a problem document."""
+    status, headers = problem.kind.status, [*problem.headers]
+    if status in RETRYABLE_STATUSES:
+        headers.append(("Retry-After", str(problem.retry_after_s)))
+    if status == HTTPStatus.UNAUTHORIZED:
+        headers.append(("WWW-Authenticate", "Bearer"))
+    return WholeResponse(status, PROBLEM_JSON, orjson.dumps(document(problem)), headers)

@@ -1,0 +1,38 @@
+"""Conversion between RFC 3339 timestamps and Unix milliseconds."""
+
+import re
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
+from typing import Final
+
+TIMESTAMP_PATTERN: Final = (
+    r"^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt][0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,9})?"
+    r"([Zz]|[+-][0-9]{2}:[0-5][0-9])$"
+)
+"""The syntax of a timestamp. `parse_timestamp` also checks that the date and time exist."""
+
+_TIMESTAMP: Final = re.compile(TIMESTAMP_PATTERN)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+def parse_timestamp(text: str) -> int | None:
+    """Return an RFC 3339 timestamp as Unix milliseconds, or None if it is invalid."""
+    if _TIMESTAMP.fullmatch(text) is None:
+        return None
+    try:
+        parsed = datetime.fromisoformat(text.upper())
+    except ValueError:  # such as 31 April, or a leap second
+        return None
+    return (parsed - _EPOCH) // _MILLISECOND
+
+
+def format_timestamp(at_ms: int) -> str:
+    """Format Unix milliseconds (years 1 to 9999) as "2031-02-03T04:05:06.789Z"."""
+    seconds, ms = divmod(at_ms, 1_000)
+    return f"{_format_second(seconds)}.{ms:03d}Z"
+
+
+@lru_cache(maxsize=64)  # responses within the same second share this prefix
+def _format_second(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat()[:19]

@@ -1,0 +1,123 @@
+"""Flushes the memtable to disk, about 100,000 events at a time (`infra.storage.snapshotter`).
+
+Unflushed rows are recovered from the journal after a restart, so neither results nor current
+balances wait for the disk.
+
+If the disk is full, new rows stay in memory until a later flush succeeds. If a file is damaged, a
+successor rebuilds the whole store, and new rows are dropped here until it takes over.
+"""
+
+import asyncio
+import logging
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from contracts.chain import genesis
+from contracts.partitions import partition_title
+from infra.runtime.process import FatalError
+from infra.storage.checked_file import CorruptFileError
+from infra.storage.partition_store import PartitionStore
+from infra.storage.snapshotter import Snapshotter, restored
+from reader.core.projection import Projection
+from reader.core.rows import Cursor, State
+from reader.core.snapshot import dump_state, state_in
+from reader.queries.history import store
+
+_log = logging.getLogger(__name__)
+
+_SLIM_OF_EVENT: Final = 4
+"""How many batch transfers without references take as much memory as one ordinary event. They
+accumulate for longer, which makes compactions less frequent.
+"""
+
+
+def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
+    """Return a partition's store and the state in it. Raise FatalError if the folder is unusable.
+
+    Damaged files are deleted, since everything can be rebuilt from the journal.
+    """
+    files = PartitionStore(folder)
+    try:
+        state = restored(partition_title(partition), files, state_in)
+    except OSError as error:
+        raise FatalError(f"{folder} can't be used: {error}") from error
+    return files, state or State(Cursor(genesis(partition), 0))
+
+
+class Flusher:
+    """Flushes one partition's rows and snapshots to its store."""
+
+    def __init__(
+        self,
+        partition: int,
+        projection: Projection,
+        files: PartitionStore,
+        compaction: asyncio.Lock,
+        *,
+        due_events: int,
+    ) -> None:
+        """Flush every `due_events` events, or less often if there are many accounts.
+
+        `compaction` is held during a compaction.
+        """
+        self.is_lost = asyncio.Event()
+        """Set once a file was found damaged and no thread writes to the folder any more."""
+        self._partition = partition
+        self._projection = projection
+        self._memtable = projection.memtable
+        self._files = files
+        self._restored_sequence = self._taken_sequence = projection.cursor.tip.sequence
+        self._tasks = asyncio.TaskGroup()
+        self._snapshotter = Snapshotter(
+            partition_title(partition),
+            files,
+            due_events=due_events,
+            compaction=compaction,
+            spawn=self._tasks.create_task,
+            on_damage=self.give_up,
+        )
+        self._is_damaged = asyncio.Event()
+
+    @property
+    def stored_sequence(self) -> int:
+        """Sequence of the last event in the files."""
+        return self._snapshotter.written_sequence or self._restored_sequence
+
+    async def run(self) -> None:
+        """Run flushes and compactions until a file is damaged, then discard the store."""
+        async with self._tasks:
+            try:
+                await self._is_damaged.wait()
+            finally:
+                self._files.interrupt()
+        self._files.discard()  # from now on lookups that need them fail
+        self.is_lost.set()
+
+    async def added(self) -> None:
+        """Start a flush if one is due, after waiting for the previous flush to finish."""
+        sequence, slim = self._projection.cursor.tip.sequence, self._memtable.slim_count
+        new_events = sequence - self._taken_sequence - slim + slim // _SLIM_OF_EVENT
+        if not self._snapshotter.is_due(new_events, len(self._projection.accounts)):
+            return
+        await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
+        self._taken_sequence = sequence
+        parts = self._memtable.begin_flush()
+        if self._is_damaged.is_set():
+            await self.is_lost.wait()  # before that, lookups would miss the dropped rows
+            self._memtable.finish_flush()
+            return
+        work = partial(store, self._files, parts, dump_state(self._projection))
+        self._snapshotter.write(sequence, self._memtable, work)
+
+    def give_up(self, reason: CorruptFileError) -> None:
+        """Stop using the store, because one of its files is damaged."""
+        if self._is_damaged.is_set():
+            return
+        self._is_damaged.set()
+        _log.error(
+            "partition %s: the reader's history is damaged: %s. New transfers and present balances "
+            "go on. Statements and retries of old transfers wait until it is built again.",
+            self._partition,
+            reason,
+        )

@@ -1,0 +1,43 @@
+"""A consumer whose messages are not read applies backpressure."""
+
+import pytest
+
+from infra.broker.nats import buffer as nats_buffer
+from infra.broker.nats import ordered_consumer as nats_following
+from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
+
+pytestmark = pytest.mark.server
+
+
+async def test_unread_messages_are_bounded_however_often_a_consumer_is_replaced(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 2 * len(b"frame"))
+    consumer = await replicas.consume(WHOLE)
+    replicas.responses_after = 2
+    for made in (2, 3, 4):
+        consumer.reset()
+        await replicas.until_created(made)
+        await replicas.until_copied(WHOLE)  # so long, what the consumer delivers comes too
+    assert consumer.backlog == 2
+    assert await read(consumer, 5) == [1, 2, 3, 4, 5]
+    await consumer.close()
+
+
+async def test_a_full_buffer_does_not_count_as_a_silent_consumer(
+    replicas: Replicas, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Heartbeats are held back too. A second consumer shows that enough time has passed."""
+    other = Replicas(replicas.broker)
+    replicas.responses_after = 5
+    consumer = await replicas.consume(WHOLE)
+    also = await other.consume(WHOLE)
+    assert await read(also, 5) == [1, 2, 3, 4, 5]
+    monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 5 * len(b"frame"))
+    monkeypatch.setattr(nats_following, "_SILENCE_S", 0.05)
+    consumer.reset()
+    also.reset()
+    await other.until_created(6)
+    assert replicas.read == 2 * [WHOLE]
+    await consumer.close()
+    await also.close()

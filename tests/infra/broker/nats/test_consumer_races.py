@@ -1,0 +1,216 @@
+"""Races in consuming a stream, forced deterministically."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from contracts.subjects import (
+    LEADER_ELECTED,
+    command_subject,
+    journal_stream,
+    journal_subject,
+    queue_stream,
+)
+from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats import push_consumer as nats_consumer
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.ordered_consumer import NatsConsumer
+from infra.broker.port import BrokerError, NoResponseError, StoredMessage
+from tests.connections import DEADLINE_S
+from tests.infra.broker.implementations import over_nats
+
+pytestmark = pytest.mark.server
+
+COMMANDS = command_subject(0)
+
+
+async def test_messages_that_arrive_during_the_check_for_a_rewind_are_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a server stood still, a new consumer is made while the old one still delivers."""
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.ensure_streams(1)
+        stored_message, checked = broker._message_now, asyncio.Event()  # noqa: SLF001  # the race is inside
+
+        async def slowly(stream: str, sequence: int) -> StoredMessage | None:
+            message = await stored_message(stream, sequence)
+            await broker.publish(COMMANDS, b"two")
+            async with asyncio.timeout(DEADLINE_S):
+                while not consumer.backlog:  # noqa: ASYNC110  # no event to await
+                    await asyncio.sleep(0.001)
+            checked.set()
+            return message
+
+        monkeypatch.setattr(broker, "_message_now", slowly)
+        await broker.publish(COMMANDS, b"one")
+        consumer = await broker.consume(queue_stream(0), after=None, may_rewind=True)
+        assert isinstance(consumer, NatsConsumer)
+        async with asyncio.timeout(DEADLINE_S):
+            async for _ in consumer:
+                break
+            consumer.reset()
+            await checked.wait()
+            read: list[int] = []
+            async for messages in consumer:
+                read += [message.sequence for message in messages]
+                if read[-1] == 3:
+                    break
+                await broker.publish(COMMANDS, b"three")
+        assert read == [2, 3]
+
+
+async def test_a_queue_with_a_new_leader_is_read_from_its_start_if_it_lost_messages(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its consumer would wait until the old sequences are reached again."""
+    monkeypatch.setattr(nats_following, "_SILENCE_S", 1_000)
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.ensure_streams(1)
+        stream = queue_stream(0)
+        consumer = await broker.consume(stream, after=None, may_rewind=True)
+        for command in (b"lost", b"kept"):
+            await broker.offer(COMMANDS, command)
+            async with asyncio.timeout(DEADLINE_S):
+                async for messages in consumer:
+                    assert [(each.sequence, each.data) for each in messages] == [(1, command)]
+                    break
+            await broker.api(f"STREAM.DELETE.{stream}")
+            await broker.restore_queue(stream)
+            await broker.publish(f"{LEADER_ELECTED}.{stream}", b"{}")
+
+
+async def test_a_consumer_whose_creation_was_acknowledged_late_is_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The request to a slow server is retried, and it responds that the consumer exists."""
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.ensure_streams(1)
+        await _append(broker, 0)
+        request, errors = broker.request, list[int]()
+
+        async def twice(subject: str, data: bytes, *, timeout_s: float) -> bytes:
+            response = await request(subject, data, timeout_s=timeout_s)
+            if not subject.startswith("$JS.API.CONSUMER.CREATE."):
+                return response
+            response = await request(subject, data, timeout_s=timeout_s)
+            errors.append(json.loads(response).get("error", {}).get("err_code"))
+            return response
+
+        monkeypatch.setattr(broker, "request", twice)
+        consumer = await broker.consume(journal_stream(0), after=None)
+        async with asyncio.timeout(DEADLINE_S):
+            async for messages in consumer:
+                assert [message.sequence for message in messages] == [1]
+                break
+        assert errors == [10148]
+
+
+async def test_a_consumer_that_is_accepted_but_never_created_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until then it keeps its name: a retry costs busy servers little."""
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.ensure_streams(1)
+        await _append(broker, 0)
+        query_count = lose_consumers(broker, monkeypatch, count=2)
+        consumer = await broker.consume(journal_stream(0), after=None)
+        async with asyncio.timeout(DEADLINE_S):
+            async for messages in consumer:
+                assert [message.sequence for message in messages] == [1]
+                break
+        assert [query_count.count(each) for each in dict.fromkeys(query_count)] == [2, 2, 1]
+
+
+async def test_consumer_creation_backs_off_and_finally_gives_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise overloaded servers would never recover."""
+    monkeypatch.setattr(nats_consumer, "_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(nats_consumer, "_TIMEOUT_S_MAX", 0.08)
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.ensure_streams(1)
+        query_count = lose_consumers(broker, monkeypatch, count=100)
+        with pytest.raises(NoResponseError, match="EVT_0 can't be consumed"):
+            await broker.consume(journal_stream(0), after=None)
+        assert len(set(query_count)) == 4
+
+
+def lose_consumers(broker: NatsBroker, monkeypatch: pytest.MonkeyPatch, *, count: int) -> list[str]:
+    """Misdirect the first consumers, and drop the responses to their first requests.
+
+    Return the subjects of all requests for consumers, which grow.
+    """
+    request, query_count = broker.request, list[str]()
+
+    async def lossy(subject: str, data: bytes, *, timeout_s: float) -> bytes:
+        if not subject.startswith("$JS.API.CONSUMER.CREATE."):
+            return await request(subject, data, timeout_s=timeout_s)
+        is_first = subject not in query_count
+        query_count.append(subject)
+        if len(set(query_count)) > count:
+            return await request(subject, data, timeout_s=timeout_s)
+        body = json.loads(data)
+        body["config"]["deliver_subject"] += "_elsewhere"
+        response = await request(subject, json.dumps(body).encode(), timeout_s=timeout_s)
+        if is_first:
+            raise NoResponseError(subject) from TimeoutError()
+        return response
+
+    monkeypatch.setattr(broker, "request", lossy)
+    return query_count
+
+
+async def test_closing_does_not_wait_for_the_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No server responds during an election. The consumer is deleted afterwards."""
+    async with over_nats(tmp_path) as connect:
+        broker, other = await connect(), await connect()
+        assert isinstance(broker, NatsBroker)
+        assert isinstance(other, NatsBroker)
+        await broker.ensure_streams(1)
+        await _append(broker, 0)
+        ended = asyncio.Event()
+        await other.subscribe("$JS.EVENT.ADVISORY.CONSUMER.DELETED.>", lambda _: ended.set())
+        await other.last_sequence(journal_stream(0))
+        request = broker.request
+
+        async def unanswered(subject: str, data: bytes, *, timeout_s: float) -> bytes:
+            if "CONSUMER.DELETE" in subject:
+                await asyncio.Event().wait()
+            return await request(subject, data, timeout_s=timeout_s)
+
+        monkeypatch.setattr(broker, "request", unanswered)
+        consumer = await broker.consume(journal_stream(0), after=None)
+        async with asyncio.timeout(DEADLINE_S):
+            await consumer.close()
+            await ended.wait()
+
+
+async def test_a_consumer_that_cannot_start_leaves_no_subscription(tmp_path: Path) -> None:
+    """A subscription would keep a consumer alive that is made too late."""
+    async with over_nats(tmp_path) as connect:
+        broker = await connect()
+        assert isinstance(broker, NatsBroker)
+        await broker.ensure_streams(1)
+        await (await broker.consume(journal_stream(0), after=None)).close()
+        subscribed = set(broker._client._subs)  # noqa: SLF001  # no public accessor
+        with pytest.raises(BrokerError):
+            await broker.consume(journal_stream(1), after=None)
+        assert set(broker._client._subs) == subscribed  # noqa: SLF001  # likewise
+
+
+async def _append(broker: NatsBroker, last: int) -> None:
+    await (await broker.append(journal_subject(0), b"frame", expected_last_sequence=last))

@@ -1,0 +1,27 @@
+"""A fingerprint maps to its insertion index, and an absent one is never found."""
+
+import numpy as np
+from hypothesis import given
+from hypothesis import strategies as st
+
+from infra.storage.fingerprint_table import Fingerprints, FingerprintTable
+
+FINGERPRINTS = st.tuples(st.sampled_from([0, 1, 2**32 - 1]), st.integers(0, 2**64 - 1))
+"""Many begin alike, so that they collide."""
+
+
+def words(fingerprints: list[tuple[int, int]]) -> Fingerprints:
+    return np.array(fingerprints, np.uint64).reshape(-1, 2)
+
+
+@given(st.lists(st.lists(FINGERPRINTS, max_size=20), max_size=6), st.lists(FINGERPRINTS))
+def test_the_fingerprint_table_behaves_like_a_dict(
+    groups: list[list[tuple[int, int]]], others: list[tuple[int, int]]
+) -> None:
+    numbers, known = FingerprintTable(), dict[tuple[int, int], int]()
+    for group in groups:
+        new = [each for each in dict.fromkeys(group) if each not in known]
+        numbers.add(words(new))
+        known |= {each: number for number, each in enumerate(new, len(known))}
+        asked = [*known, *others]
+        assert numbers.find(words(asked)).tolist() == [known.get(each, -1) for each in asked]

@@ -1,0 +1,112 @@
+"""Every id that was ever written is found with its record, and no other."""
+
+import tracemalloc
+from collections.abc import Iterable
+from pathlib import Path
+from random import Random
+
+import numpy as np
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from infra.storage import checked_file, sorted_runs
+from infra.storage.sorted_runs import (
+    KEY_BYTES,
+    Memtable,
+    Records,
+    Run,
+    due_for_compaction,
+    find,
+    merge,
+    write_run,
+)
+
+SHARED = st.sampled_from([b"\0" * 8, b"\xff" * 8, b"\x80" + b"\0" * 7])
+"""Names may begin alike, though it hardly ever happens to random ones."""
+NAMES = st.one_of(
+    st.binary(min_size=KEY_BYTES, max_size=KEY_BYTES),
+    st.tuples(SHARED, st.binary(min_size=8, max_size=8)).map(b"".join),
+)
+RESTS = st.binary(min_size=13, max_size=13)
+
+
+def record_of(name: bytes, rest: bytes = b"thirteenbytes") -> bytes:
+    return name + rest
+
+
+def rows(records: Iterable[bytes]) -> Records:
+    return np.frombuffer(b"".join(records), np.uint8).reshape(-1, KEY_BYTES + 13)
+
+
+def random_names(seed: int, count: int) -> list[bytes]:
+    rng = Random(seed)
+    return [rng.randbytes(KEY_BYTES) for _ in range(count)]
+
+
+def check_interrupt() -> None:
+    """Let a merge go on."""
+
+
+@settings(max_examples=40)
+@given(st.lists(st.dictionaries(NAMES, RESTS, min_size=1, max_size=300), max_size=3))
+def test_sorted_runs_behave_like_a_dict(
+    tmp_path_factory: pytest.TempPathFactory, groups: list[dict[bytes, bytes]]
+) -> None:
+    folder, known, runs = tmp_path_factory.mktemp("ids"), dict[bytes, bytes](), list[Run]()
+    for number, group in enumerate(groups):
+        new = {name: name + rest for name, rest in group.items() if name not in known}
+        if new:
+            known |= new
+            runs.append(write_run(folder / str(number), rows(new.values())))
+    others = [bytes(reversed(name)) for name in known]
+    asked = [*known, *others]
+    assert find(runs, asked) == {name: known[name] for name in asked if name in known}
+    memtable = Memtable(KEY_BYTES + 13)
+    for at in range(0, len(known), 50):
+        memtable.add(rows([*known.values()][at : at + 50]))
+    assert memtable.find(asked) == {name: known[name] for name in asked if name in known}
+    if runs:
+        merged = merge(folder / "merged", runs, check_interrupt)
+        assert merged.count == len(known)
+        assert find([merged], list(known)) == known
+
+
+def test_many_ids_are_found_before_and_after_compaction(tmp_path: Path) -> None:
+    names, runs = random_names(1, 40_000), list[Run]()
+    for number, at in enumerate(range(0, len(names), 5_000)):
+        some = names[at : at + 5_000]
+        runs.append(write_run(tmp_path / str(number), rows(map(record_of, some))))
+    assert due_for_compaction(runs) == runs
+    merged = merge(tmp_path / "merged", runs, check_interrupt)
+    assert not due_for_compaction([merged])
+    for searched in (runs, [merged]):
+        found = find(searched, names)
+        assert found == {name: record_of(name) for name in names}
+        assert not find(searched, random_names(2, 40_000))
+    assert merged.memory_bytes <= 3.3 * len(names)
+
+
+def test_a_compaction_of_any_size_fits_in_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It needs two filters of 3 bytes an id, and the same for all else, however many ids."""
+    monkeypatch.setattr(sorted_runs, "_PART_RECORDS", 1_024)
+    monkeypatch.setattr(checked_file, "_CONTENT_BLOCKS", 16)
+    monkeypatch.setattr(checked_file, "_STRIPE_BLOCKS", 32)
+    names, runs = random_names(3, 160_000), list[Run]()
+    for number, at in enumerate(range(0, len(names), 20_000)):
+        some = names[at : at + 20_000]
+        runs.append(write_run(tmp_path / str(number), rows(map(record_of, some))))
+    tracemalloc.start()
+    merged = merge(tmp_path / "merged", runs, check_interrupt)
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak_bytes < 7 * len(names) + 500_000
+    assert len(find([merged], names[::100])) == 1_600
+
+
+def test_nothing_is_found_without_fingerprints_or_runs(tmp_path: Path) -> None:
+    run = write_run(tmp_path / "one", rows([record_of(b"n" * KEY_BYTES)]))
+    assert find([], [b"n" * KEY_BYTES]) == {}
+    assert find([run], []) == {}

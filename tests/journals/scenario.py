@@ -1,0 +1,166 @@
+"""The scenario of a recorded wallet. It covers every kind of event, step and rejection."""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
+from contracts.limits import AMOUNT_MINOR_MAX, HOLD_MS
+from contracts.messages.commands import AccountStatus, Caller, CloseTimestamp, OpenAccount
+from contracts.messages.events import Event, TransferRejected
+from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
+from contracts.partitions import COORDINATOR
+from contracts.protocols import PROTOCOLS
+from contracts.rejections import Rejection
+from tests.writer.world import COORDINATED, World, changed, transfer
+
+ANN: Final = Caller("ann", may_debit_any=False)
+BEN: Final = Caller("https://idp.example#ben", may_debit_any=False)
+BANK: Final = Caller("bank", may_debit_any=True)
+
+
+def play_scenario() -> World:
+    """Play the scenario on a wallet with two partitions and the coordinator."""
+    world = World(2)
+    ids = {name: world.account(name, 0) for name in ("alice", "carol", "frank")}
+    ids |= {name: world.account(name, 1) for name in ("bob", "dave", "full", "rich", "euro")}
+    _open_accounts(world, ids)
+    _pay_within_a_partition(world, ids)
+    for protocol in PROTOCOLS:
+        _pay_another_partition(world, ids, protocol)
+    for protocol in COORDINATED:
+        _abort(world, ids, protocol)
+    _let_a_hold_expire(world, ids)
+    _pay_with_authentication(world, ids)
+    _change_accounts(world, ids)
+    _pay_batches(world, ids)
+    world.command(CloseTimestamp(ids["alice"]))
+    _add_what_machines_do_not_decide(world, ids)
+    for partition in (0, 1, COORDINATOR):
+        world.restart(partition)
+    world.deliver_all()
+    _leave_open(world, ids)
+    return world
+
+
+def _open_accounts(world: World, ids: dict[str, str]) -> None:
+    alice, *others = (OpenAccount(ids[name], "USD", 1_000) for name in ("alice", "carol", "frank"))
+    world.command(alice, *others, alice, OpenAccount(ids["alice"], "USD", 1))
+    world.command(
+        OpenAccount(ids["bob"], "USD", 0),
+        OpenAccount(ids["dave"], "USD", 0),
+        OpenAccount(ids["full"], "USD", 0),
+        OpenAccount(ids["rich"], "USD", AMOUNT_MINOR_MAX),
+        OpenAccount(ids["euro"], "EUR", 0),
+    )
+    world.command(transfer(ids["rich"], ids["full"], AMOUNT_MINOR_MAX, "fill"))
+    world.now_ms += 5
+
+
+def _pay_within_a_partition(world: World, ids: dict[str, str]) -> None:
+    alice, carol = ids["alice"], ids["carol"]
+    paid = transfer(alice, carol, 70, "rent")
+    world.command(paid, transfer(alice, alice, 1, "self"), paid, transfer(alice, carol, 7, "rent"))
+    world.command(transfer(carol, alice, 5_000, "much"))
+    world.command(transfer(world.account("nobody", 0), alice, 5, "lost"))
+
+
+def _pay_another_partition(world: World, ids: dict[str, str], protocol: Coordination) -> None:
+    """Pay once with a retry in flight, then to an account that must reject, then too much."""
+    paid = transfer(ids["alice"], ids["bob"], 10 + protocol, f"paid-{protocol}", protocol)
+    world.command(paid, paid)
+    world.deliver_all()
+    world.command(paid)
+    rejecting = {1: "nobody", 2: "euro", 3: "full", 4: "nobody"}[protocol]
+    payee_id = ids.get(rejecting) or world.account(rejecting, 1)
+    world.command(transfer(ids["frank"], payee_id, 20 + protocol, f"rejected-{protocol}", protocol))
+    world.command(
+        transfer(ids["carol"], ids["bob"], 2_000 + protocol, f"poor-{protocol}", protocol)
+    )
+    world.deliver_all()
+    world.now_ms += 3
+
+
+def _abort(world: World, ids: dict[str, str], protocol: Coordination) -> None:
+    """Drop all messages until the coordinator aborts; then deliver the first steps late."""
+    world.command(transfer(ids["alice"], ids["dave"], 30 + protocol, f"late-{protocol}", protocol))
+    world.deliver()
+    late = [each for each in world.bag if each.partition != COORDINATOR]
+    world.lose_all()
+    world.give_up()
+    world.deliver_all()
+    for each in late:
+        world.step(each.partition, each.message)
+    world.deliver_all()
+
+
+def _let_a_hold_expire(world: World, ids: dict[str, str]) -> None:
+    world.command(transfer(ids["alice"], ids["dave"], 41, "held", Coordination.TCC))
+    world.deliver()
+    world.deliver()
+    world.lose_all()
+    world.pass_time(HOLD_MS + 1)
+    world.settle()
+
+
+def _pay_with_authentication(world: World, ids: dict[str, str]) -> None:
+    """Let an owner, a stranger and a caller for every account debit one, with references."""
+    own = world.account("own", 0)
+    world.command(OpenAccount(own, "USD", 500, ANN.name, BANK))
+    near = transfer(own, ids["carol"], 50, "near", reference="Miete für Mai")
+    world.command(*(replace(near, caller=caller) for caller in (BEN, ANN, BANK)))
+    for protocol in PROTOCOLS:
+        far = transfer(
+            own, ids["bob"], 50 + protocol, f"far-{protocol}", protocol, reference="rent for May"
+        )
+        world.command(replace(far, caller=ANN))
+        world.deliver_all()
+
+
+def _change_accounts(world: World, ids: dict[str, str]) -> None:
+    """Freeze an account, close another, and send transfers that must be rejected."""
+    cold, gone = world.account("cold", 0), world.account("gone", 0)
+    world.command(OpenAccount(cold, "USD", 100), OpenAccount(gone, "USD", 0))
+    late = changed(world, cold, AccountStatus.OPEN, 7)
+    world.command(replace(changed(world, cold, AccountStatus.FROZEN, 50, BEN.name), caller=BANK))
+    world.command(changed(world, gone, AccountStatus.CLOSED))
+    world.command(replace(late, caller=ANN))
+    world.command(late, changed(world, ids["alice"], AccountStatus.CLOSED))
+    world.command(transfer(cold, ids["carol"], 1, "cold"), transfer(ids["carol"], gone, 1, "gone"))
+
+
+def _pay_batches(world: World, ids: dict[str, str]) -> None:
+    """Send batches with a completed, a rejected and a duplicate transfer."""
+    alice, carol = ids["alice"], ids["carol"]
+    paid = transfer(alice, carol, 3, "listed", reference="May")
+    world.transfer_batch(paid, transfer(alice, carol, 90_000, "too-much"), paid)
+    own = transfer(world.account("own", 0), carol, 4, "own-list")
+    world.transfer_batch(replace(own, caller=ANN))
+
+
+def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
+    """Append rejections of a proxy that routed wrongly, and of versions without coordination."""
+    reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
+    events: list[Event] = [
+        TransferRejected(ids["alice"], ids["bob"], 9, "USD", "early", reason) for reason in reasons
+    ]
+    tip, position = world.machines[0].tip, world.machines[0].position
+    sources = [
+        Source("proxy", 9_000, tip.at_ms, len(events)),
+        Source(position.sender_id, position.first_number, tip.at_ms, 0),
+    ]
+    frame = EventFrame(tip.epoch, tip.sequence + 1, tip.hash, position.sequence, sources, events)
+    world.journals[0].append(EVENT_FRAME.encode(frame))
+
+
+def _leave_open(world: World, ids: dict[str, str]) -> None:
+    """Stop each protocol midway: in transit (twice), held and reserved, and locked."""
+    for protocol, payer, arrive in zip(
+        PROTOCOLS, ("alice", "frank", "carol", "alice"), (0, 2, 3, 4), strict=True
+    ):
+        world.command(
+            transfer(ids[payer], ids["dave"], 100 + protocol, f"open-{protocol}", protocol)
+        )
+        for _ in range(arrive):
+            world.deliver()
+        world.lose_all()

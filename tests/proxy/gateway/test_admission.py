@@ -1,0 +1,81 @@
+"""Admission control rejects only the commands that no writer can accept, before they are sent."""
+
+import pytest
+
+from contracts.coordination import Coordination
+from contracts.messages.commands import Command, OpenAccount, Transfer
+from contracts.messages.status import WriterCoordinator, WriterPartition, WriterStatus
+from contracts.partitions import COORDINATOR
+from contracts.slot_map import SlotMap
+from proxy.gateway.admission import Admission
+from proxy.gateway.held import route_of
+
+SLOTS = SlotMap(3)
+NAMES = {SLOTS.partition_of(name): name for name in "abcdefgh"}
+CHOREOGRAPHY, TCC = Coordination.CHOREOGRAPHY, Coordination.TCC
+
+
+def pay(payer: int, payee: int, protocol: Coordination = CHOREOGRAPHY) -> Transfer:
+    return Transfer(NAMES[payer], NAMES[payee], 1, "USD", "t1", protocol)
+
+
+def led(partition: int, *full: tuple[int, bool]) -> WriterPartition:
+    return WriterPartition(partition, 1, 1, 0, 0, 0, "", full=list(full))
+
+
+def reason(admission: Admission, command: Command) -> str | None:
+    return admission.reason(route_of(command, SLOTS), is_opening=isinstance(command, OpenAccount))
+
+
+COORDINATED = WriterCoordinator("c0", 1, 1, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        (OpenAccount(NAMES[1], "USD", 0), "Partition 1 is out of service"),
+        (pay(1, 1), "Partition 1 is out of service"),
+        (pay(1, 0), "Partition 1 is out of service"),
+        (pay(0, 1), "Partition 1 is out of service"),
+        (OpenAccount(NAMES[0], "USD", 0), None),
+        (pay(0, 0), None),
+        (pay(0, 2, TCC), None),
+    ],
+)
+def test_commands_that_need_a_quarantined_partition_are_rejected(
+    command: Command, expected: str | None
+) -> None:
+    admission = Admission([WriterStatus("w", [led(0), led(2)], [COORDINATED], quarantined=[1])])
+    assert admission
+    detail = reason(admission, command)
+    assert detail is None if expected is None else (detail or "").startswith(expected)
+
+
+def test_protocols_that_need_a_quarantined_coordinator_are_rejected() -> None:
+    admission = Admission([WriterStatus("w", [led(0)], [], quarantined=[COORDINATOR])])
+    assert "choreography" in (reason(admission, pay(0, 1, TCC)) or "")
+    assert reason(admission, pay(0, 1)) is None
+    assert reason(admission, pay(0, 0, TCC)) is None
+
+
+def test_a_full_route_rejects_only_its_own_transfers() -> None:
+    admission = Admission([WriterStatus("w", [led(0, (1, False)), led(2)], [COORDINATED])])
+    assert "from partition 0 to partition 1" in (reason(admission, pay(0, 1)) or "")
+    for open_protocol in (pay(0, 1, TCC), pay(0, 2), pay(2, 1), pay(1, 0), pay(0, 0)):
+        assert reason(admission, open_protocol) is None
+
+
+def test_without_memory_only_new_accounts_are_rejected() -> None:
+    admission = Admission([WriterStatus("w", [led(0)], [COORDINATED])], is_full=True)
+    assert admission
+    assert "no memory for more accounts" in (
+        reason(admission, OpenAccount(NAMES[0], "USD", 0)) or ""
+    )
+    assert reason(admission, pay(0, 1)) is None
+
+
+def test_a_partition_that_another_writer_can_lead_admits_commands() -> None:
+    rejecting = WriterStatus("a", [], [], quarantined=[1, COORDINATOR])
+    assert not Admission([rejecting, WriterStatus("b", [led(1)], [COORDINATED])])
+    assert not Admission([rejecting, WriterStatus("b", [], [], standing_by=[1, COORDINATOR])])
+    assert not Admission()

@@ -1,0 +1,207 @@
+"""Batches are sent as batch frames, and each transfer gets its own outcome."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
+from contracts.limits import BATCH_FRAME_BYTES_MAX, BATCH_FRAME_TRANSFERS_MAX
+from contracts.messages.batches import COMPLETED, TransferBatch, transfers_of
+from contracts.messages.commands import Caller, Transfer
+from contracts.messages.frames import TRANSFER_BATCH, FrameDecodeError
+from contracts.messages.results import BatchResult, Result
+from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
+from contracts.subjects import queue_stream
+from proxy.gateway.batch_split import (
+    BATCH_FRAME_TRANSFERS_MIN,
+    BatchOutcomes,
+    batch_frame_of,
+    batch_frames_of,
+    groups_of,
+)
+from proxy.gateway.gateway import Gateway
+from proxy.requests.columns import Transfers, columns_of
+from proxy.responses.outcomes import PENDING
+from tests.proxy.world import WAIT_MS, World, opening, stored, submit, transfer
+
+SLOTS = SlotMap(3)
+ANN = Caller("ann", may_debit_any=False)
+
+
+def columns(transfers: list[Transfer], protocol: Coordination = Coordination.TCC) -> Transfers:
+    return columns_of(transfers, [each.amount_minor for each in transfers], protocol, ANN)
+
+
+def sent_batches(world: World) -> list[TransferBatch]:
+    found = []
+    for message in world.server.streams[queue_stream(0)].messages:
+        try:
+            found.append(TRANSFER_BATCH.decode(message.data))
+        except FrameDecodeError:
+            continue
+    return found
+
+
+async def make(gateway: Gateway, *transfers: Transfer, wait_ms: int = WAIT_MS) -> list[int]:
+    """Submit transfers in a batch long enough for a batch frame, and return their outcomes."""
+    others = [transfer(f"other-{number}") for number in range(BATCH_FRAME_TRANSFERS_MIN)]
+    together = [*transfers, *others]
+    amounts_minor = [each.amount_minor for each in together]
+    listed = columns_of(together, amounts_minor, Coordination.TWO_PHASE_COMMIT, None)
+    codes, _ = await gateway.submit_all(listed, wait_ms=wait_ms)
+    return [int(code) for code in codes[: len(transfers)]]
+
+
+drawn = st.builds(
+    Transfer,
+    st.sampled_from("abcdefgh"),
+    st.sampled_from("abcdefgh"),
+    st.integers(1, 2**63 - 1),
+    st.sampled_from(["USD", "EUR"]),
+    st.sampled_from(["t-1", "t-2", "long-transaction-id"]),
+    st.just(Coordination.TCC),
+    st.sampled_from(["", "", "Miete für Mai"]),
+    st.just(ANN),
+)
+
+
+@given(st.lists(drawn, max_size=8), st.integers(1, BATCH_FRAME_TRANSFERS_MIN))
+def test_each_transfer_is_in_one_group_in_its_order(some: list[Transfer], times: int) -> None:
+    transfers = some * times
+    listed, seen = columns(transfers), []
+    for partition, indexes, is_batch in groups_of(listed, SLOTS):
+        seen += indexes.tolist()
+        assert indexes.tolist() == sorted(indexes)
+        payers = {SLOTS.partition_of(transfers[index].from_account_id) for index in indexes}
+        assert payers == {partition}
+        if is_batch:
+            made = TRANSFER_BATCH.encode(
+                replace(batch_frame_of(listed, indexes, "p"), first_number=1)
+            )
+            chosen = [transfers[index] for index in indexes]
+            expected = [replace(each, coordination=Coordination.CHOREOGRAPHY) for each in chosen]
+            assert transfers_of(TRANSFER_BATCH.decode(made)) == expected
+            accounts = {each.from_account_id for each in chosen}
+            accounts |= {each.to_account_id for each in chosen}
+            assert set(map(SLOTS.partition_of, accounts)) == {partition}
+            assert len(indexes) >= BATCH_FRAME_TRANSFERS_MIN
+    assert sorted(seen) == list(range(len(transfers)))
+
+
+@pytest.mark.parametrize(("length", "reference"), [(8, ""), (64, ""), (64, "\U0001f600" * 140)])
+def test_no_batch_frame_is_too_large(length: int, reference: str) -> None:
+    number = 2 * BATCH_FRAME_TRANSFERS_MAX + 1
+    transfers = [
+        Transfer(f"a{at:0{length - 1}}", f"b{at:0{length - 1}}", 1, "USD", f"{at:0{length}}")
+        for at in range(number)
+    ]
+    listed = columns([replace(each, reference=reference) for each in transfers])
+    parts, batches = zip(*batch_frames_of(listed, np.arange(number), "p" * 64), strict=True)
+    assert np.concatenate(parts).tolist() == list(range(number))
+    assert max(map(len, parts)) <= BATCH_FRAME_TRANSFERS_MAX
+    sizes = [len(TRANSFER_BATCH.encode(replace(each, first_number=2**53))) for each in batches]
+    assert max(sizes) <= BATCH_FRAME_BYTES_MAX
+    assert min(sizes[:-1]) > BATCH_FRAME_BYTES_MAX / 3 or len(parts) == 3
+
+
+def test_a_batch_frame_may_reach_the_writers_limit_but_never_exceed_it() -> None:
+    """A writer would drop every copy. The first request number is known only when it is sent."""
+    number = BATCH_FRAME_BYTES_MAX // 60 - 1
+    listed = columns([Transfer("a", "b", 1, "USD", f"{at:040}") for at in range(number)])
+    sizes = []
+    for length in range(1, 65):
+        _, frame = next(batch_frames_of(listed, np.arange(number), "p" * length))
+        sizes.append(len(TRANSFER_BATCH.encode(replace(frame, first_number=2**53))))
+    assert max(sizes) == BATCH_FRAME_BYTES_MAX
+
+
+def test_the_first_outcome_of_a_transfer_is_kept() -> None:
+    outcomes, indexes = BatchOutcomes(4), np.array([1, 2, 3])
+    outcomes.record(2, Result(8, Rejection.SAME_ACCOUNT, 0, 5, 0, duplicate=False))
+    assert not outcomes.are_known(indexes)
+    rejected = bytes([Rejection.INSUFFICIENT_FUNDS] * 3)
+    outcomes.record_batch(indexes, BatchResult(7, rejected))
+    assert outcomes.are_known(indexes)
+    outcomes.record_batch(indexes, BatchResult(7, b""))
+    outcomes.record(3, Result(9, None, 0, 30, 0, duplicate=False))
+    assert outcomes.codes.tolist() == [PENDING, rejected[0], Rejection.SAME_ACCOUNT, rejected[0]]
+
+
+@pytest.mark.parametrize("codes", [bytes(1), bytes(3), bytes([COMPLETED, 99])])
+def test_malformed_batch_results_are_ignored(codes: bytes) -> None:
+    """Another proxy can forge a batch with our id."""
+    outcomes = BatchOutcomes(2)
+    outcomes.record_batch(np.arange(2), BatchResult(7, codes))
+    assert outcomes.codes.tolist() == [PENDING] * 2
+
+
+@pytest.mark.virtual_time
+async def test_a_batch_frame_without_a_result_is_resent(world: World) -> None:
+    async with world.gateway() as gateway:
+        waiting = asyncio.create_task(make(gateway, transfer("t1"), transfer("t2", 9_999)))
+        await stored(world, 2)
+        async with world.reader(), world.writer():
+            await submit(gateway, opening("a"), opening("b"))
+            assert await waiting == [Rejection.FROM_ACCOUNT_NOT_FOUND] * 2
+    first, second, *_ = sent_batches(world)
+    assert second == replace(first, first_number=first.first_number + first.count)
+
+
+@pytest.mark.virtual_time
+async def test_a_duplicate_gets_its_original_outcome(world: World) -> None:
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await submit(gateway, opening("a"), opening("b"))
+        poor = transfer("t2", 9_999)
+        expected = [COMPLETED, Rejection.INSUFFICIENT_FUNDS]
+        assert await make(gateway, transfer("t1"), poor) == expected
+        again = [transfer("t1"), poor, transfer("t3"), transfer("t1", 2)]
+        assert await make(gateway, *again) == [*expected, COMPLETED, Rejection.IDEMPOTENCY_CONFLICT]
+
+
+@pytest.mark.virtual_time
+async def test_a_locked_account_blocks_only_its_own_transfers(tmp_path: Path) -> None:
+    """The writer then splits the batch, and each transfer gets its own result."""
+    world = World(tmp_path, partition_count=2)
+    names = [f"user-{number}" for number in range(10)]
+    here = [name for name in names if world.slots.partition_of(name) == 0]
+    there = max({*names} - {*here})  # accounts are locked in the order of their ids
+    async with world.gateway() as gateway, world.reader():
+        async with world.writer(1):
+            await submit(gateway, *map(opening, here[:3]))
+            locking = Transfer(here[0], there, 1, "USD", "t1", Coordination.TWO_PHASE_COMMIT)
+            held = Transfer(here[0], here[1], 1, "USD", "t2")
+            free = Transfer(here[1], here[2], 1, "USD", "t3")
+            assert await gateway.submit(locking, wait_ms=1_000) is None
+            outcomes = await make(gateway, locking, held, free, wait_ms=3_000)
+            assert outcomes == [PENDING, PENDING, COMPLETED]
+        async with world.writer():
+            expected = [Rejection.TO_ACCOUNT_NOT_FOUND, COMPLETED, COMPLETED]
+            assert await make(gateway, locking, held, free) == expected
+
+
+@pytest.mark.virtual_time
+async def test_a_stopping_proxy_ends_its_batches(world: World) -> None:
+    async with world.gateway() as gateway:
+        waiting = asyncio.create_task(make(gateway, transfer("t1")))
+        await stored(world, 1)
+        gateway.stop_waiting()
+        assert await waiting == [PENDING]
+        assert await make(gateway, transfer("t1")) == [PENDING]
+
+
+@pytest.mark.virtual_time
+async def test_a_cancelled_batch_does_not_block_shutdown(world: World) -> None:
+    async with world.gateway() as gateway:
+        waiting = asyncio.create_task(make(gateway, transfer("t1")))
+        await stored(world, 1)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+        gateway.stop_waiting()

@@ -1,0 +1,73 @@
+"""The fast path for JSON batches gives the same result as parsing transfers one by one."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from contracts.coordination import Coordination
+from contracts.messages.commands import Transfer
+from proxy.problems import Problem
+from proxy.requests.json_batch import parse_transfers, split_transfers
+from proxy.requests.schemas import parse_transfer
+
+PROTOCOL = Coordination.TCC
+PAYLOAD = {
+    "transaction_id": "t-1",
+    "from_account_id": "shop",
+    "to_account_id": "ann",
+    "amount": "10.50",
+    "currency": "USD",
+}
+values = {
+    "transaction_id": st.sampled_from(["t-2", "t\n", "", "a" * 65]),
+    "from_account_id": st.sampled_from(["ann", "a b", "é"]),
+    "amount": st.sampled_from(["1", "1.5", "0.00", "007.00", "1.005", "1e3", 1]),
+    "currency": st.sampled_from(["KRW", "BHD", "XXX"]),
+    "reference": st.sampled_from(["Order: 9", "{a:b}", "\u00fc", "a\nb", '"', "}{", ""]),
+    "other": st.just("x"),
+}
+changes = st.dictionaries(st.sampled_from(sorted(values)), st.none(), max_size=1).flatmap(
+    lambda chosen: st.fixed_dictionaries({name: values[name] for name in chosen})
+)
+twice = st.sampled_from(['"amount":"9.00"', '"reference":"a:b"', '"reference":"a\\u003ab"'])
+
+
+@st.composite
+def items(draw: st.DrawFn) -> str:
+    text = json.dumps(PAYLOAD | draw(changes), ensure_ascii=draw(st.booleans()))
+    return text[:-1] + "," + draw(twice) + "}" if draw(st.integers(0, 9)) == 0 else text
+
+
+def read_one_by_one(body: bytes, *, is_lines: bool) -> list[Transfer] | None:
+    """Return the transfers in a body, or None if one is not valid."""
+    try:
+        return [parse_transfer(item, PROTOCOL) for item in split_transfers(body, is_lines=is_lines)]
+    except Problem:
+        return None
+
+
+@pytest.mark.parametrize("is_lines", [False, True])
+@given(texts=st.lists(items(), max_size=4))
+def test_the_fast_path_agrees_with_the_slow_path(*, texts: list[str], is_lines: bool) -> None:
+    body = ("\r\n\n".join(texts) if is_lines else f"[{','.join(texts)}]").encode()
+    found = parse_transfers(body, PROTOCOL, None, is_lines=is_lines)
+    if found is not None:
+        commands = [found.command(index) for index in range(len(found))]
+        assert commands == read_one_by_one(body, is_lines=is_lines)
+
+
+def test_common_batches_take_the_fast_path() -> None:
+    payloads = [PAYLOAD, PAYLOAD | {"reference": "Order: 9"}, PAYLOAD | {"amount": "7"}]
+    body = json.dumps(payloads).encode()
+    assert parse_transfers(body, PROTOCOL, None, is_lines=False) is not None
+
+
+def test_a_line_has_exactly_one_transfer() -> None:
+    line = json.dumps(PAYLOAD).encode()
+    assert parse_transfers(line + b"\n" + line, PROTOCOL, None, is_lines=True) is not None
+    for body in (line + line, line + b"," + line, line.replace(b",", b",\n")):
+        assert parse_transfers(body, PROTOCOL, None, is_lines=True) is None

@@ -1,0 +1,110 @@
+"""A reader persists its projection, and resumes from it after a restart."""
+
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from contracts.chain import genesis
+from contracts.messages.events import (
+    Event,
+    StepRejected,
+    StepTaken,
+    TransferCompleted,
+    TransferFinished,
+    TransferRejected,
+    TransferStarted,
+)
+from contracts.rejections import KEY_NOT_CONSUMED
+from infra.storage import partition_store
+from reader.core.rows import Cursor, State, TimestampRow
+from tests.reader.desk import Desk, stored_rows
+from tests.reader.histories import busy_writer, written, written_frames
+from tests.reader.journal_writer import Writer
+
+
+def test_a_new_reader_is_at_the_genesis_of_its_partition(tmp_path: Path) -> None:
+    assert Desk(tmp_path, 3).state == State(Cursor(genesis(3), 0))
+
+
+def test_stored_rows_are_found_again(tmp_path: Path) -> None:
+    writer = busy_writer(200)
+    _store_all(tmp_path, writer)
+    assert Desk(tmp_path).state.cursor.tip == writer.tip
+    rows = stored_rows(tmp_path)
+    assert len(rows) == len(writer.facts)
+    for fact, row in zip(writer.facts, rows, strict=True):
+        assert row is not None
+        assert row.at_ms == fact.at_ms
+        is_own = row.sequence == fact.sequence and not isinstance(row, TimestampRow)
+        assert is_own == _has_row(fact.event)
+
+
+@settings(max_examples=30)
+@given(written_frames, st.data())
+def test_a_restart_anywhere_ends_in_the_same_history(
+    tmp_path_factory: pytest.TempPathFactory,
+    frames: list,  # type: ignore[type-arg] # drawn
+    data: st.DataObject,
+) -> None:
+    writer, folder = written(frames), tmp_path_factory.mktemp("restarted")
+    while (at := Desk(folder).state.cursor.stream_sequence) < len(writer.frames):
+        desk = Desk(folder)
+        desk.take_all(writer.frames[at : at + data.draw(st.integers(1, 4))])
+        desk.store_pending()
+        desk.files.merge()
+    whole = tmp_path_factory.mktemp("whole")
+    _store_all(whole, writer)
+    assert stored_rows(folder) == stored_rows(whole)
+    assert Desk(folder).state == Desk(whole).state
+
+
+def test_idempotency_keys_are_found_from_the_start(tmp_path: Path) -> None:
+    writer = busy_writer(60)
+    desk = Desk(tmp_path)
+    for frame in writer.frames:
+        desk.take(frame)
+        desk.store_pending()
+        desk.files.merge()
+        for fact in writer.facts[: desk.projection.cursor.tip.sequence]:
+            if isinstance(fact.event, TransferCompleted):
+                row = desk.history.outcome((fact.event.from_account_id, fact.event.transaction_id))
+                assert row is not None
+                assert row.sequence == fact.sequence
+
+
+def test_a_full_disk_leaves_the_files_as_they_were(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The same rows can be flushed once space is available again."""
+    writer, desk = busy_writer(300), Desk(tmp_path)
+    desk.take_all(writer.frames[:20])
+    desk.store_pending()
+    before, names = stored_rows(tmp_path), sorted(tmp_path.iterdir())
+    desk.take_all(writer.frames[20:])
+
+    def fail(*_: object) -> None:
+        raise OSError("no space left on device")
+
+    with monkeypatch.context() as full:
+        full.setattr(partition_store, "write_file", fail)
+        with pytest.raises(OSError, match="no space"):
+            desk.store_pending()
+    assert (stored_rows(tmp_path), sorted(tmp_path.iterdir())) == (before, names)
+    desk.store_pending()
+    assert len(stored_rows(tmp_path)) == len(writer.facts)
+
+
+def _store_all(folder: Path, writer: Writer) -> None:
+    desk = Desk(folder)
+    desk.take_all(writer.frames)
+    desk.store_pending()
+
+
+def _has_row(event: Event) -> bool:
+    if isinstance(event, TransferRejected):
+        return event.reason not in KEY_NOT_CONSUMED
+    return isinstance(
+        event, TransferCompleted | TransferStarted | TransferFinished | StepTaken | StepRejected
+    )

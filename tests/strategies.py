@@ -1,0 +1,34 @@
+"""Hypothesis helpers: example counts, and a strategy that is cheap to draw from."""
+
+from collections.abc import Callable, Sequence
+from math import ceil, prod
+from typing import Any, TypeVar
+
+from hypothesis import settings
+from hypothesis import strategies as st
+
+_T = TypeVar("_T")
+
+
+def examples(count: int) -> settings:
+    """Return settings for `count` examples of a property. `make unit` tries a tenth of them."""
+    profile = settings.default
+    assert profile is not None
+    return settings(max_examples=ceil(count * profile.max_examples / 100))
+
+
+def combinations_of(make: Callable[..., _T], *choices: Sequence[Any]) -> st.SearchStrategy[_T]:
+    """Return a strategy that calls `make` with one value from each of `choices`.
+
+    It draws a single integer, which is fast. Examples shrink towards the first value of each
+    choice, starting with the last argument.
+    """
+
+    def made(number: int) -> _T:
+        picked = []
+        for choice in choices:
+            number, at = divmod(number, len(choice))
+            picked.append(choice[at])
+        return make(*picked)
+
+    return st.integers(0, prod(map(len, choices)) - 1).map(made)

@@ -1,0 +1,119 @@
+"""After a provisional rejection, no older copy of the command can succeed."""
+
+from collections import defaultdict
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination, Step
+from contracts.messages.commands import AccountStatus, Caller, Command, OpenAccount, Transfer
+from contracts.messages.events import (
+    AccountChangeRejected,
+    TransferCompleted,
+    TransferDeduplicated,
+    TransferForbidden,
+)
+from contracts.messages.frames import CommandFrame
+from contracts.messages.steps import TakeStep
+from tests.transfer_batches import queued
+from tests.writer.world import World, changed, transfer
+from writer.core import snapshot
+from writer.core.fencing import FENCE_MS, Fences
+from writer.core.machine import Machine, QueuedFrame
+
+ANN, BEN = (Caller(name, may_debit_any=False) for name in ("ann", "ben"))
+PAYMENT = Transfer("a", "b", 7, "USD", "t1", caller=BEN)
+OPEN = AccountStatus.OPEN
+
+
+@pytest.fixture
+def world() -> World:
+    world = World(1)
+    world.command(OpenAccount("a", "USD", 100, ANN.name), OpenAccount("b", "USD", 0))
+    return world
+
+
+def recover(world: World, how: str) -> None:
+    if how == "journal":
+        world.restart(0)
+    elif how == "snapshot":
+        before, world.machines[0] = world.machines[0], Machine(0, world.slots)
+        outcomes = before.rules.outcomes
+        world.stored[0] |= outcomes.recent
+        snapshot.load_state(world.machines[0], snapshot.dump_state(before, 1))
+
+
+def is_decided(world: World, command: Command, number: int, sender_id: str = "proxy") -> bool:
+    group = [QueuedFrame(number, CommandFrame(sender_id, number, [command]))]
+    return world.machines[0].decide(group, world.now_ms, defaultdict(bytes)).data is not None
+
+
+@pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
+def test_a_forbidden_transfer_that_arrives_again_or_late_moves_nothing(
+    world: World, recovery: str
+) -> None:
+    assert world.command(PAYMENT) == [TransferForbidden()]
+    rejected = world.machines[0].position.first_number
+    world.command(changed(world, "a", OPEN, owner=BEN.name))
+    recover(world, recovery)
+    machine, batch = world.machines[0], queued([PAYMENT], rejected)
+    assert not is_decided(world, PAYMENT, rejected)
+    assert not is_decided(world, PAYMENT, rejected - 1)
+    assert machine.decide_batch(batch, machine.batch(batch, world.now_ms), {}) is None
+    assert world.columns("a") == (0, 0, 0)
+    assert [type(each) for each in world.command(PAYMENT)] == [TransferCompleted], "a new request"
+
+
+@pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
+def test_a_rejected_closing_that_arrives_again_closes_nothing(world: World, recovery: str) -> None:
+    world.command(transfer("a", "b", 7))
+    closing = changed(world, "b", AccountStatus.CLOSED)
+    assert [type(each) for each in world.command(closing)] == [AccountChangeRejected]
+    rejected = world.machines[0].position.first_number
+    world.command(transfer("b", "a", 7))
+    recover(world, recovery)
+    assert not is_decided(world, closing, rejected)
+
+
+def test_a_copy_that_waits_for_a_lock_is_dropped_when_a_newer_one_is_rejected(world: World) -> None:
+    payment = replace(PAYMENT, caller=ANN)
+    world.step(0, TakeStep(Step.PREPARE_CREDIT, "far", "b", 1, "USD", "vote", 1))
+    assert world.command(payment) == []
+    world.command(changed(world, "a", OPEN, owner=BEN.name))
+    assert world.command(payment) == [TransferForbidden()]
+    world.command(changed(world, "a", OPEN, owner=ANN.name))
+    world.step(0, TakeStep(Step.ABORT_CREDIT, "far", "b", 1, "USD", "vote", 1))
+    assert world.machines[0].waiting_count == 0
+    assert world.columns("a") == (0, 0, 0)
+
+
+def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: World) -> None:
+    world.command(PAYMENT)
+    assert is_decided(world, replace(PAYMENT, caller=ANN), 1)
+    assert is_decided(world, PAYMENT, 1, "other-proxy")
+
+
+def test_fences_are_forgotten_after_the_queue_has_deleted_their_commands() -> None:
+    fences = Fences()
+    fences.advance("proxy", ANN, 1, 0)
+    fences.advance("proxy", BEN, 2, FENCE_MS)
+    assert fences.blocks("proxy", ANN, 1)
+    fences.advance("proxy", BEN, 3, FENCE_MS + 1)
+    assert not fences.blocks("proxy", ANN, 1)
+
+
+@pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
+def test_a_transfer_that_finishes_under_a_new_owner_is_replayed_to_the_old_one(
+    recovery: str,
+) -> None:
+    world = World(2)
+    payer, payee = world.account("a", 0), world.account("b", 1)
+    world.command(OpenAccount(payer, "USD", 100, ANN.name))
+    world.command(OpenAccount(payee, "USD", 0))
+    near = Transfer(payer, payer, 7, "USD", "near", caller=ANN)
+    far = Transfer(payer, payee, 7, "USD", "far", Coordination.TCC, caller=ANN)
+    world.command(near, far)
+    world.command(changed(world, payer, OPEN, owner=BEN.name))
+    world.settle()
+    recover(world, recovery)
+    assert [type(each) for each in world.command(near, far)] == [TransferDeduplicated] * 2

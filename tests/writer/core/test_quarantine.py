@@ -1,0 +1,122 @@
+"""A quarantined partition leaves the other partitions of its process running."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from contracts.chain import genesis
+from contracts.messages.events import EpochOpened, Event, TransferCompleted
+from contracts.messages.frames import EVENT_FRAME, HASH_BYTES, EventFrame, Source
+from contracts.partitions import COORDINATOR
+from contracts.subjects import journal_stream, journal_subject
+from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
+from infra.broker.memory.broker import MemoryBroker
+from infra.broker.port import StoredMessage
+from tests.writer.running import ALL, Wallet
+from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.fixture
+def wallet(tmp_path: Path) -> Wallet:
+    return Wallet(tmp_path)
+
+
+def advance_high_water_mark(folder: Path, partition: int) -> None:
+    """Advance a writer's high-water mark to a frame that the journal does not have."""
+    high_water_mark = HighWaterMarkFile(high_water_mark_path(folder, partition, "writer"))
+    high_water_mark.record(7, bytes(HASH_BYTES), 3)
+    high_water_mark.close()
+
+
+def led(wallet: Wallet) -> set[int]:
+    return set(wallet.epochs())
+
+
+@pytest.mark.parametrize("partition", [1, COORDINATOR])
+async def test_a_high_water_mark_mismatch_quarantines_only_its_own_partition(
+    wallet: Wallet, tmp_path: Path, partition: int
+) -> None:
+    advance_high_water_mark(tmp_path / "a", partition)
+    async with wallet.writer("a") as a:
+        await wallet.until(
+            lambda: led(wallet) == {*ALL} - {partition} and a.quarantine.reasons != {}
+        )
+        assert a.quarantine.reasons.keys() == {partition}
+        assert "events up to sequence 7" in a.quarantine.reasons[partition]
+        for leadership in a.election.leaderships.values():
+            await leadership.settled.wait()
+        assert wallet.server.streams[journal_stream(partition)].messages == []
+
+
+async def test_a_journal_that_triggers_a_bug_quarantines_only_its_own_partition(
+    wallet: Wallet,
+) -> None:
+    events: list[Event] = [
+        EpochOpened("writer", bytes(FINGERPRINT_KEY_BYTES)),
+        TransferCompleted("nobody", "never-opened", 100, "USD", "t1"),
+    ]
+    frame = EventFrame(1, 1, genesis(2).hash, 0, [Source("", 0, 1, len(events))], events)
+    await wallet.client.ensure_streams(len(ALL) - 1)
+    wallet.server.publish(journal_subject(2), EVENT_FRAME.encode(frame))
+    async with wallet.writer("a") as a:
+        await wallet.until(lambda: led(wallet) == {*ALL} - {2} and a.quarantine.reasons != {})
+        assert "KeyError('nobody')" in a.quarantine.reasons[2]
+
+
+async def test_an_unbalanced_snapshot_quarantines_only_its_own_partition(wallet: Wallet) -> None:
+    wallet.snapshot_events = 1
+    async with wallet.writer("a") as a:
+        await wallet.until(lambda: led(wallet) == {*ALL})
+        (writer,) = (each for each in a.all_partitions if each.partition == 1)
+        assert writer.leader is not None
+        writer.leader.machine.partition.accounts.in_transit_minor["USD"] = 5
+        await wallet.open_account(1)
+        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and a.quarantine.reasons != {})
+        assert "money was made or lost" in a.quarantine.reasons[1]
+
+
+async def test_an_unresponsive_journal_blocks_no_other_partition(
+    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wallet.snapshot_events = 1
+    async with wallet.writer("a") as a:
+        for partition in range(len(ALL) - 1):
+            await wallet.open_account(partition)
+        await wallet.until(
+            lambda: all(each.snapshots.written_sequence for each in a.all_partitions[:-1])
+        )
+    stored_message = MemoryBroker.stored_message
+
+    async def hang_on_one_journal(
+        broker: MemoryBroker, stream: str, sequence: int
+    ) -> StoredMessage | None:
+        if stream == journal_stream(0):
+            await asyncio.Event().wait()
+        return await stored_message(broker, stream, sequence)
+
+    monkeypatch.setattr(MemoryBroker, "stored_message", hang_on_one_journal)
+    async with wallet.writer("a"):
+        await wallet.until(lambda: led(wallet) == {*ALL} - {0})
+
+
+async def test_a_partition_that_one_writer_quarantines_is_led_by_another(
+    wallet: Wallet, tmp_path: Path
+) -> None:
+    advance_high_water_mark(tmp_path / "a", 1)
+    async with wallet.writer("a") as a:
+        await wallet.until(lambda: 1 in a.quarantine.reasons)
+        async with wallet.writer("b") as b:
+            await wallet.until(lambda: led(wallet) == {*ALL})
+            assert any(each.partition == 1 and each.leader is not None for each in b.all_partitions)
+
+
+async def test_a_lost_journal_is_not_recreated(wallet: Wallet) -> None:
+    async with wallet.writer("a"):
+        await wallet.until(lambda: led(wallet) == {*ALL})
+    wallet.server.lose_stream(journal_stream(1))
+    async with wallet.writer("b") as b:
+        await wallet.until(lambda: led(wallet) == {*ALL} - {1} and b.quarantine.reasons != {})
+        assert journal_stream(1) not in wallet.server.streams
