@@ -199,7 +199,7 @@ CASES: dict[str, tuple[Damage, str]] = {
     ),
     "a rejection with money there": (
         rejected_with_money,
-        "where 1001 was there",
+        "but had 1001",
     ),
 }
 

@@ -226,7 +226,7 @@ def test_accounts_are_watched_until_ctrl_c_also_over_a_dead_proxy(wallet: Stack)
 def test_watching_an_unknown_account_fails_with_the_servers_error(wallet: Stack) -> None:
     ended = ewallet(wallet, "accounts watch nobody")
     assert ended.exit_code == 1
-    assert "nobody can't be watched: No account has this id." in ended.stderr
+    assert "nobody can't be watched: The account does not exist" in ended.stderr
 
 
 @pytest.mark.parametrize("role", ["nats-server", "writer", "reader", "proxy"])
