@@ -24,6 +24,8 @@ Amount = Annotated[int, Meta(ge=1, le=AMOUNT_MINOR_MAX)]
 Limit = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
 Reference = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
+Timestamp = Annotated[int, Meta(ge=0, le=2**47)]
+"""Unix ms."""
 
 
 class Caller(StrictStruct, frozen=True):
@@ -94,6 +96,9 @@ class CloseTimestamp(_OfAccount, frozen=True, tag=3):
 
     Nothing else changes. Any account id of the partition serves for routing.
     """
+
+    earliest_ms: Timestamp = 0
+    """The event is dated no earlier than this, even if the writer's clock is behind."""
 
 
 class ChangeAccount(_OfAccount, frozen=True, tag=4):

@@ -17,7 +17,7 @@ from contracts import legacy_formats
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FRAME_BYTES_MAX, STEP_FRAME_STEPS_MAX
 from contracts.messages.batches import InvalidBatchError, Outcomes, TransferBatch, events_of
 from contracts.messages.changes import ChangeFrame
-from contracts.messages.commands import Caller, Command, Id
+from contracts.messages.commands import Caller, Command, Id, Timestamp
 from contracts.messages.events import Event
 from contracts.messages.results import BatchResult, Result
 from contracts.messages.steps import StepMessage
@@ -51,6 +51,8 @@ class StepFrame(StrictStruct, frozen=True):
     first_number: Annotated[int, Meta(ge=1, le=2**53)]
     """A sender uses each number once, so (sender_id, first_number) identifies a frame."""
     steps: Annotated[list[StepMessage], Meta(min_length=1, max_length=STEP_FRAME_STEPS_MAX)]
+    at_ms: Timestamp = 0
+    """The sender's hybrid logical clock. The receiver dates no further event earlier."""
 
 
 class Source(StrictStruct, frozen=True):

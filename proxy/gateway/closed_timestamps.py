@@ -27,32 +27,43 @@ class ClosedTimestamps:
         self._send = send
         self._sent: dict[int, asyncio.Future[Result | None]] = {}
         """The future result of each partition's latest command."""
+        self._earliest_ms: dict[int, int] = {}
+        """The timestamp that each partition's next command must reach."""
 
     async def close(self, partition: int, account_id: str, at_ms: int) -> int:
         """Return the sequence of an event later than `at_ms` (Unix ms).
 
-        Return the sequence of the newest event instead if `at_ms` is far in the future, or if the
-        journal's time is not advancing, which happens after a clock was an hour ahead. Raise
+        Return the sequence of the newest event instead if `at_ms` is far in the future. Raise
         Problem if the writer does not respond.
         """
         closed = await self._request_close(partition, account_id)
-        if closed.at_ms > at_ms:
-            return closed.sequence
-        # That command may predate this query; the next one cannot.
-        newest_ms = -1
-        while True:
+        if closed.at_ms <= at_ms:  # that command may predate this query; the next one cannot
             closed = await self._request_close(partition, account_id)
-            ahead_ms = at_ms - closed.at_ms
-            if closed.at_ms == newest_ms or not 0 <= ahead_ms <= _AHEAD_MS_MAX:
+        if not 0 <= at_ms - closed.at_ms <= _AHEAD_MS_MAX:
+            return closed.sequence
+        return await self.advance(partition, account_id, at_ms, closed.at_ms)
+
+    async def advance(self, partition: int, account_id: str, at_ms: int, reached_ms: int) -> int:
+        """Advance a partition's clock past `at_ms`, and return the sequence of the later event.
+
+        `reached_ms` is a timestamp from any journal. The difference passes in real time first, so
+        no number of queries can make the wallet's clock run fast. Raise Problem if the writer does
+        not respond.
+        """
+        if at_ms >= reached_ms:
+            await asyncio.sleep((at_ms + 1 - reached_ms) / 1_000)  # noqa: TID251  # see above
+        self._earliest_ms[partition] = max(at_ms + 1, self._earliest_ms.get(partition, 0))
+        while True:  # at most twice, if it joins an earlier command
+            closed = await self._request_close(partition, account_id)
+            if closed.at_ms > at_ms:
                 return closed.sequence
-            newest_ms = closed.at_ms
-            await asyncio.sleep((ahead_ms + 1) / 1_000)  # noqa: TID251  # until `at_ms` has passed
 
     async def _request_close(self, partition: int, account_id: str) -> Result:
         """Return the result of the command in flight, or of a new one."""
         sent = self._sent.get(partition)
         if sent is None or sent.done():
-            sent = self._sent[partition] = self._send(CloseTimestamp(account_id))
+            command = CloseTimestamp(account_id, self._earliest_ms.get(partition, 0))
+            sent = self._sent[partition] = self._send(command)
         result = await asyncio.shield(sent)
         if result is None:
             raise Problem(

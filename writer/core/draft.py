@@ -22,12 +22,12 @@ class _Sender(Struct):
 class Draft:
     """Collects the events of a group, and the outgoing messages they cause."""
 
-    def __init__(self, tip: Tip, now_ms: int) -> None:
+    def __init__(self, tip: Tip, now_ms: int, at_ms: int) -> None:
         self.now_ms = now_ms
         """The writer's time, Unix ms."""
         self.sequence = tip.sequence
-        self.at_ms = max(tip.at_ms, now_ms)
-        """Time of the events, Unix ms: the writer's, or the journal's if that is ahead."""
+        self.at_ms = at_ms
+        """Time of the events, Unix ms: the writer's, or the partition's if that is ahead."""
         self.events: list[Event] = []
         self.outgoing: list[Outgoing] = []
         self._senders: list[_Sender] = []

@@ -6,6 +6,10 @@ same `evolve` and hash chain, so a replayed machine equals the one that wrote th
 
 Messages that wait for a locked account are kept only in memory. They are not decided yet, and their
 senders resend them.
+
+Events are dated by a hybrid logical clock (Kulkarni et al., 2014): the latest of the writer's time,
+the journal's, and the timestamps on all steps received. No effect is dated before its cause, so
+every timestamp is a consistent cut across partitions.
 """
 
 from collections import defaultdict
@@ -18,7 +22,7 @@ from msgspec import Struct
 from contracts.chain import Chained, Tip, Unchained, advance_tip, genesis, verify_frame
 from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
 from contracts.messages.batches import Columns, TransferBatch
-from contracts.messages.commands import Command, Transfer
+from contracts.messages.commands import CloseTimestamp, Command, Transfer
 from contracts.messages.events import EpochOpened, Event
 from contracts.messages.frames import (
     DECIDED_BATCH,
@@ -116,6 +120,14 @@ class Machine:
         keeps its position.
         """
         self.waiting_count = 0
+        self._observed_ms = 0
+        """The latest timestamp received. It needs no journaling: senders resend what is undecided,
+        and whatever was decided is covered by the tip.
+        """
+
+    def timestamp(self, now_ms: int = 0) -> int:
+        """Read the hybrid logical clock, Unix ms. New events and outgoing steps carry this time."""
+        return max(now_ms, self.tip.at_ms, self._observed_ms)
 
     @property
     def partition(self) -> Partition:
@@ -131,7 +143,7 @@ class Machine:
         """
         known = self.rules.outcomes.key
         opened = EpochOpened(writer_id, fresh_key if known is None else known)
-        draft = Draft(self.tip, now_ms)
+        draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         self._evolve(draft, opened)
         draft.outgoing += self.rules.pending_requests()
         return self._chain(self.tip.epoch + 1, draft)
@@ -157,7 +169,8 @@ class Machine:
         group's `keys` to its record on disk, or to empty bytes if there is none.
         """
         self.rules.outcomes.prefetch(list(stored), stored)
-        draft = Draft(self.tip, now_ms)
+        self._observe(group)
+        draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         for event in self.rules.due(draft.at_ms):
             self._evolve(draft, event)
             draft.outgoing += self.rules.after(None, event)
@@ -176,7 +189,7 @@ class Machine:
 
     def batch(self, queued: QueuedBatch, now_ms: int) -> batches.Batch:
         """Prepare a queued batch for `decide_batch`."""
-        sequence, at_ms = self.tip.sequence + 1, max(self.tip.at_ms, now_ms)
+        sequence, at_ms = self.tip.sequence + 1, self.timestamp(now_ms)
         return batches.batch_of(self.partition, queued.frame, queued.columns, sequence, at_ms)
 
     def decide_batch(
@@ -226,6 +239,17 @@ class Machine:
             self._replay(frame)
         self.tip = tip
         self.position = _position_after(frame, self.position)
+
+    def _observe(self, group: Sequence[QueuedFrame]) -> None:
+        """Advance the clock to the timestamps in a group, whether or not it causes events."""
+        for queued in group:
+            frame = queued.frame
+            if isinstance(frame, StepFrame):
+                self._observed_ms = max(self._observed_ms, frame.at_ms)
+                continue
+            for command in frame.commands:
+                if type(command) is CloseTimestamp:
+                    self._observed_ms = max(self._observed_ms, command.earliest_ms)
 
     # --- one message ---
 

@@ -89,7 +89,7 @@ class Leader:
         assert opened.data is not None, "an epoch is an event"
         self._note_durable(opened, await (await self._append(opened.data)))
         self._leadership.epoch = self.epoch
-        self._steps.send(opened.outgoing)
+        self._steps.send(opened.outgoing, machine.timestamp())
         _log.info(
             "%s: epoch %s opened at sequence %s, %s transfers unfinished",
             partition_title(self.partition),
@@ -198,7 +198,7 @@ class Leader:
                 self._shared.group_commit.sent(acknowledged)
                 self._note_durable(decision, await acknowledged)
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
-            self._steps.send(decision.outgoing)
+            self._steps.send(decision.outgoing, self.machine.timestamp())
             await yield_for_group_commit()
             # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
             if isinstance(group, QueuedBatch) or group[0].is_part:
@@ -226,7 +226,7 @@ class Leader:
         while not self._is_withdrawn:
             if self._is_tick_due:  # only one after a stall, however long that was
                 self._is_tick_due = False
-                self._steps.send([Outgoing(self.partition, Tick(self.epoch))])
+                self._steps.send([Outgoing(self.partition, Tick(self.epoch))], self.durable.at_ms)
             if self._buffer:
                 await self._shared.group_commit.join()
                 group = next_group(self._buffer)

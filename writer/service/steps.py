@@ -32,16 +32,19 @@ class StepSender:
         self._sender_id = sender_id
         self._next_numbers: dict[int, int] = {}
         """Next step number for each destination, so that its numbering has no gaps."""
+        self._timestamps_ms: dict[int, int] = {}
+        """The latest timestamp of the steps for each destination, which their frames carry."""
         self._outbox: Outbox[int, StepMessage] = Outbox()
         self.local: dict[int, Callable[[StepFrame], None]] = {}
         """Partition → its handler for steps, while this process leads it."""
 
-    def send(self, outgoing: Iterable[Outgoing]) -> None:
-        """Send steps, preserving their order per destination."""
+    def send(self, outgoing: Iterable[Outgoing], at_ms: int) -> None:
+        """Send steps in order per destination. `at_ms` is the sending partition's timestamp."""
         by_partition: dict[int, list[StepMessage]] = {}
         for each in outgoing:
             by_partition.setdefault(each.partition, []).append(each.message)
         for partition, steps in by_partition.items():
+            self._timestamps_ms[partition] = max(at_ms, self._timestamps_ms.get(partition, 0))
             arrive = self.local.get(partition)
             if arrive is None:
                 self._outbox.add(partition, steps)
@@ -58,7 +61,7 @@ class StepSender:
         while chunk := list(islice(rest, STEP_FRAME_STEPS_MAX)):
             first = self._next_numbers.get(partition, 1)
             self._next_numbers[partition] = first + len(chunk)
-            yield StepFrame(self._sender_id, first, chunk)
+            yield StepFrame(self._sender_id, first, chunk, self._timestamps_ms[partition])
 
     async def _publish(self, partition: int, steps: list[StepMessage]) -> None:
         for frame in self._frames(partition, steps):

@@ -103,8 +103,7 @@ async def test_a_timestamp_is_waited_for_if_the_clients_clock_is_a_bit_fast(worl
         assert response.missing is Missing.LATER_EVENT
 
 
-async def test_a_timestamp_is_not_waited_for_while_time_stands_still(world: World) -> None:
-    """After a writer whose clock was an hour ahead, time stands still for an hour."""
+async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(world: World) -> None:
     async with world.gateway() as gateway, world.reader():
         world.clock_off_s = 3_600
         async with world.writer():
@@ -112,10 +111,12 @@ async def test_a_timestamp_is_not_waited_for_while_time_stands_still(world: Worl
         world.clock_off_s = 0
         async with world.writer():
             assert last is not None
-            response = await gateway.query(AccountQuery("b", at_ms=last.at_ms + 500))
-    assert isinstance(response, NotFound)
-    assert response.missing is Missing.LATER_EVENT
-    assert len(world.frames()) < 10
+            await submit(gateway, transfer("t1"))
+            assert await balance_at(gateway, last.at_ms) == 1
+            await submit(gateway, transfer("t2"))
+            assert await balance_at(gateway, last.at_ms) == 1
+            assert await balance_at(gateway, last.at_ms + 500) == 2
+    assert len(world.frames()) < 12
 
 
 async def test_only_the_writer_can_rule_out_a_transfer_permanently(world: World) -> None:
