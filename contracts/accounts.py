@@ -17,7 +17,8 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChanged, AccountOpened
-from contracts.postings import IN_TRANSIT, TO_PAYEE, TO_PAYER, Postings
+from contracts.postings import IN_TRANSIT, TO_PAYEE, TO_PAYER, Postings, total_minor
+from contracts.protocols.lifecycle import Move
 
 _CHUNK_ACCOUNTS: Final = 1_024
 
@@ -181,8 +182,7 @@ class Accounts:
         """Apply the postings of one event. The writer has checked that they fit."""
         for posting in postings:
             if posting.account_id is IN_TRANSIT:
-                before = self.in_transit_minor.get(posting.currency, 0)
-                self.in_transit_minor[posting.currency] = before + posting.posted_minor
+                self._post_in_transit(posting.currency, posting.posted_minor)
                 continue
             number = self.numbers[posting.account_id]
             self.posted_minor[number] += posting.posted_minor
@@ -202,7 +202,45 @@ class Accounts:
         self.posted_minor[payer] += TO_PAYER * amount_minor
         self.posted_minor[payee] += TO_PAYEE * amount_minor
 
+    def post_move(self, move: Move, number: int, amount_minor: int) -> None:
+        """Apply `move_postings` without allocating them."""
+        self.held_minor[number] = held = self.held_minor[number] + move.held * amount_minor
+        incoming = self.incoming_minor[number] + move.incoming * amount_minor
+        self.incoming_minor[number] = incoming
+        assert held >= 0 <= incoming, "only amounts that were set aside are released"
+        if move.posted:
+            self.posted_minor[number] += move.posted * amount_minor
+            self._post_in_transit(self.currency(number), -move.posted * amount_minor)
+            if self._checks_limits:
+                available, headroom = self.available_minor(number), self.headroom_minor(number)
+                assert available >= 0 <= headroom, "no account passes a limit"
+
+    def _post_in_transit(self, currency: str, amount_minor: int) -> None:
+        self.in_transit_minor[currency] = self.in_transit_minor.get(currency, 0) + amount_minor
+
     # --- vectorised operations ---
+
+    def post_moves(self, move: Move, numbers: Numbers, amounts_minor: Numbers) -> None:
+        """Apply `post_move` for each pair of account and amount. The accounts share a currency.
+
+        For a decided batch, call `post_net` first: its credits may fund what is sent.
+        """
+        assert not move.held, "batches hold no funds"
+        if not len(numbers):
+            return
+        assert numbers.min() >= 0, "only accounts that were opened have money"
+        if move.incoming:
+            incoming = np.frombuffer(self.incoming_minor, np.int64)
+            np.add.at(incoming, numbers, move.incoming * amounts_minor)
+            assert incoming[numbers].min() >= 0, "only amounts that were set aside are released"
+        if move.posted:
+            posted = np.frombuffer(self.posted_minor, np.int64)
+            np.add.at(posted, numbers, move.posted * amounts_minor)
+            currency = self.currency(int(numbers[0]))
+            self._post_in_transit(currency, -move.posted * total_minor(amounts_minor))
+            assert not self._checks_limits or self._within_limits(numbers, 0, 0).all(), (
+                "no account passes a limit"
+            )
 
     def are_sufficient(
         self, numbers: Numbers, currency: str, paid_minor: Numbers, received_minor: Numbers
@@ -239,13 +277,10 @@ class Accounts:
         """Return the sum of all posted balances in each currency."""
         posted = np.frombuffer(self.posted_minor, np.int64)
         currency_numbers = np.frombuffer(self.currency_numbers, np.uint16)
-        sums = {}
-        for number, currency in enumerate(self.currencies):
-            amounts = posted[currency_numbers == number]
-            # In two halves, because a sum may overflow 64 bits.
-            high, low = int((amounts >> 32).sum()), int((amounts & 0xFFFF_FFFF).sum())
-            sums[currency] = (high << 32) + low
-        return sums
+        return {
+            currency: total_minor(posted[currency_numbers == number])
+            for number, currency in enumerate(self.currencies)
+        }
 
     def _within_limits(
         self, numbers: Numbers, paid_minor: Numbers | int, received_minor: Numbers | int

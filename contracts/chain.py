@@ -16,6 +16,8 @@ from contracts.messages.frames import (
     DecidedBatch,
     EventFrame,
     FrameDecodeError,
+    JournalFrame,
+    ReceivedBatch,
     decode_events,
     frame_hash,
     peek_prev_hash,
@@ -36,7 +38,7 @@ class Chained(Struct, frozen=True):
     """A frame that extends the chain, and the new tip."""
 
     tip: Tip
-    content: EventFrame | DecidedBatch
+    content: JournalFrame
 
     @property
     def frame(self) -> EventFrame:
@@ -90,7 +92,7 @@ def verify_frame(tip: Tip, data: bytes) -> Chained | Unchained:
     return Chained(advance_tip(tip, frame, data), frame)
 
 
-def advance_tip(tip: Tip, frame: EventFrame | DecidedBatch, data: bytes) -> Tip:
+def advance_tip(tip: Tip, frame: JournalFrame, data: bytes) -> Tip:
     """Return the tip after a frame that extends `tip`. `data` is the encoded frame."""
     return Tip(
         sequence=tip.sequence + frame.count,
@@ -107,9 +109,14 @@ def tip_after(data: bytes) -> Tip:
     return advance_tip(before, frame, data)
 
 
-def _has_consistent_counts(frame: EventFrame | DecidedBatch) -> bool:
+def _has_consistent_counts(frame: JournalFrame) -> bool:
     if isinstance(frame, DecidedBatch):
         return frame.count > 0 and len(frame.outcomes.codes) in {0, frame.count}
+    if isinstance(frame, ReceivedBatch):
+        return frame.count > 0 and all(
+            len(received.outcomes.codes) in {0, received.transfers.count}
+            for received in frame.ranges
+        )
     count = len(frame.events)
     if not count or sum(source.count for source in frame.sources) != count:
         return False
@@ -120,7 +127,7 @@ def _has_consistent_counts(frame: EventFrame | DecidedBatch) -> bool:
     }
 
 
-def _unchained_reason(tip: Tip, frame: EventFrame | DecidedBatch) -> str | None:
+def _unchained_reason(tip: Tip, frame: JournalFrame) -> str | None:
     if frame.prev_hash != tip.hash:
         return f"follows {frame.prev_hash.hex()[:16]}, the tip is {tip.hash.hex()[:16]}"
     if frame.first_sequence != tip.sequence + 1:
@@ -135,5 +142,5 @@ def _unchained_reason(tip: Tip, frame: EventFrame | DecidedBatch) -> str | None:
     return None
 
 
-def _opens_epoch(frame: EventFrame | DecidedBatch) -> bool:
+def _opens_epoch(frame: JournalFrame) -> bool:
     return isinstance(frame, EventFrame) and isinstance(frame.events[0], EpochOpened)

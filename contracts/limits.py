@@ -60,6 +60,15 @@ BATCH_FRAME_TRANSFERS_MAX: Final = 14_000
 BATCH_FRAME_BYTES_MAX: Final = 776 * 1_024
 """Size of a batch frame. A proxy packs fewer transfers if ids or references are long."""
 
+OUTBOX_TRANSFERS_MAX: Final = 65_536
+"""Unsettled transfers from one partition to another. This is a bulkhead: transfers stuck on a
+leaderless partition don't use up the capacity for other destinations. The receiver remembers the
+rejections among this many offsets, so lowering it would lose refunds.
+"""
+
+OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
+"""Size at which an outbox accepts no more transfers. The last batch may exceed it."""
+
 STEP_FRAME_STEPS_MAX: Final = 512
 """Steps in one frame from a writer."""
 

@@ -20,16 +20,20 @@ from numpy.typing import NDArray
 from contracts.coordination import CREDIT_STEPS, Step
 from contracts.messages.batches import Numbers
 from contracts.messages.events import (
+    CreditApplied,
     Event,
     StepRejected,
     StepTaken,
     TransferCompleted,
     TransferFinished,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.steps import TakeStep
 from contracts.protocols import MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, LegState, Move
+from contracts.protocols.saga import RECEIVE, RETURN, SEND
 from contracts.rejections import Rejection
 
 IN_TRANSIT: Final = None
@@ -52,7 +56,7 @@ Postings = tuple[Posting, ...]
 
 
 class PostingColumn(NamedTuple):
-    """One posting for each transfer of a batch. Batches neither hold funds nor reserve headroom."""
+    """One posting for each transfer of a batch that stays within its partition."""
 
     accounts: NDArray[np.integer]
     """Indexes into the batch's accounts."""
@@ -88,6 +92,36 @@ def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers
     for accounts, posted_minor in columns:
         np.add.at(sums, accounts, posted_minor)
     return sums
+
+
+# --- transfers through an outbox ---
+
+OutboxEvent = TransferSent | TransferReturned | CreditApplied
+
+
+def outbox_postings(event: OutboxEvent) -> Postings:
+    """Return the postings of a debit, refund or credit. The customer's account comes first.
+
+    `OutboxSettled` names no accounts: it makes the move `saga.SETTLE` for each transfer that it
+    completes, which changes no posted balance. For columns, see `Accounts.post_moves`.
+    """
+    if isinstance(event, CreditApplied):
+        return move_postings(RECEIVE, event.to_account_id, event.amount_minor, event.currency)
+    move = SEND if isinstance(event, TransferSent) else RETURN
+    return move_postings(move, event.from_account_id, event.amount_minor, event.currency)
+
+
+def move_postings(move: Move, account_id: str, amount_minor: int, currency: str) -> Postings:
+    """Return the postings of a move: to its account, then to IN_TRANSIT if money moves."""
+    posted = move.posted * amount_minor
+    held, incoming = move.held * amount_minor, move.incoming * amount_minor
+    own = Posting(account_id, currency, posted, held, incoming)
+    return (own, Posting(IN_TRANSIT, currency, -posted)) if posted else (own,)
+
+
+def total_minor(amounts_minor: Numbers) -> int:
+    """Return the exact sum of amounts. It is computed in two halves, as it may overflow 64 bits."""
+    return (int((amounts_minor >> 32).sum()) << 32) + int((amounts_minor & 0xFFFF_FFFF).sum())
 
 
 # --- legs of cross-partition transfers ---
@@ -139,10 +173,7 @@ def leg_postings(event: LegEvent, leg: Leg | None) -> Postings:
     move = move_of(event, leg)
     if not (move.posted or move.held or move.incoming):
         return ()
-    amount, currency = _amount_of(event, leg)
-    posted = move.posted * amount
-    own = Posting(account_of(event), currency, posted, move.held * amount, move.incoming * amount)
-    return (own, Posting(IN_TRANSIT, currency, -posted)) if posted else (own,)
+    return move_postings(move, account_of(event), *_amount_of(event, leg))
 
 
 def leg_after(event: LegEvent, leg: Leg | None) -> OpenLeg | None:
@@ -176,6 +207,14 @@ PAYING_STEPS: Final = frozenset(step for step in CREDIT_STEPS if posted_by(step)
 
 PAYER: Final = "payer"
 PAYEE: Final = "payee"
+
+
+def unit_outbox_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
+    """Yield the rows of `unit_postings` for transfers that go through an outbox."""
+    content = (PAYER, PAYEE, 1, currency, "unit")
+    returned = TransferReturned(*content, 0, 0, 1, Rejection.TO_ACCOUNT_CLOSED)
+    for event in (TransferSent(*content, 0, 0), returned, CreditApplied(*content, 0, 0)):
+        yield event, outbox_postings(event)
 
 
 def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:

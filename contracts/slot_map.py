@@ -4,12 +4,16 @@ Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMOD
 """
 
 from binascii import crc_hqx
-from typing import Annotated, Self
+from typing import Annotated, Final, Self
 
 import msgspec
+import numpy as np
 from msgspec import Meta, Struct
+from numpy.typing import NDArray
 
 from contracts.limits import PARTITION_COUNT_MAX, SLOT_COUNT
+
+_CRC_OF_BYTE: Final = np.array([crc_hqx(bytes([byte]), 0) for byte in range(256)], np.uint16)
 
 
 def slot_of(account_id: str) -> int:
@@ -43,3 +47,13 @@ class SlotMap(Struct, frozen=True):
         if self.partition_count == 1:
             return 0
         return slot_of(account_id) * self.partition_count // SLOT_COUNT
+
+    def partitions_of(self, account_ids: NDArray[np.bytes_]) -> NDArray[np.int64]:
+        """Return `partition_of` for each id of a fixed-width array, one character at a time."""
+        crcs: NDArray[np.integer] = np.zeros(len(account_ids), np.uint16)
+        if self.partition_count > 1:
+            characters = np.ascontiguousarray(account_ids).view(np.uint8)
+            for column in characters.reshape(-1, account_ids.itemsize).T.copy():
+                stepped = (crcs << 8) ^ _CRC_OF_BYTE.take((crcs >> 8) ^ column)
+                crcs = stepped if column.all() else np.where(column, stepped, crcs)  # 0 is padding
+        return (crcs.astype(np.int64) & (SLOT_COUNT - 1)) * self.partition_count // SLOT_COUNT

@@ -5,8 +5,9 @@ A `TransferBatch` is an alternative encoding of a `CommandFrame` that holds only
 `DecidedBatch.expanded` returns. Transfer n of a batch has the first request number plus n, and its
 event has the first sequence plus n.
 
-All transfers of a batch stay within one partition and share one currency and one caller. Numeric
-columns are little-endian.
+All transfers of a batch share one currency and one caller, and their payers are in one partition.
+Those whose payee is elsewhere go into the outbox. The payee's partition records them, again as
+columns, in a `ReceivedRange`. Numeric columns are little-endian.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,16 +23,24 @@ from contracts.identifiers import has_id_characters
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.commands import Caller, Currency, Id, Reference, Transfer
 from contracts.messages.events import (
+    CreditApplied,
+    CreditRejected,
     Event,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferRejected,
+    TransferSent,
 )
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
 COMPLETED: Final = 0
 """Outcome code of a transfer that moved money. A rejected one has its `Rejection` value."""
+DEFERRED: Final = 253
+"""Outcome code of a transfer that was not decided. Its key is unused, and the proxy resends it."""
+SENT: Final = 254
+"""Outcome code of a transfer that was debited and is in the outbox. Its outcome follows later."""
 DUPLICATE: Final = 255
 """Outcome code of a transfer that was already decided."""
 
@@ -168,13 +177,19 @@ class Outcomes(StrictStruct, frozen=True):
     """The outcomes of the transfers in a batch."""
 
     codes: bytes = b""
-    """Per transfer, COMPLETED, DUPLICATE or its `Rejection` value. Empty if all completed."""
+    """Per transfer, its outcome code or `Rejection` value. Empty if all completed."""
     first_sequences: bytes = b""
     """Per duplicate, the sequence of its original outcome, 64 bits."""
     first_codes: bytes = b""
     """Per duplicate, the code of its original outcome."""
     accounts: bytes = b""
     """Per account in the batch, its account number, 32 bits. See `numbers_of`."""
+    receivers: bytes = b""
+    """Per SENT transfer, the payee's partition, 16 bits."""
+    first_offsets: bytes = b""
+    """Per distinct receiver in ascending order, the outbox offset of its first transfer, 64 bits.
+    Its other transfers follow in the order of the batch. See `sent_ranges`.
+    """
 
     @property
     def final_codes(self) -> bytes:
@@ -192,6 +207,52 @@ class Outcomes(StrictStruct, frozen=True):
             return b""
         is_replayed: NDArray[np.bool_] = np.frombuffer(self.codes, np.uint8) == DUPLICATE
         return is_replayed.tobytes()
+
+
+class SentRange(NamedTuple):
+    """The transfers of a decided batch that went into one outbox, at consecutive offsets."""
+
+    receiver: int
+    first_offset: int
+    rows: Numbers
+    """Their indexes in the batch, ascending."""
+
+
+def sent_ranges(outcomes: Outcomes) -> list[SentRange]:
+    """Return the SENT transfers of a batch by receiver, in ascending order of receivers."""
+    if not outcomes.receivers:
+        return []
+    rows = np.flatnonzero(np.frombuffer(outcomes.codes, np.uint8) == SENT)
+    receivers = np.frombuffer(outcomes.receivers, "<u2")
+    distinct = np.flatnonzero(np.bincount(receivers)).tolist()
+    first_offsets = np.frombuffer(outcomes.first_offsets, "<i8").tolist()
+    return [
+        SentRange(receiver, first_offset, rows[receivers == receiver])
+        for receiver, first_offset in zip(distinct, first_offsets, strict=True)
+    ]
+
+
+class ReceivedRange(StrictStruct, frozen=True):
+    """Consecutive transfers from one partition's outbox, and the outcomes of their credits."""
+
+    sender: int
+    """The payers' partition."""
+    first_offset: int
+    transfers: TransferBatch
+    """Its sender id, request number and caller have no meaning."""
+    outcomes: Outcomes
+    """Only `codes` (COMPLETED or a `Rejection` value) and `accounts` (-1 for the payers)."""
+
+    def events(self) -> Iterator[CreditApplied | CreditRejected]:
+        """Yield one event per transfer. Raise InvalidBatchError."""
+        codes = self.outcomes.codes or bytes(self.transfers.count)
+        rows = zip(transfers_of(self.transfers), codes, strict=True)
+        for offset, (transfer, code) in enumerate(rows, self.first_offset):
+            content, reference = _content_of(transfer), transfer.reference
+            if code == COMPLETED:
+                yield CreditApplied(*content, self.sender, offset, reference)
+            else:
+                yield CreditRejected(*content, self.sender, offset, Rejection(code), reference)
 
 
 def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
@@ -220,21 +281,34 @@ def events_of(transfers: TransferBatch, outcomes: Outcomes) -> Iterator[Event]:
     first_sequences = iter(np.frombuffer(outcomes.first_sequences, "<i8").tolist())
     commands = transfers_of(transfers)
     codes = outcomes.codes or repeat(COMPLETED, len(commands))
-    for command, code in zip(commands, codes, strict=True):
-        yield event_of(command, code, next(first_sequences) if code == DUPLICATE else 0)
+    positions = {
+        row: (sent.receiver, offset)
+        for sent in sent_ranges(outcomes)
+        for offset, row in enumerate(sent.rows.tolist(), sent.first_offset)
+    }
+    for row, (command, code) in enumerate(zip(commands, codes, strict=True)):
+        if code == SENT:
+            yield TransferSent(*_content_of(command), *positions[row], command.reference)
+        else:
+            yield event_of(command, code, next(first_sequences) if code == DUPLICATE else 0)
 
 
 def event_of(command: Transfer, code: int, first_sequence: int = 0) -> Event:
-    """Return the event for a transfer's outcome code. Duplicates need `first_sequence`."""
+    """Return the event for an outcome code other than SENT. Duplicates need `first_sequence`."""
     if code == DUPLICATE:
         return TransferDeduplicated(command.from_account_id, command.transaction_id, first_sequence)
-    content = (
+    if code == DEFERRED:
+        return TransferDeferred()
+    if code == COMPLETED:
+        return TransferCompleted(*_content_of(command), command.reference)
+    return TransferRejected(*_content_of(command), Rejection(code), command.reference)
+
+
+def _content_of(command: Transfer) -> tuple[str, str, int, str, str]:
+    return (
         command.from_account_id,
         command.to_account_id,
         command.amount_minor,
         command.currency,
         command.transaction_id,
     )
-    if code == COMPLETED:
-        return TransferCompleted(*content, command.reference)
-    return TransferRejected(*content, Rejection(code), command.reference)

@@ -118,7 +118,72 @@ class TimestampClosed(StrictStruct, frozen=True, tag=12):
     """
 
 
-# --- cross-partition transfers: in the payer's journal ---
+class TransferDeferred(StrictStruct, frozen=True, tag=19):
+    """A transfer of a batch was not decided. Its key is unused, and the proxy resends it."""
+
+
+# --- the outbox: in the payer's journal ---
+
+
+class TransferSent(_OfTransfer, frozen=True, tag=16):
+    """The amount left the payer for another partition, and the idempotency key is consumed.
+
+    The transfer stays in the outbox until an `OutboxSettled` covers its offset.
+    """
+
+    receiver: int
+    """The payee's partition."""
+    offset: int
+    """Position in the outbox for that partition. Offsets start at 0 and have no gaps."""
+    reference: str = ""
+
+
+class TransferReturned(_OfTransfer, frozen=True, tag=17):
+    """The payee's partition rejected a credit, so the payer has the amount back.
+
+    This is the transfer's outcome. The `OutboxSettled` that covers it follows in the same frame.
+    """
+
+    receiver: int
+    offset: int
+    debit_sequence: int
+    """Sequence of the transfer's `TransferSent`."""
+    reason: Rejection
+    reference: str = ""
+
+
+class OutboxSettled(StrictStruct, frozen=True, tag=18):
+    """A range of transfers left the outbox. Those that were not returned are completed."""
+
+    receiver: int
+    end_offset: int
+    """End of the range, exclusive. It starts where the previous one ended."""
+    receiver_sequence: int
+    """A sequence at which the receiver's journal includes the whole range."""
+
+
+# --- the inbox: in the payee's journal ---
+
+
+class CreditApplied(_OfTransfer, frozen=True, tag=23):
+    """A transfer from another partition's outbox reached its payee."""
+
+    sender: int
+    """The payer's partition."""
+    offset: int
+    reference: str = ""
+
+
+class CreditRejected(_OfTransfer, frozen=True, tag=24):
+    """A transfer from another partition's outbox was rejected. The sender refunds the payer."""
+
+    sender: int
+    offset: int
+    reason: Rejection
+    reference: str = ""
+
+
+# --- transfers that take steps: in the payer's journal ---
 
 
 class TransferStarted(_OfTransfer, frozen=True, tag=7):
@@ -146,7 +211,7 @@ class TransferFinished(_OfKey, frozen=True, tag=9):
     reason: Rejection | None
 
 
-# --- cross-partition transfers: in either journal ---
+# --- transfers that take steps: in either journal ---
 
 
 class StepTaken(StrictStruct, frozen=True, tag=10):
@@ -206,6 +271,12 @@ Event = (
     | TransferRejected
     | TransferForbidden
     | TransferDeduplicated
+    | TransferDeferred
+    | TransferSent
+    | TransferReturned
+    | OutboxSettled
+    | CreditApplied
+    | CreditRejected
     | TransferStarted
     | TransferAwaited
     | TransferFinished

@@ -15,7 +15,13 @@ from msgspec import Meta, Struct
 
 from contracts import legacy_formats
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FRAME_BYTES_MAX, STEP_FRAME_STEPS_MAX
-from contracts.messages.batches import InvalidBatchError, Outcomes, TransferBatch, events_of
+from contracts.messages.batches import (
+    InvalidBatchError,
+    Outcomes,
+    ReceivedRange,
+    TransferBatch,
+    events_of,
+)
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id, Timestamp
 from contracts.messages.events import Event
@@ -29,6 +35,8 @@ _SINGLE: Final = b"\x01"
 """First byte of frames with a struct for each command, event or result."""
 _COLUMNS: Final = b"\x02"
 """First byte of frames with transfers as columns."""
+_CREDITS: Final = b"\x03"
+"""First byte of frames with credits from other partitions as columns."""
 
 
 class FrameDecodeError(Exception):
@@ -147,6 +155,44 @@ class DecidedBatch(StrictStruct, frozen=True):
         )
 
 
+class ReceivedBatch(StrictStruct, frozen=True):
+    """Credits from other partitions' outboxes. `expanded` returns them as an ordinary frame."""
+
+    epoch: int
+    first_sequence: int
+    prev_hash: bytes
+    command_sequence: int
+    """The same as in the previous frame: offsets, not the queue's position, deduplicate credits."""
+    at_ms: int
+    """Time of the decision, Unix ms."""
+    ranges: list[ReceivedRange]
+
+    @property
+    def count(self) -> int:
+        """Number of events."""
+        return sum(received.transfers.count for received in self.ranges)
+
+    @property
+    def times(self) -> list[int]:
+        """Times of the decisions in order, Unix ms."""
+        return [self.at_ms]
+
+    def expanded(self) -> EventFrame:
+        """Return the equivalent frame with one event per credit. Raise InvalidBatchError."""
+        return EventFrame(
+            epoch=self.epoch,
+            first_sequence=self.first_sequence,
+            prev_hash=self.prev_hash,
+            command_sequence=self.command_sequence,
+            sources=[Source("", 0, self.at_ms, self.count)],
+            events=[event for received in self.ranges for event in received.events()],
+        )
+
+
+JournalFrame = EventFrame | DecidedBatch | ReceivedBatch
+"""Any frame of a journal."""
+
+
 class ResultFrame(Struct, frozen=True, array_like=True):
     """Outcomes for one proxy, from any partitions."""
 
@@ -204,6 +250,7 @@ TRANSFER_BATCH: Final = _Codec(TransferBatch, _COLUMNS)
 STEP_FRAME: Final = _Codec(StepFrame)
 EVENT_FRAME: Final = _Codec(EventFrame)
 DECIDED_BATCH: Final = _DecidedBatchCodec(DecidedBatch, _COLUMNS)
+RECEIVED_BATCH: Final = _Codec(ReceivedBatch, _CREDITS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)
 
@@ -213,8 +260,10 @@ def decode_commands(data: bytes) -> CommandFrame | TransferBatch:
     return (TRANSFER_BATCH if data[:1] == _COLUMNS else COMMAND_FRAME).decode(data)
 
 
-def decode_events(data: bytes) -> EventFrame | DecidedBatch:
+def decode_events(data: bytes) -> JournalFrame:
     """Return a frame of a journal in its own encoding. Raise FrameDecodeError."""
+    if data[:1] == _CREDITS:
+        return RECEIVED_BATCH.decode(data)
     return (DECIDED_BATCH if data[:1] == _COLUMNS else EVENT_FRAME).decode(data)
 
 
@@ -224,7 +273,7 @@ def decode_event_frame(data: bytes) -> EventFrame:
     try:
         return frame if isinstance(frame, EventFrame) else frame.expanded()
     except InvalidBatchError as error:
-        raise FrameDecodeError(f"DecidedBatch: {error}") from error
+        raise FrameDecodeError(f"{type(frame).__name__}: {error}") from error
 
 
 class _Header(Struct, frozen=True, array_like=True):

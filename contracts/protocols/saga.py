@@ -27,6 +27,12 @@ _MOVES: Final[Moves] = {
     ),
 }
 
+SEND: Final = _TAKE_FROM_PAYER
+SETTLE: Final = _MOVES[LegState.DEBITED, Step.COMPLETE]
+RETURN: Final = _MOVES[LegState.DEBITED, Step.REFUND]
+RECEIVE: Final = _MOVES[LegState.ABSENT, Step.CREDIT]
+"""The moves of a transfer that goes through an outbox. RECEIVE is the payee's."""
+
 CHOREOGRAPHY: Final = Protocol(
     start=_TAKE_FROM_PAYER,
     moves=_MOVES,

@@ -26,7 +26,7 @@ from contracts.messages.events import (
     TransferFinished,
     TransferStarted,
 )
-from contracts.messages.frames import DecidedBatch, EventFrame
+from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.protocols import ABORTING_STEPS, MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, Phase
 
@@ -75,7 +75,7 @@ class Cut:
         """The number of cross-partition transfers that started in the cut but did not finish."""
         return len(self._transfers)
 
-    def missing(self, frame: EventFrame | DecidedBatch) -> str | None:
+    def missing(self, frame: JournalFrame) -> str | None:
         """Describe an event whose cause is not in the cut, or return None if there is none.
 
         The frame must be the next one in its journal. A cause is never in the same frame, because a
@@ -84,7 +84,7 @@ class Cut:
         lacking = (event for event in _cross_partition_events(frame) if not self._has_cause(event))
         return next((f"{_describe(event)} lacks its cause" for event in lacking), None)
 
-    def add(self, frame: EventFrame | DecidedBatch) -> None:
+    def add(self, frame: JournalFrame) -> None:
         """Add a frame whose causes are all in the cut. Raise InconsistentJournalsError."""
         for event in _cross_partition_events(frame):
             self._apply(event)
@@ -153,7 +153,7 @@ def _next_phase(transfer: _Transfer, event: _CoordinatorEvent) -> Phase:
     return successor
 
 
-def _cross_partition_events(frame: EventFrame | DecidedBatch) -> Iterator[_CrossPartitionEvent]:
+def _cross_partition_events(frame: JournalFrame) -> Iterator[_CrossPartitionEvent]:
     """Yield the events of cross-partition transfers. A batch never crosses partitions."""
     events = frame.events if isinstance(frame, EventFrame) else ()
     return (event for event in events if type(event) in _CROSS_PARTITION)  # type: ignore[misc]  # quicker than isinstance

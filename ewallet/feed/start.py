@@ -11,7 +11,11 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.chain import Chained, Tip, genesis, tip_after, verify_frame
-from contracts.messages.frames import DecidedBatch, EventFrame, FrameDecodeError, decode_events
+from contracts.messages.frames import (
+    FrameDecodeError,
+    JournalFrame,
+    decode_events,
+)
 from contracts.subjects import journal_stream
 from infra.broker.port import Broker, BrokerError, JournalTruncatedError, StoredMessage
 
@@ -85,7 +89,7 @@ def _successors(tip: Tip, messages: Sequence[StoredMessage]) -> int:
     return count
 
 
-def _frame(message: StoredMessage) -> EventFrame | DecidedBatch | None:
+def _frame(message: StoredMessage) -> JournalFrame | None:
     try:
         return decode_events(message.data)
     except FrameDecodeError:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from contracts.chain import Chained, Tip, verify_frame
-from contracts.messages.frames import DecidedBatch, EventFrame
+from contracts.messages.frames import JournalFrame
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import HighWaterMark
@@ -46,7 +46,7 @@ class Link(NamedTuple):
 
     tip: Tip
     """The journal's tip after the frame."""
-    frame: EventFrame | DecidedBatch
+    frame: JournalFrame
     message: StoredMessage
 
 

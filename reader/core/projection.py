@@ -26,7 +26,7 @@ from contracts.messages.events import (
     TransferForbidden,
     TransferRejected,
 )
-from contracts.messages.frames import DecidedBatch, EventFrame
+from contracts.messages.frames import DecidedBatch, JournalFrame, ReceivedBatch
 from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from reader.core.batch_rows import BatchRows
@@ -88,7 +88,7 @@ class Projection:
         }
 
     def apply(
-        self, frame: EventFrame | DecidedBatch, cursor: Cursor, changes: list[Change] | None = None
+        self, frame: JournalFrame, cursor: Cursor, changes: list[Change] | None = None
     ) -> dict[str, list[Result]]:
         """Apply the frame that leads to `cursor`, and return its results by proxy, in order.
 
@@ -102,6 +102,8 @@ class Projection:
                 self._apply_batch(frame, changes)
                 self.cursor = cursor
             return {}
+        if isinstance(frame, ReceivedBatch):
+            frame = frame.expanded()
         results: dict[str, list[Result]] = {}
         appliers = self._appliers
         sequence = frame.first_sequence

@@ -2,7 +2,10 @@
 
 from collections import Counter
 
+import numpy as np
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from contracts.limits import PARTITION_COUNT_MAX, SLOT_COUNT
 from contracts.slot_map import InvalidSlotMapError, SlotMap, slot_of
@@ -66,3 +69,9 @@ def test_a_map_is_read_back_as_it_was_written(partition_count: int) -> None:
 def test_an_invalid_slot_map_is_rejected(data: bytes) -> None:
     with pytest.raises(InvalidSlotMapError):
         SlotMap.decode(data)
+
+
+@given(st.lists(st.text("abzAZ019-_", min_size=1, max_size=64)), st.sampled_from(COUNTS))
+def test_an_array_of_ids_maps_to_the_same_partitions_as_each_id(ids: list[str], count: int) -> None:
+    slots = SlotMap(count)
+    assert slots.partitions_of(np.array(ids, "S64")).tolist() == [*map(slots.partition_of, ids)]

@@ -30,6 +30,8 @@ from contracts.messages.frames import (
     CommandFrame,
     DecidedBatch,
     EventFrame,
+    JournalFrame,
+    ReceivedBatch,
     StepFrame,
 )
 from contracts.messages.steps import Coordinate, TakeStep, Tick
@@ -231,12 +233,12 @@ class Machine:
             self.apply(link.content, link.tip)
         return link
 
-    def apply(self, frame: EventFrame | DecidedBatch, tip: Tip) -> None:
+    def apply(self, frame: JournalFrame, tip: Tip) -> None:
         """Replay a frame that is known to continue the chain. `tip` is the tip after it."""
         if isinstance(frame, DecidedBatch):
             batches.replay(self.partition, frame)
         else:
-            self._replay(frame)
+            self._replay(frame if isinstance(frame, EventFrame) else frame.expanded())
         self.tip = tip
         self.position = _position_after(frame, self.position)
 
@@ -341,15 +343,15 @@ class Machine:
         )
         return self._chained(frame, EVENT_FRAME.encode(frame), draft.outgoing)
 
-    def _chained(
-        self, frame: EventFrame | DecidedBatch, data: bytes, outgoing: list[Outgoing]
-    ) -> Decision:
+    def _chained(self, frame: JournalFrame, data: bytes, outgoing: list[Outgoing]) -> Decision:
         self.tip = advance_tip(self.tip, frame, data)
         return Decision(data, self.tip, outgoing)
 
 
-def _position_after(frame: EventFrame | DecidedBatch, before: Position) -> Position:
+def _position_after(frame: JournalFrame, before: Position) -> Position:
     """Return the position that a frame records. It is unchanged if time caused the last event."""
+    if isinstance(frame, ReceivedBatch):
+        return before
     source = frame.transfers if isinstance(frame, DecidedBatch) else frame.sources[-1]
     if not source.sender_id:
         return before

@@ -178,7 +178,7 @@ class Partition:
             case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
                 raise AssertionError("a coordinator's event in an account partition's journal")
             case _:
-                assert_never(event)
+                raise AssertionError(f"this version can't apply {type(event).__name__}")
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """Return the messages to send once an evolved event is durable.
