@@ -94,8 +94,9 @@ format: $(DEV)
 sim: $(DEV)           ## run the simulation: make sim SEEDS=<how many> SEED_START=<first>
 	$(BIN)/python -m simulation $(SEEDS) $(SEED_START)
 
-bench: $(DEV)         ## compare with the PostgreSQL peer, and compare the four commit protocols
+bench: $(DEV)         ## compare with the PostgreSQL peer, numbers of partitions, and the commit protocols
 	$(BIN)/python -m bench
+	$(BIN)/python -m bench.sharding
 	$(BIN)/python -m bench.coordination
 	$(BIN)/python -m bench.document
 

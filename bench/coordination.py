@@ -23,7 +23,7 @@ def list_subjects(_: Settings) -> list[Subject]:
     """Return the single-partition baseline and one wallet per protocol."""
     start = partial(wallet, partitions=PARTITIONS)
     return [
-        Subject(WITHIN, PARTITIONS, start, batches=()),
+        Subject(WITHIN, PARTITIONS, start, batches=(), crosses=False),
         *(
             Subject(
                 protocol,

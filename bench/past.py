@@ -124,8 +124,7 @@ def run_trial(folder: Path, old_transfers: int, number: int, settings: Settings)
             connections=settings.connections[0],
             seconds=settings.seconds,
         )
-        if result.failures or not result.requests:
-            raise BenchError(f"{result.failures} transfers failed: {result.first_rejection!r}")
+        result.require_success(f"after {old_transfers:,} transfers")
         return Trial(
             old_transfers=old_transfers,
             start_s=start_s,

@@ -24,11 +24,18 @@ class Settings:
     rounds: int = 3
     accounts: int = 10_000
     connections: tuple[int, ...] = (1, 64, 256)
-    partitions: tuple[int, ...] = (1, 4)
+    partitions: tuple[int, ...] = (1,)
     peer: bool = True
     transfers: int = 0
     folder: Path | None = None
     results: Path = Path("bench/results")
+
+    def __post_init__(self) -> None:
+        """Raise BenchError if nothing could be measured."""
+        if self.seconds < 1 or self.rounds < 1 or self.accounts < 2:
+            raise BenchError("BENCH_SECONDS and BENCH_ROUNDS must be >= 1, and BENCH_ACCOUNTS >= 2")
+        if not self.connections:
+            raise BenchError("BENCH_CONNECTIONS is empty: name at least one number of connections")
 
 
 def _numbers(text: str) -> tuple[int, ...]:
@@ -71,9 +78,4 @@ def read_settings(
             values[name] = read(text)
         except ValueError as error:
             raise BenchError(f"invalid BENCH_{name.upper()}={text!r}: see bench/README") from error
-    settings = replace(default or Settings(), **values)
-    if settings.seconds < 1 or settings.rounds < 1 or settings.accounts < 2:
-        raise BenchError("BENCH_SECONDS and BENCH_ROUNDS must be >= 1, and BENCH_ACCOUNTS >= 2")
-    if not settings.connections:
-        raise BenchError("BENCH_CONNECTIONS is empty: name at least one number of connections")
-    return settings
+    return replace(default or Settings(), **values)

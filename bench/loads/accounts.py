@@ -3,7 +3,7 @@
 import asyncio
 import binascii
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from decimal import Decimal
 from pathlib import Path
 from types import MappingProxyType
@@ -15,8 +15,9 @@ from bench.settings import BenchError
 
 SLOTS = 16_384
 CURRENCY = "USD"
-OVERDRAFT_LIMIT = "1000000.00"
+OVERDRAFT_LIMIT = "1000000000.00"
 IN_FLIGHT = 64
+PAGE_ACCOUNTS = 500
 SETTLE_SECONDS_MAX = 15
 
 Headers = Mapping[str, str]
@@ -41,7 +42,7 @@ def by_partition(ids: list[str], partitions: int) -> list[list[str]]:
 
 
 def write_accounts(path: Path, groups: list[list[str]]) -> None:
-    """Write the file that `transfers.lua` reads: one line of names per partition."""
+    """Write the file that `transfers.lua` reads: one line of names per group."""
     path.write_text("".join(" ".join(group) + "\n" for group in groups))
 
 
@@ -71,18 +72,35 @@ def check_sum_is_zero(base_url: str, ids: list[str], headers: Headers = NO_HEADE
         raise BenchError("every balance is 0: no money was moved")
 
 
-def count_events(base_url: str, headers: Headers = NO_HEADERS) -> int:
-    """Return the number of events in all journals. A transfer within a partition is one."""
-    counts: list[int] = []
+def list_balances(base_url: str, headers: Headers = NO_HEADERS) -> list[int]:
+    """Return the balances of all accounts in minor units, sorted by account id."""
+    balances: list[int] = []
 
     async def read(session: aiohttp.ClientSession, path: str) -> None:
-        for _ in range(2):  # the first status may predate this call
-            async with session.get(path) as response:
-                partitions = (await response.json())["partitions"]
-        counts.extend(partition["writer"]["sequence"] for partition in partitions)
+        parameters = {"limit": str(PAGE_ACCOUNTS)}
+        while parameters.get("page_token", "") is not None:
+            async with session.get(path, params=parameters) as response:
+                if response.status != 200:
+                    raise BenchError(f"listing the accounts returned {response.status}")
+                page = await response.json()
+            balances.extend(int(Decimal(each["balance"]) * 100) for each in page["accounts"])
+            parameters["page_token"] = page["next_page_token"]
 
-    asyncio.run(_for_each(base_url, headers, ["/wallet/status"], read))
-    return sum(counts)
+    asyncio.run(_for_each(base_url, headers, ["/wallet/accounts"], read))
+    return balances
+
+
+def check_books(
+    ids: Sequence[str], before: Sequence[int], after: Sequence[int], moved: Sequence[int] | None
+) -> None:
+    """Raise BenchError unless the balances sum to 0 and each changed by `moved`, if it is known."""
+    if sum(after):
+        raise BenchError(f"the balances of all accounts sum to {sum(after)} cents, not to 0")
+    if moved is None:
+        return
+    for account_id, old, new, net in zip(ids, before, after, moved, strict=True):
+        if new - old != net:
+            raise BenchError(f"{account_id} changed by {new - old} cents instead of {net}")
 
 
 def _read_balances(base_url: str, headers: Headers, ids: list[str]) -> list[Decimal]:

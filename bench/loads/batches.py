@@ -1,6 +1,7 @@
 """A load generator that sends Arrow batches. It runs in its own process.
 
-It prints the same result line as `transfers.lua`, so that `wrk.py` can parse it.
+It prints the same result line as `transfers.lua`, so that `wrk.py` can parse it, and the net amount
+that it moved to each account, so that the balances can be checked.
 """
 
 import argparse
@@ -15,42 +16,49 @@ from typing import Any
 import aiohttp
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 import uvloop
 
 ARROW = "application/vnd.apache.arrow.stream"
 ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 ID_LENGTH = 24
+ATTEMPTS_MAX = 10
 
 
 class Batches:
-    """Generates batches of transfers between random accounts of one partition."""
+    """Generates batches of transfers between random accounts, whatever their partitions.
 
-    def __init__(self, accounts: Path, items: int, seed: int) -> None:
-        groups = [line.split() for line in accounts.read_text().splitlines()]
-        self._groups = [pa.array(group) for group in groups if len(group) > 1]
+    In a payroll, the first account pays all transfers, and each has a reference of its own.
+    """
+
+    def __init__(self, ids: list[str], items: int, seed: int, *, is_payroll: bool = False) -> None:
+        self._ids = pa.array(ids)
         self.items = items
         self._rng = np.random.default_rng(seed)
+        self._is_payroll = is_payroll
+        self.net_minor = np.zeros(len(ids), np.int64)
+        """The net amount that all batches so far move to each account."""
 
-    def body(self) -> bytes:
-        """Return an Arrow stream of transfers with fresh random transaction ids."""
-        rng, items = self._rng, self.items
-        ids = self._groups[rng.integers(len(self._groups))]
-        payers = rng.integers(0, len(ids), items)
+    def next(self) -> Any:
+        """Return a record batch of transfers with fresh random transaction ids."""
+        rng, items, ids = self._rng, self.items, self._ids
+        payers = rng.integers(0, 1 if self._is_payroll else len(ids), items)
         payees = (payers + rng.integers(1, len(ids), items)) % len(ids)
+        amounts = rng.integers(100, 1_000, items)
+        np.subtract.at(self.net_minor, payers, amounts)
+        np.add.at(self.net_minor, payees, amounts)
         columns = {
-            "transaction_id": self._transaction_ids(),
+            "transaction_id": self._random_texts(),
             "from_account_id": ids.take(pa.array(payers)),
             "to_account_id": ids.take(pa.array(payees)),
-            "amount_minor": pa.array(rng.integers(100, 1_000, items)),
+            "amount_minor": pa.array(amounts),
             "currency": pa.DictionaryArray.from_arrays(np.zeros(items, np.int8), ["USD"]),
         }
-        batch = pa.record_batch(columns)
-        sink = pa.BufferOutputStream()
-        with pa.ipc.new_stream(sink, batch.schema) as writer:
-            writer.write_batch(batch)
-        return bytes(sink.getvalue())
+        if self._is_payroll:
+            columns["reference"] = self._random_texts()
+        return pa.record_batch(columns)
 
-    def _transaction_ids(self) -> Any:
+    def _random_texts(self) -> Any:
         alphabet = np.frombuffer(ALPHABET, np.uint8)
         numbers = np.frombuffer(self._rng.bytes(ID_LENGTH * self.items), np.uint8) & 63
         ends = np.arange(self.items + 1, dtype=np.int32) * ID_LENGTH
@@ -69,58 +77,83 @@ class Load:
         self._batches = batches
         self._seconds = math.inf if transfers else seconds
         self._pause_s = batches.items / per_second if per_second else 0.0
-        self._indexes = iter(range(transfers // batches.items)) if transfers else count()
+        self._indexes = iter(range(math.ceil(transfers / batches.items))) if transfers else count()
         self._latencies: list[float] = []
         self._rejections: list[str] = []
+        self._bytes = 0
 
-    async def run(self, url: str, connections: int, headers: dict[str, str]) -> None:
-        """Run the load and print the result."""
+    async def run(self, urls: list[str], connections: int, headers: dict[str, str]) -> None:
+        """Run the load, with the connections spread over `urls`, and print the result."""
         began = time.perf_counter()
-        headers = {"Content-Type": ARROW, **headers}
-        async with aiohttp.ClientSession(url, headers=headers) as session:
-            await asyncio.gather(*(self._send(session, began) for _ in range(connections)))
+        async with aiohttp.ClientSession(headers={"Content-Type": ARROW, **headers}) as session:
+            await asyncio.gather(
+                *(self._send(session, urls[each % len(urls)], began) for each in range(connections))
+            )
         duration_us = int((time.perf_counter() - began) * 1_000_000)
         p50_us, p99_us = (int(np.percentile(self._latencies, at) * 1_000_000) for at in (50, 99))
         print(
             f"RESULT requests={len(self._latencies)} duration_us={duration_us} p50_us={p50_us}"
             f" p99_us={p99_us} not_201={len(self._rejections)} connect=0 read=0 write=0 timeout=0"
+            f" bytes={self._bytes}"
         )
+        print("MOVED", *self._batches.net_minor.tolist())
         if self._rejections:
             print(f"REJECTION {self._rejections[0]}")
 
-    async def _send(self, session: aiohttp.ClientSession, began: float) -> None:
+    async def _send(self, session: aiohttp.ClientSession, url: str, began: float) -> None:
         for index in self._indexes:  # shared: each connection takes the next one
             if (now := time.perf_counter()) >= began + self._seconds:
                 break
             await asyncio.sleep(max(0.0, began + index * self._pause_s - now))
-            body = self._batches.body()
+            batch = self._batches.next()
             sent = time.perf_counter()
-            async with session.post("/wallet/transfers", data=body) as response:
-                content = await response.read()
+            if failure := await self._complete(session, url, batch):
+                self._rejections.append(failure)
             self._latencies.append(time.perf_counter() - sent)
+
+    async def _complete(self, session: aiohttp.ClientSession, url: str, batch: Any) -> str:
+        """Send a batch and retry its pending transfers. Return what failed, or an empty string."""
+        for _ in range(ATTEMPTS_MAX):
+            body = _stream(batch)
+            async with session.post(f"{url}/wallet/transfers", data=body) as response:
+                content = await response.read()
+            self._bytes += len(body) + len(content)
             if response.status != 200:
-                self._rejections.append(f"{response.status} {content[:500]!r}")
-                continue
-            statuses = pa.ipc.open_stream(content).read_all()["status"].unique().to_pylist()
-            if statuses != ["completed"]:
-                self._rejections.append(f"200 {statuses}")
+                return f"{response.status} {content[:500]!r}"
+            outcomes = pa.ipc.open_stream(content).read_all()
+            statuses = outcomes["status"].unique().to_pylist()
+            if "rejected" in statuses:
+                return f"200 rejected {outcomes['code'].unique().to_pylist()}"
+            if "pending" not in statuses:
+                return ""
+            batch = batch.filter(pc.equal(outcomes["status"], "pending").combine_chunks())
+        return f"200 {len(batch)} transfers are pending after {ATTEMPTS_MAX} attempts"
+
+
+def _stream(batch: Any) -> bytes:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, batch.schema) as writer:
+        writer.write_batch(batch)
+    return bytes(sink.getvalue())
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("url")
+    parser.add_argument("urls", help="of one or more proxies, separated by commas")
     parser.add_argument("accounts", type=Path)
     parser.add_argument("--items", type=int, default=20_000)
     parser.add_argument("--connections", type=int, default=4)
     parser.add_argument("--seconds", type=float, default=8)
     parser.add_argument("--transfers", type=int, default=0, help="instead of seconds")
     parser.add_argument("--per-second", type=float, default=0, help="transfers; 0 is no limit")
+    parser.add_argument("--payroll", type=int, default=0, help="1 for one payer, with references")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--headers", type=json.loads, default={})
     given = parser.parse_args()
-    batches = Batches(given.accounts, given.items, given.seed)
+    ids = given.accounts.read_text().split()
+    batches = Batches(ids, given.items, given.seed, is_payroll=bool(given.payroll))
     load = Load(batches, given.seconds, given.transfers, given.per_second)
-    uvloop.run(load.run(given.url, given.connections, given.headers))
+    uvloop.run(load.run(given.urls.split(","), given.connections, given.headers))
 
 
 if __name__ == "__main__":

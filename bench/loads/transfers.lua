@@ -1,9 +1,10 @@
--- The load of one wrk thread: POST /wallet/transfer between two random accounts of one partition or
--- of two neighbours, or POST /wallet/transfers with a batch of such transfers.
+-- The load of one wrk thread: POST /wallet/transfer between two random accounts, POST
+-- /wallet/transfers with a batch of such transfers, or GET of a random account.
 --
--- Arguments after `--`: the file of accounts (one line per partition, ids separated by blanks),
--- a name that makes the transaction ids of this run unique, a seed, further header lines,
--- the number of transfers in a request, and 1 if payer and payee are in different partitions.
+-- Arguments after `--`: the file of accounts (ids separated by blanks), a name that makes the
+-- transaction ids of this run unique (for reads, the query string), a seed, further header lines,
+-- the number of transfers in a request (0 for reads), and 1 if payer and payee are from
+-- neighbouring lines of the file instead of the same line.
 
 local threads = {}
 
@@ -22,6 +23,7 @@ function init(args)
   prefix = args[2] .. "-" .. thread_number .. "-"
   math.randomseed(tonumber(args[3]) + thread_number)
   counter, rejected, first_rejection = 0, 0, ""
+  query, sent_bytes = args[2], 0
   items = tonumber(args[5] or "1")
   distance = tonumber(args[6] or "0")
   local path = items > 1 and "/wallet/transfers" or "/wallet/transfer"
@@ -42,7 +44,13 @@ local function transfer()
     '","currency":"USD","transaction_id":"' .. prefix .. counter .. '"}'
 end
 
-function request()
+local function read()
+  local ids = partitions[random(#partitions)]
+  return "GET /wallet/accounts/" .. ids[random(#ids)] .. query .. " HTTP/1.1\r\nHost: " ..
+    wrk.host .. ":" .. wrk.port .. "\r\n\r\n"
+end
+
+local function post()
   local body
   if items > 1 then
     for item = 1, items do parts[item] = transfer() end
@@ -53,7 +61,14 @@ function request()
   return head .. #body .. "\r\n\r\n" .. body
 end
 
+function request()
+  local text = items == 0 and read() or post()
+  sent_bytes = sent_bytes + #text
+  return text
+end
+
 local function is_complete(status, body)
+  if items == 0 then return status == 200 end
   if items == 1 then return status == 201 end
   return status == 200 and not body:find('"rejected"', 1, true) and not body:find('"pending"', 1, true)
 end
@@ -67,15 +82,16 @@ end
 
 -- One line that bench/loads/wrk.py reads; wrk's own report above it is for people.
 function done(summary, latency, requests)
-  local not_201, rejection = 0, ""
+  local not_201, rejection, bytes = 0, "", summary.bytes
   for _, thread in ipairs(threads) do
     not_201 = not_201 + thread:get("rejected")
+    bytes = bytes + thread:get("sent_bytes")
     if rejection == "" then rejection = thread:get("first_rejection") end
   end
   local errors = summary.errors
   io.write(format("RESULT requests=%d duration_us=%d p50_us=%d p99_us=%d not_201=%d ",
     summary.requests, summary.duration, latency:percentile(50), latency:percentile(99), not_201))
-  io.write(format("connect=%d read=%d write=%d timeout=%d\n",
-    errors.connect, errors.read, errors.write, errors.timeout))
+  io.write(format("connect=%d read=%d write=%d timeout=%d bytes=%d\n",
+    errors.connect, errors.read, errors.write, errors.timeout, bytes))
   if rejection ~= "" then io.write("REJECTION " .. rejection:gsub("%c", " ") .. "\n") end
 end

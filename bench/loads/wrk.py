@@ -18,6 +18,7 @@ SCRIPT = Path(__file__).with_name("transfers.lua")
 REQUEST_TIMEOUT_SECONDS = 10
 _RESULT = re.compile(r"^RESULT (.+)$", re.MULTILINE)
 _REJECTION = re.compile(r"^REJECTION (.+)$", re.MULTILINE)
+_MOVED = re.compile(r"^MOVED (.+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -34,10 +35,22 @@ class LoadResult:
     failures: int
     first_rejection: str
     wrk_cpu_us: int
+    http_bytes: int
+    """Bytes of all requests and responses."""
+    moved_minor: list[int] | None
+    """The net amount moved to each account, or None if the load generator does not know it."""
 
     @property
     def per_second(self) -> float:
         return self.requests / self.seconds
+
+    def require_success(self, title: str) -> None:
+        """Raise BenchError unless there were requests and all of them succeeded."""
+        if self.failures or not self.requests:
+            raise BenchError(
+                f"{title}: {self.failures} of {self.requests} requests failed;"
+                f" the first: {self.first_rejection!r}"
+            )
 
 
 def require_wrk() -> str:
@@ -60,7 +73,7 @@ def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
         raise BenchError(f"wrk reported no result:\n{output}")
     pairs = (pair.partition("=") for pair in found[1].split())
     numbers = {name: int(number) for name, _, number in pairs}
-    rejection = _REJECTION.search(output)
+    rejection, moved = _REJECTION.search(output), _MOVED.search(output)
     return LoadResult(
         requests=numbers["requests"],
         seconds=numbers["duration_us"] / 1_000_000,
@@ -69,6 +82,8 @@ def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
         failures=sum(numbers[name] for name in ("not_201", "connect", "read", "write", "timeout")),
         first_rejection=rejection[1] if rejection else "",
         wrk_cpu_us=wrk_cpu_us,
+        http_bytes=numbers["bytes"],
+        moved_minor=[int(each) for each in moved[1].split()] if moved else None,
     )
 
 
@@ -87,7 +102,7 @@ def run_wrk(
     """Load a system for some seconds, with `items` transfers in each request.
 
     `run` makes the transaction ids unique, and `seed` chooses the accounts. With `crosses`, payer
-    and payee are in different partitions, otherwise in the same one.
+    and payee are from different lines of the file `accounts`, otherwise from the same line.
     """
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     return parse_wrk(
@@ -97,6 +112,16 @@ def run_wrk(
             connections=connections,
             seconds=seconds,
         )
+    )
+
+
+def run_reads(
+    base_url: str, accounts: Path, *, connections: int, seconds: int, query: str = ""
+) -> LoadResult:
+    """Read random accounts for some seconds. `query` is appended to each URL."""
+    arguments = [str(accounts), query, "1", "", "0"]
+    return parse_wrk(
+        *run_script(arguments, base_url=base_url, connections=connections, seconds=seconds)
     )
 
 
@@ -110,6 +135,7 @@ def run_batches(
     seconds: int,
     transfers: int = 0,
     per_second: float = 0,
+    is_payroll: bool = False,
     headers: Mapping[str, str] = MappingProxyType({}),
 ) -> LoadResult:
     """Send Arrow batches back to back, or at `per_second` transfers per second.
@@ -122,6 +148,7 @@ def run_batches(
         "seconds": seconds,
         "transfers": transfers,
         "per-second": per_second,
+        "payroll": int(is_payroll),
         "seed": seed,
         "headers": json.dumps(dict(headers)),
     }

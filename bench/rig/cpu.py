@@ -1,4 +1,4 @@
-"""CPU time and memory of running processes, from `/proc`.
+"""CPU time, memory and disk writes of running processes, from `/proc`.
 
 A parent's figures include its reaped children (cutime, cstime), so the sum over a process tree
 never decreases and short-lived helper processes are counted.
@@ -55,6 +55,12 @@ def resident_bytes(pid: int) -> int:
     """Return the resident set size of a process."""
     pages = (PROC / str(pid) / "statm").read_text().split()[1]
     return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+
+def written_bytes(pid: int) -> int:
+    """Return the bytes that a process has written to storage, counted in whole pages."""
+    counters = dict(line.split(": ") for line in (PROC / str(pid) / "io").read_text().splitlines())
+    return int(counters["write_bytes"])
 
 
 def descendants(roots: Iterable[int], processes: Mapping[int, ProcessTime]) -> set[int]:

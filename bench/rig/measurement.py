@@ -13,7 +13,7 @@ from bench.loads.wrk import LoadResult, run_batches, run_wrk
 from bench.rig.cpu import group_times, machine_busy_us
 from bench.rig.monitor import settle
 from bench.rig.processes import Running
-from bench.settings import BenchError, Settings
+from bench.settings import Settings
 
 WARMUP_CONNECTIONS = 64
 BATCH_CONNECTIONS = 8
@@ -38,8 +38,10 @@ class Subject:
     start: Callable[[Path], AbstractContextManager[Running]]
     batches: Collection[str] = ("JSON", "Arrow")
     """The batch formats to benchmark."""
-    crosses: bool = False
-    """Whether every transfer is cross-partition."""
+    crosses: bool | None = None
+    """True if every transfer is cross-partition, False if none is. By default, payers and payees
+    are random among all accounts.
+    """
 
 
 @dataclass(frozen=True)
@@ -78,7 +80,7 @@ def measure(
         versions.update(running.versions)
         ids = accounts.account_ids(settings.accounts)
         accounts.open_accounts(running.base_url, ids, running.headers)
-        groups = accounts.by_partition(ids, subject.partitions)
+        groups = accounts.by_partition(ids, 1 if subject.crosses is None else subject.partitions)
         # Beside the subject's folder, which may belong to another user by now.
         with tempfile.NamedTemporaryFile("w", suffix=".txt", dir=settings.folder) as file:
             path = Path(file.name)
@@ -119,7 +121,7 @@ class _Loads:
                 seconds=seconds,
                 headers=self._running.headers,
                 items=items,
-                crosses=self._subject.crosses,
+                crosses=bool(self._subject.crosses),
             )
             return [(result, items)]
 
@@ -129,9 +131,17 @@ class _Loads:
         """Run Arrow batches alone, then several times at half that rate with single requests."""
         name = self._subject.name
         settle(self._running.monitor_url)  # the previous load left transfers in progress
-        alone = self._measure(
-            name, ARROW_CONNECTIONS, lambda: [self._counted_batches(seconds, transfers)]
-        )
+        url, headers = self._running.base_url, self._running.headers
+        before = accounts.list_balances(url, headers)
+        results: list[tuple[LoadResult, int]] = []
+
+        def load() -> list[tuple[LoadResult, int]]:
+            results.append(self._batches(seconds, transfers))
+            return results
+
+        alone = self._measure(name, ARROW_CONNECTIONS, load)
+        ids, after = self._path.read_text().split(), accounts.list_balances(url, headers)
+        accounts.check_books(ids, before, after, results[0][0].moved_minor)
         half = alone.transfers_per_second / 2
         mixed = [
             self._measure(
@@ -156,16 +166,6 @@ class _Loads:
                 headers=self._running.headers,
             )
             return [(single, 1), batches.result()]
-
-    def _counted_batches(self, seconds: int, transfers: int) -> tuple[LoadResult, int]:
-        """Run Arrow batches and check that each transfer is journaled exactly once."""
-        url, headers = self._running.base_url, self._running.headers
-        before = accounts.count_events(url, headers)
-        result, items = self._batches(seconds, transfers)
-        recorded = accounts.count_events(url, headers) - before
-        if recorded != result.requests * items and not result.failures:
-            raise BenchError(f"{result.requests * items:,} transfers made {recorded:,} events")
-        return result, items
 
     def _batches(
         self, seconds: int, transfers: int = 0, *, index: int = 0, per_second: float = 0
@@ -196,11 +196,7 @@ class _Loads:
         busy_us = machine_busy_us() - busy_before_us
         after = group_times(self._running.root_pids, self._running.label)
         for result, _ in results:
-            if result.failures or not result.requests:
-                raise BenchError(
-                    f"{subject}, {connections} connections: {result.failures} of {result.requests}"
-                    f" requests failed; the first: {result.first_rejection!r}"
-                )
+            result.require_success(f"{subject}, {connections} connections")
         (result, items), *others = results
         return Measurement(
             subject=subject,

@@ -1,7 +1,8 @@
-"""Waits until a wallet's journals are idle, using nats-server's monitoring counters."""
+"""nats-server's monitoring counters: whether the journals are idle, and each role's traffic."""
 
 import json
 import time
+from collections import Counter
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
@@ -9,6 +10,7 @@ JOURNAL_PREFIX = "EVT_"
 POLL_SECONDS = 0.05
 QUIET_SECONDS = 0.25
 DRAIN_SECONDS_MAX = 30.0
+_STREAMS = "jsz?streams=1"
 
 
 def settle(monitor_url: str) -> None:
@@ -17,12 +19,12 @@ def settle(monitor_url: str) -> None:
     Transfers may still be in progress when a load ends.
     """
     started = last_change = time.monotonic()
-    frames = journal_frames(_fetch_jsz(monitor_url))
+    frames = journal_frames(_fetch(monitor_url, _STREAMS))
     while (now := time.monotonic()) - last_change < QUIET_SECONDS:
         if now - started > DRAIN_SECONDS_MAX:
             break
         time.sleep(POLL_SECONDS)
-        newer = journal_frames(_fetch_jsz(monitor_url))
+        newer = journal_frames(_fetch(monitor_url, _STREAMS))
         if newer != frames:
             frames, last_change = newer, time.monotonic()
 
@@ -37,9 +39,19 @@ def journal_frames(jsz: dict[str, Any]) -> int:
     )
 
 
-def _fetch_jsz(monitor_url: str) -> dict[str, Any]:
+def traffic(monitor_url: str) -> dict[str, int]:
+    """Return the bytes that each role has sent to NATS and received from it, as "writer sent"."""
+    counted: Counter[str] = Counter()
+    for connection in _fetch(monitor_url, "connz")["connections"]:
+        role = connection.get("name", "").partition("-")[0]
+        counted[f"{role} sent"] += connection["in_bytes"]
+        counted[f"{role} received"] += connection["out_bytes"]
+    return counted
+
+
+def _fetch(monitor_url: str, path: str) -> dict[str, Any]:
     """Query the monitoring port, which adds no NATS traffic."""
     opener = build_opener(ProxyHandler({}))
-    with opener.open(f"{monitor_url}/jsz?streams=1", timeout=5) as response:
+    with opener.open(f"{monitor_url}/{path}", timeout=5) as response:
         document: dict[str, Any] = json.load(response)
     return document

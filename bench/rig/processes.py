@@ -33,6 +33,8 @@ class Running:
     monitor_url: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
     """Headers that each request needs."""
+    other_urls: Sequence[str] = ()
+    """Further proxies, each with an address of its own."""
 
 
 def free_port() -> int:

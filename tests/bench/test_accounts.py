@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.loads.accounts import account_ids, by_partition, write_accounts
+from bench.loads.accounts import account_ids, by_partition, check_books, write_accounts
+from bench.settings import BenchError
 from contracts.slot_map import SlotMap
 
 
@@ -28,3 +29,12 @@ def test_the_file_for_wrk_has_a_line_per_partition(tmp_path: Path) -> None:
     path = tmp_path / "accounts.txt"
     write_accounts(path, [["a", "b"], ["c"]])
     assert path.read_text() == "a b\nc\n"
+
+
+def test_the_books_are_wrong_if_money_is_lost_or_a_transfer_is_doubled() -> None:
+    ids, before = ["a", "b"], [1, -1]
+    check_books(ids, before, [6, -6], [5, -5])
+    with pytest.raises(BenchError, match="sum to -5 cents"):
+        check_books(ids, before, [1, -6], None)
+    with pytest.raises(BenchError, match="a changed by 10 cents instead of 5"):
+        check_books(ids, before, [11, -11], [5, -5])

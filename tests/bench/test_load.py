@@ -10,7 +10,7 @@ Running 8s test @ http://127.0.0.1:8080
   1 threads and 64 connections
   11002 requests in 2.00s, 3.10MB read
 RESULT requests=11002 duration_us=2000000 p50_us=5100 p99_us=9300 not_201={} \
-connect=0 read={} write=0 timeout={}
+connect=0 read={} write=0 timeout={} bytes=3100000
 """
 
 
@@ -21,6 +21,7 @@ def test_the_result_line_gives_speed_and_latencies() -> None:
     assert (result.p50_us, result.p99_us) == (5_100, 9_300)
     assert (result.failures, result.first_rejection) == (0, "")
     assert result.wrk_cpu_us == 44_008
+    assert (result.http_bytes, result.moved_minor) == (3_100_000, None)
 
 
 @pytest.mark.parametrize("counts", [(3, 0, 0), (0, 3, 0), (0, 0, 3), (1, 1, 1)])

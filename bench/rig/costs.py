@@ -1,0 +1,132 @@
+"""Measures what a load costs a wallet per transfer, and checks the books afterwards."""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from bench.loads import accounts
+from bench.loads.wrk import LoadResult, run_batches, run_reads, run_wrk
+from bench.rig.monitor import settle
+from bench.rig.processes import Running
+from bench.rig.usage import Usage, usage_when_idle
+from bench.settings import Settings
+
+BATCH_TRANSFERS: Final = 100_000
+BATCH_CONNECTIONS: Final = 2
+"""For each proxy address."""
+REQUEST_CONNECTIONS: Final = 256
+
+
+class Workload(StrEnum):
+    """What the clients send. Payers and payees are random and well funded."""
+
+    BATCHES = "batches"
+    PAYROLL = "payroll"
+    SINGLES = "singles"
+    READS = "reads"
+
+    @property
+    def items(self) -> int:
+        """Transfers or reads per request."""
+        return BATCH_TRANSFERS if self in {Workload.BATCHES, Workload.PAYROLL} else 1
+
+
+@dataclass(frozen=True)
+class Cost:
+    """The throughput of one load, and what each of its transfers or reads cost."""
+
+    case: str
+    per_second: float
+    cpu_us: dict[str, float]
+    """By role, for all of its processes together."""
+    busiest_us: dict[str, float]
+    """By role, for its busiest process."""
+    network_bytes: dict[str, float]
+    """"http" for both directions, and each role's traffic with NATS: "writer sent", …"""
+    disk_bytes: dict[str, float]
+    """By role."""
+
+    @property
+    def total_us(self) -> float:
+        return sum(self.cpu_us.values())
+
+
+class Meter:
+    """Runs loads against one wallet."""
+
+    def __init__(self, running: Running, folder: Path, settings: Settings) -> None:
+        """Open the accounts."""
+        self._running = running
+        self._settings = settings
+        self._ids = accounts.account_ids(settings.accounts)
+        self._path = folder / "accounts.txt"
+        self._seeds = count(1)
+        accounts.write_accounts(self._path, [self._ids])
+        accounts.open_accounts(running.base_url, self._ids)
+        self._balances = [0] * len(self._ids)
+
+    def measure(self, case: str, workload: Workload) -> Cost:
+        """Warm up, then measure. Raise BenchError if a request failed or a balance is wrong."""
+        settings = self._settings
+        if settings.warmup_seconds:
+            self._check(case, workload, self._load(workload, settings.warmup_seconds, 0))
+        before = usage_when_idle(self._running)
+        result = self._load(workload, settings.seconds, settings.transfers)
+        used = usage_when_idle(self._running) - before
+        self._check(case, workload, result)
+        return cost_of(case, used, result, workload.items)
+
+    def _load(self, workload: Workload, seconds: int, transfers: int) -> LoadResult:
+        url, path, seed = self._running.base_url, self._path, next(self._seeds)
+        if workload is Workload.READS:
+            return run_reads(url, path, connections=REQUEST_CONNECTIONS, seconds=seconds)
+        if workload is Workload.SINGLES:
+            return run_wrk(
+                url,
+                path,
+                run=str(seed),
+                seed=seed,
+                connections=REQUEST_CONNECTIONS,
+                seconds=seconds,
+            )
+        urls = [url, *self._running.other_urls]
+        return run_batches(
+            ",".join(urls),
+            path,
+            seed=seed,
+            items=workload.items,
+            connections=BATCH_CONNECTIONS * len(urls),
+            seconds=seconds,
+            transfers=transfers,
+            is_payroll=workload is Workload.PAYROLL,
+        )
+
+    def _check(self, case: str, workload: Workload, result: LoadResult) -> None:
+        result.require_success(case)
+        if workload is Workload.SINGLES:
+            settle(self._running.monitor_url)  # wrk leaves its last requests in flight
+        before, self._balances = self._balances, accounts.list_balances(self._running.base_url)
+        accounts.check_books(self._ids, before, self._balances, result.moved_minor)
+
+
+def cost_of(case: str, used: Usage, result: LoadResult, items: int) -> Cost:
+    """Divide what a load used by the number of its transfers or reads, `items` per request."""
+    by_role = defaultdict(list)
+    for (role, _), cpu_us in used.cpu_us.items():
+        by_role[role].append(cpu_us)
+
+    def each(totals: Mapping[str, int]) -> dict[str, float]:
+        return {name: round(total / (result.requests * items), 3) for name, total in totals.items()}
+
+    return Cost(
+        case=case,
+        per_second=round(result.per_second * items, 1),
+        cpu_us=each({role: sum(times) for role, times in by_role.items()}),
+        busiest_us=each({role: max(times) for role, times in by_role.items()}),
+        network_bytes=each({"http": result.http_bytes, **used.network_bytes}),
+        disk_bytes=each(used.disk_bytes),
+    )

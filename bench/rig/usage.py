@@ -1,0 +1,59 @@
+"""Counters of what a running wallet has used so far: CPU time, network traffic and disk writes."""
+
+import time
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from bench.rig.cpu import arguments, descendants, running_processes, written_bytes
+from bench.rig.monitor import traffic
+from bench.rig.processes import Running
+
+_POLL_SECONDS: Final = 0.25
+_IDLE_CORES: Final = 0.15
+"""A wallet that uses less than this is idle: it only renews leases."""
+_IDLE_SECONDS_MAX: Final = 15
+
+
+@dataclass(frozen=True)
+class Usage:
+    """Counters since the wallet started, or their increase over a period."""
+
+    cpu_us: Mapping[tuple[str, int], int]
+    """By role and pid."""
+    network_bytes: Mapping[str, int]
+    """Bytes that each role has sent to NATS and received from it: "writer sent", …"""
+    disk_bytes: Mapping[str, int]
+    """Bytes that each role has written to storage."""
+
+    def __sub__(self, earlier: "Usage") -> "Usage":
+        """Return the increase since an earlier reading."""
+        return Usage(
+            Counter(self.cpu_us) - Counter(earlier.cpu_us),
+            Counter(self.network_bytes) - Counter(earlier.network_bytes),
+            Counter(self.disk_bytes) - Counter(earlier.disk_bytes),
+        )
+
+
+def usage_when_idle(running: Running) -> Usage:
+    """Read the counters once flushes and compactions have ended, so that a load pays for them."""
+    deadline = time.monotonic() + _IDLE_SECONDS_MAX
+    cpu_us = _cpu_us(running)
+    while time.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
+        earlier, cpu_us = cpu_us, _cpu_us(running)
+        if sum(cpu_us.values()) - sum(earlier.values()) < _IDLE_CORES * _POLL_SECONDS * 1e6:
+            break
+    disk_bytes: Counter[str] = Counter()
+    for role, pid in cpu_us:
+        disk_bytes[role] += written_bytes(pid)
+    return Usage(cpu_us, traffic(running.monitor_url), disk_bytes)
+
+
+def _cpu_us(running: Running) -> dict[tuple[str, int], int]:
+    processes = running_processes()
+    return {
+        (running.label(arguments(pid)), pid): processes[pid].cpu_us
+        for pid in descendants(running.root_pids, processes)
+    }

@@ -1,0 +1,128 @@
+"""`python -m bench.sharding`: measure what partitions cost, in CPU time per transfer.
+
+A case is a workload and a number of partitions, such as batches-4:
+
+  batches  Arrow batches of 100,000 transfers between random accounts of all partitions
+  payroll  the same from one payer, with a reference on each transfer
+  singles  one transfer per request, over 256 connections
+  reads    GET of a random account, over 256 connections
+
+Each round starts a fresh wallet for each number of partitions. Exits with 0 if every transfer
+completed and the books were right after every load.
+"""
+
+import argparse
+import re
+import sys
+import tempfile
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.loads.wrk import require_wrk
+from bench.reports.results import write_document
+from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, medians, target_rows
+from bench.reports.transfers import table
+from bench.rig import machine
+from bench.rig.costs import Cost, Meter, Workload
+from bench.rig.signals import exit_on_signals
+from bench.rig.wallet import wallet
+from bench.settings import BenchError, Settings, read_settings
+
+DEFAULTS: Final = Settings(seconds=4, warmup_seconds=1, rounds=2, transfers=2_000_000)
+"""Batch loads have a fixed size, so that all of them pay for flushes and compactions alike."""
+CASES: Final = (
+    "singles-1",
+    "reads-1",
+    "batches-1",
+    "payroll-1",
+    "singles-4",
+    "batches-4",
+    "batches-8",
+)
+_OPTIONS: Final = ("seconds", "warmup_seconds", "rounds", "accounts", "transfers")
+
+
+class Case(NamedTuple):
+    """A workload, and the wallet that it runs against."""
+
+    name: str
+    workload: Workload
+    partitions: int
+
+
+def parse_case(name: str) -> Case:
+    """Parse a name such as batches-4."""
+    found = re.fullmatch(rf"({'|'.join(Workload)})-([1-9]\d*)", name)
+    if found is None:
+        raise BenchError(f"{name!r} is not a case: name one like {', '.join(CASES)}")
+    return Case(name, Workload(found[1]), int(found[2]))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("cases", nargs="*", help=f"default: {' '.join(CASES)}")
+    for name in _OPTIONS:
+        flag = f"--{name.replace('_', '-')}"
+        parser.add_argument(flag, type=int, metavar="N", help=f"overrides BENCH_{name.upper()}")
+    given = vars(parser.parse_args())
+    options = {name: given[name] for name in _OPTIONS if given[name] is not None}
+    exit_on_signals()
+    try:
+        settings = replace(read_settings(default=DEFAULTS), **options)
+        _run([parse_case(name) for name in given["cases"] or CASES], settings)
+    except BenchError as error:
+        print(f"bench: {error}", file=sys.stderr)
+        return 1
+    return 0
+
+
+def _run(cases: Sequence[Case], settings: Settings) -> None:
+    """Measure and print the tables. Only a run of all cases writes a result file."""
+    if any(case.workload.items == 1 for case in cases):
+        require_wrk()
+    description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
+    wallets: dict[int, list[Case]] = {}
+    for case in cases:
+        wallets.setdefault(case.partitions, []).append(case)
+    versions: dict[str, str] = {}
+    costs: list[Cost] = []
+    for _ in range(settings.rounds):
+        for its_cases in wallets.values():
+            costs += _measure(its_cases, settings, versions)
+    summaries = medians(costs)
+    print(f"\nCPU microseconds each\n{table(COSTS_HEAD, map(cost_row, summaries))}")
+    if targets := target_rows(summaries):
+        print(f"\n{table(TARGETS_HEAD, targets)}")
+    if {case.name for case in cases} >= set(CASES):
+        path = write_document(
+            "sharding",
+            "bench.sharding",
+            settings,
+            description | {"versions": versions},
+            summaries=[asdict(each) for each in summaries],
+            measurements=[asdict(each) for each in costs],
+        )
+        print(f"\nWritten to {path}")
+
+
+def _measure(cases: Sequence[Case], settings: Settings, versions: dict[str, str]) -> list[Cost]:
+    """Measure cases that share a wallet, and add its servers' versions to `versions`."""
+    costs = []
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as folder,
+        wallet(Path(folder), cases[0].partitions) as running,
+    ):
+        versions.update(running.versions)
+        meter = Meter(running, Path(folder), settings)
+        for case in cases:
+            print(f"{case.name} (`ewallet up` is process {running.root_pids[0]})", flush=True)
+            costs.append(meter.measure(case.name, case.workload))
+    return costs
+
+
+if __name__ == "__main__":
+    sys.exit(main())
