@@ -61,10 +61,11 @@ async def merge(readers: Sequence[JournalReader], cut: Cut) -> AsyncIterator[tup
     while has_moved:
         has_moved = False
         for reader in readers:
-            while (link := reader.head) is not None and cut.missing(link.frame) is None:
-                cut.add(link.frame)
+            partition = reader.partition
+            while (link := reader.head) is not None and cut.missing(partition, link.frame) is None:
+                cut.add(partition, link.frame)
                 has_moved = True
-                yield reader.partition, link
+                yield partition, link
                 await reader.advance()
 
 
@@ -83,7 +84,7 @@ def _check_reach(reader: JournalReader, before: int, cut: Cut) -> None:
     if head is not None and head.message.sequence <= before:
         raise _inconsistency_error(
             f"{partition_title(reader.partition)}, stream sequence {head.message.sequence}:"
-            f" {cut.missing(head.frame)}, and no journal holds that"
+            f" {cut.missing(reader.partition, head.frame)}, and no journal holds that"
         )
 
 

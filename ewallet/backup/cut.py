@@ -5,9 +5,10 @@ create money. A consistent cut contains the cause of each of its events (Chandy 
 "Distributed Snapshots", 1985). It is the state left behind if all processes crash at once and all
 in-flight messages are lost, and every commit protocol recovers from that.
 
-Only steps link the events of two journals, and a partition sends a step only after its cause is
-durable. A frame can therefore be added once the cut has the cause of each of its events: the event
-that requested it, or that it responds to. The four protocol tables define these causes.
+Only messages between partitions link the events of two journals, and a partition sends one only
+after its cause is durable. A frame can therefore be added once the cut has the cause of each of its
+events: the event that requested it, or that it responds to. The protocol tables define the causes
+of steps, and `outboxes.py` those of credits and settlements.
 """
 
 from collections.abc import Iterator
@@ -29,12 +30,13 @@ from contracts.messages.events import (
 from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.protocols import ABORTING_STEPS, MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, Phase
+from ewallet.backup.outboxes import Outboxes
 
 _CoordinatorEvent = CoordinationBegun | StepResponseRecorded | CoordinationTimedOut
 _CrossPartitionEvent = (
     TransferStarted | TransferFinished | StepTaken | StepRejected | _CoordinatorEvent
 )
-"""An event of a cross-partition transfer. No other event has a cause in another journal."""
+"""An event of a transfer that takes steps."""
 _CROSS_PARTITION: Final = frozenset(get_args(_CrossPartitionEvent))
 
 _ENDS_PAYEE: Final = frozenset(
@@ -69,23 +71,27 @@ class Cut:
 
     def __init__(self) -> None:
         self._transfers: dict[IdempotencyKey, _Transfer] = {}
+        self._outboxes = Outboxes()
 
     @property
     def unfinished_count(self) -> int:
         """The number of cross-partition transfers that started in the cut but did not finish."""
-        return len(self._transfers)
+        return len(self._transfers) + self._outboxes.unsettled_count
 
-    def missing(self, frame: JournalFrame) -> str | None:
+    def missing(self, partition: int, frame: JournalFrame) -> str | None:
         """Describe an event whose cause is not in the cut, or return None if there is none.
 
         The frame must be the next one in its journal. A cause is never in the same frame, because a
-        partition waits for an event to be durable before it sends a step.
+        partition waits for an event to be durable before it sends a message.
         """
         lacking = (event for event in _cross_partition_events(frame) if not self._has_cause(event))
-        return next((f"{_describe(event)} lacks its cause" for event in lacking), None)
+        if (event := next(lacking, None)) is not None:
+            return f"{_describe(event)} lacks its cause"
+        return self._outboxes.missing(partition, frame)
 
-    def add(self, frame: JournalFrame) -> None:
+    def add(self, partition: int, frame: JournalFrame) -> None:
         """Add a frame whose causes are all in the cut. Raise InconsistentJournalsError."""
+        self._outboxes.add(partition, frame)
         for event in _cross_partition_events(frame):
             self._apply(event)
 
@@ -154,7 +160,7 @@ def _next_phase(transfer: _Transfer, event: _CoordinatorEvent) -> Phase:
 
 
 def _cross_partition_events(frame: JournalFrame) -> Iterator[_CrossPartitionEvent]:
-    """Yield the events of cross-partition transfers. A batch never crosses partitions."""
+    """Yield the events of transfers that take steps. Columnar frames have none."""
     events = frame.events if isinstance(frame, EventFrame) else ()
     return (event for event in events if type(event) in _CROSS_PARTITION)  # type: ignore[misc]  # quicker than isinstance
 

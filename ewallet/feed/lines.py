@@ -2,6 +2,8 @@
 
 Only `transfer_completed` says that money moved. For a cross-partition transfer it is the event that
 credits the payee: that step is irreversible, and its event has all the transfer's fields.
+An outbox settles a range of transfers in one event, which has one line too: a consumer may start
+anywhere in a journal, so lines never depend on earlier events.
 """
 
 from collections.abc import Callable, Mapping
@@ -10,14 +12,18 @@ from typing import Any, Final
 
 import msgspec
 
-from contracts.coordination import COORDINATION_NAMES
+from contracts.coordination import COORDINATION_NAMES, Coordination, Step
 from contracts.messages.events import (
     AccountChanged,
     AccountOpened,
+    CreditApplied,
+    OutboxSettled,
     StepTaken,
     TransferCompleted,
     TransferFinished,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.frames import EventFrame
@@ -94,6 +100,34 @@ def _transfer_rejected(event: TransferRejected) -> Fields | None:
     }
 
 
+def _transfer_sent(event: TransferSent) -> Fields:
+    return {
+        "type": "transfer_started",
+        **_transfer_fields(event),
+        "coordination": COORDINATION_NAMES[Coordination.CHOREOGRAPHY],
+        "to_partition": event.receiver,
+        "outbox_offset": event.offset,
+    }
+
+
+def _credit_applied(event: CreditApplied) -> Fields:
+    step = Step.CREDIT.name.lower()
+    return {"type": "transfer_completed", **_transfer_fields(event), "step": step}
+
+
+def _transfer_returned(event: TransferReturned) -> Fields:
+    key = event.from_account_id, event.transaction_id
+    return _transfer_finished(TransferFinished(*key, Step.REFUND, event.reason))
+
+
+def _outbox_settled(event: OutboxSettled) -> Fields:
+    return {
+        "type": "outbox_settled",
+        "to_partition": event.receiver,
+        "end_offset": event.end_offset,
+    }
+
+
 def _transfer_started(event: TransferStarted) -> Fields:
     coordination = COORDINATION_NAMES[event.coordination]
     return {"type": "transfer_started", **_transfer_fields(event), "coordination": coordination}
@@ -124,7 +158,12 @@ def _step_taken(event: StepTaken) -> Fields | None:
 
 
 def _transfer_fields(
-    event: TransferCompleted | TransferRejected | TransferStarted | StepTaken,
+    event: TransferCompleted
+    | TransferRejected
+    | TransferSent
+    | CreditApplied
+    | TransferStarted
+    | StepTaken,
 ) -> TransferFields:
     return {
         "transaction_id": event.transaction_id,
@@ -141,6 +180,10 @@ FIELDS: Final[Mapping[type, Callable[[Any], Fields | None]]] = {
     AccountChanged: _account_changed,
     TransferCompleted: _transfer_completed,
     TransferRejected: _transfer_rejected,
+    TransferSent: _transfer_sent,
+    CreditApplied: _credit_applied,
+    TransferReturned: _transfer_returned,
+    OutboxSettled: _outbox_settled,
     TransferStarted: _transfer_started,
     TransferFinished: _transfer_finished,
     StepTaken: _step_taken,

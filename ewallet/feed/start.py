@@ -11,11 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.chain import Chained, Tip, genesis, tip_after, verify_frame
-from contracts.messages.frames import (
-    FrameDecodeError,
-    JournalFrame,
-    decode_events,
-)
+from contracts.messages.frames import FrameDecodeError, JournalFrame, decode_events
 from contracts.subjects import journal_stream
 from infra.broker.port import Broker, BrokerError, JournalTruncatedError, StoredMessage
 

@@ -19,7 +19,11 @@ CREATE TABLE IF NOT EXISTS events (
     coordination VARCHAR, step VARCHAR, status VARCHAR, code VARCHAR,
     account_id VARCHAR, owner VARCHAR, overdraft_limit VARCHAR, overdraft_limit_minor BIGINT
 );
-ALTER TABLE events ADD COLUMN IF NOT EXISTS hash VARCHAR; -- older copies lack it
+-- Older copies lack these.
+ALTER TABLE events ADD COLUMN IF NOT EXISTS hash VARCHAR;
+ALTER TABLE events ADD COLUMN IF NOT EXISTS to_partition INTEGER;
+ALTER TABLE events ADD COLUMN IF NOT EXISTS outbox_offset BIGINT;
+ALTER TABLE events ADD COLUMN IF NOT EXISTS end_offset BIGINT;
 """
 
 LAST_EVENTS: Final = """
@@ -52,13 +56,18 @@ UNION ALL
 SELECT
     transaction_id, from_account_id, start.to_account_id,
     start.amount, start.currency, start.reference,
-    coalesce(outcome.status, 'pending'), outcome.code,
-    start.coordination, start.caller, coalesce(outcome."at", start."at"),
+    coalesce(outcome.status, if(settlement."at" IS NULL, 'pending', 'completed')), outcome.code,
+    start.coordination, start.caller, coalesce(outcome."at", settlement."at", start."at"),
     start.partition, coalesce(outcome.sequence, start.sequence)
-FROM events AS start
+FROM (FROM events WHERE type = 'transfer_started') AS start
 LEFT JOIN (FROM events WHERE type = 'transfer_finished') AS outcome
     USING (from_account_id, transaction_id)
-WHERE start.type = 'transfer_started';
+-- A transfer that was not refunded completes with the first settlement beyond its offset.
+ASOF LEFT JOIN (
+    SELECT partition, to_partition, end_offset, "at" FROM events WHERE type = 'outbox_settled'
+) AS settlement
+    ON settlement.partition = start.partition AND settlement.to_partition = start.to_partition
+    AND settlement.end_offset > start.outbox_offset;
 
 CREATE OR REPLACE VIEW entries AS
 WITH rules (type, coordination, step, status, is_payer, factor) AS (

@@ -9,6 +9,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from contracts.coordination import Coordination
 from contracts.messages.batches import TransferBatch, transfers_of
 from contracts.messages.commands import (
@@ -28,8 +30,11 @@ from contracts.messages.events import (
     AccountOpenRejected,
     CoordinationBegun,
     CoordinationTimedOut,
+    CreditApplied,
+    CreditRejected,
     EpochOpened,
     Event,
+    OutboxSettled,
     StepRejected,
     StepResponseRecorded,
     StepTaken,
@@ -37,9 +42,12 @@ from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferFinished,
     TransferForbidden,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.frames import STEP_FRAME, decode_commands, decode_event_frame
@@ -59,13 +67,13 @@ from simulation.audit.books import (
 from simulation.audit.coordinator import Coordinations
 from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
-from simulation.audit.lifecycles import (
-    CONFIRMS,
-)
+from simulation.audit.lifecycles import CONFIRMS
+from simulation.audit.outboxes import Outboxes
 from simulation.cases import (
     DUPLICATE_CONFIRM,
     FORBIDDEN,
     FORMER_OWNER,
+    ROW_DEFERRED,
     SETTINGS_CHANGED,
     STALE_FRAME,
     SUSPENDED_TRY,
@@ -91,6 +99,7 @@ class Auditor:
         self._slots = slots
         coordinations = Coordinations(self.books, cases)
         self._legs = Legs(self.books, coordinations, slots, cases)
+        self._outboxes = Outboxes(self.books, self._legs, self.journals, slots, cases)
         self._commands: dict[tuple[str, int], Command] = {}
         self._by_stream = {journal_stream(partition): partition for partition in self.journals}
         self._by_queue = {queue_stream(partition): partition for partition in self.journals}
@@ -107,6 +116,12 @@ class Auditor:
             TransferDeduplicated: self._transfer,
             TransferStarted: self._transfer,
             TransferAwaited: self._transfer,
+            TransferSent: self._transfer,
+            TransferDeferred: self._deferred,
+            CreditApplied: self._outboxes.received,
+            CreditRejected: self._outboxes.received,
+            TransferReturned: self._outboxes.returned,
+            OutboxSettled: self._outboxes.settled,
             TimestampClosed: self._timestamp_closed,
             TransferFinished: self._legs.finished,
             StepTaken: self._legs.taken,
@@ -159,6 +174,7 @@ class Auditor:
                 )
                 self._take_event(*next(events), position)
                 self.stored_at_s[journal.partition, sequence] = appended.at_s
+        self._outboxes.frame_ended()
         journal.advance(frame, data)
 
     def _take_event(self, event: Event, caller: Caller | None, position: Position) -> None:
@@ -173,7 +189,9 @@ class Auditor:
             self.events.setdefault((position.sender_id, position.number), []).append(
                 (position, event)
             )
-            if isinstance(event, TransferCompleted | TransferStarted | AccountChanged):
+            if isinstance(
+                event, TransferCompleted | TransferSent | TransferStarted | AccountChanged
+            ):
                 self.effective.add(self._commands[position.sender_id, position.number])
 
     # --- commands ---
@@ -198,6 +216,7 @@ class Auditor:
         known = journal.fingerprint_key
         check(known in (None, event.fingerprint_key), "the fingerprint key changed")
         journal.fingerprint_key = event.fingerprint_key
+        self._outboxes.epoch_opened(position.partition)
 
     def _timestamp_closed(self, _event: Event, position: Position) -> None:
         command = self._command(position)
@@ -241,15 +260,29 @@ class Auditor:
     def _transfer(self, event: Event, position: Position) -> None:
         command = self._command(position)
         assert isinstance(command, TransferCommand)
-        expected = self._expected(command)
+        expected, content = self._expected(command), content_of(command)
+        if isinstance(event, TransferSent) and isinstance(expected, TransferStarted):
+            check(expected.coordination is Coordination.CHOREOGRAPHY, f"expected {expected}")
+            expected = self._outboxes.expected_debit(content)
+        if (
+            isinstance(event, TransferDeduplicated)
+            and isinstance(expected, TransferDeduplicated)
+            and expected.first_sequence < event.first_sequence <= position.sequence
+        ):  # any sequence will do at which readers know the outcome
+            expected = replace(expected, first_sequence=event.first_sequence)
         _compare(event, expected)
-        content = content_of(command)
         if isinstance(expected, TransferCompleted):
             self._legs.complete(content, position)
+        elif isinstance(expected, TransferSent):
+            self._outboxes.sent(expected, position)
         elif isinstance(expected, TransferStarted):
             self._legs.start(content, command.coordination, position)
         elif isinstance(expected, TransferRejected) and expected.reason not in KEY_NOT_CONSUMED:
             self._legs.reject(content, expected.reason, position)
+
+    def _deferred(self, _event: TransferDeferred, position: Position) -> None:
+        check(isinstance(self._command(position), TransferCommand), "only transfers are deferred")
+        self.cases[ROW_DEFERRED] += 1
 
     def _expected(self, command: TransferCommand) -> Event:
         """Return the event that a transfer must cause, according to the books."""
@@ -264,7 +297,7 @@ class Auditor:
         if transfer is not None and transfer.content != content:
             return _rejected(content, Rejection.IDEMPOTENCY_CONFLICT)
         if transfer is not None and transfer.ending is not None:
-            return TransferDeduplicated(content[0], content[4], transfer.ending.sequence)
+            return TransferDeduplicated(content[0], content[4], transfer.ending.decided_sequence)
         if transfer is not None:
             return TransferAwaited(content[0], content[4])
         if self._is_here(content):

@@ -108,10 +108,15 @@ class Ending:
     """The final outcome of a transfer."""
 
     sequence: int
+    """The sequence that responses state. For a settled transfer, it is that of the debit."""
     at_ms: int
     reason: Rejection | None
     balance_minor: int
     coordination: Coordination
+    decided_sequence: int
+    """The sequence of the event that decided the outcome."""
+    to_sequence: int = 0
+    """The receiver's sequence in the settlement that completed the transfer."""
 
 
 @dataclass

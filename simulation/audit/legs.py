@@ -5,6 +5,7 @@ coordinator's journal must permit at that point.
 """
 
 from collections import Counter
+from dataclasses import replace
 from typing import Any
 
 from contracts.coordination import COORDINATION_NAMES, CREDIT_STEPS, Coordination, Step
@@ -63,8 +64,8 @@ class Legs:
         """Record a transfer that was rejected before anything began."""
         self._end(self._known(Transfer(content)), reason, position)
 
-    def start(self, content: Content, protocol: Coordination, position: Position) -> None:
-        """Record the start of a cross-partition transfer."""
+    def start(self, content: Content, protocol: Coordination, position: Position) -> Transfer:
+        """Record the start of a cross-partition transfer, and return it."""
         transfer = self._known(Transfer(content, protocol))
         transfer.started_sequence, transfer.started_at_ms = position.sequence, position.at_ms
         effect = FIRST_STATES[protocol]
@@ -72,6 +73,7 @@ class Legs:
         self._post(transfer, content[0], effect, position)
         self._count_in_transit(transfer, 0)
         _note_taken(transfer.payer_steps, None, position, None)
+        return transfer
 
     def _known(self, transfer: Transfer) -> Transfer:
         check(transfer.key not in self._books.transfers, f"{transfer.key} begins twice")
@@ -82,10 +84,46 @@ class Legs:
         check(transfer.ending is None, f"{transfer.key} has a second outcome")
         balance = self._books.balance_minor(transfer.content[0])
         transfer.ending = Ending(
-            position.sequence, position.at_ms, reason, balance, transfer.coordination
+            position.sequence,
+            position.at_ms,
+            reason,
+            balance,
+            transfer.coordination,
+            position.sequence,
         )
         what = "completed" if reason is None else reason.name.lower()
         self._books.outcomes[f"{COORDINATION_NAMES[transfer.coordination]}: {what}"] += 1
+
+    # --- transfers through an outbox, which `Outboxes` has checked ---
+
+    def receive(self, transfer: Transfer, reason: Rejection | None, position: Position) -> None:
+        """Record a credit, or its rejection."""
+        if reason is None:
+            self._move_payee(transfer, Step.CREDIT, position)
+        else:
+            transfer.payee, transfer.payee_reason = "rejected", reason
+        _note_taken(transfer.payee_steps, Step.CREDIT, position, reason)
+
+    def refund(self, transfer: Transfer, position: Position) -> None:
+        """Record the refund of a rejected credit."""
+        self._move_payer(transfer, Step.REFUND, position)
+        _note_taken(transfer.payer_steps, Step.REFUND, position, transfer.payee_reason)
+        self._end(transfer, transfer.payee_reason, position)
+
+    def settle(
+        self, transfer: Transfer, position: Position, balance_minor: int, to_sequence: int
+    ) -> None:
+        """Complete a credited transfer. `balance_minor` is the payer's, just after the debit."""
+        self._move_payer(transfer, Step.COMPLETE, position)
+        _note_taken(transfer.payer_steps, Step.COMPLETE, position, None)
+        self._end(transfer, None, position)
+        assert transfer.ending is not None
+        transfer.ending = replace(
+            transfer.ending,
+            sequence=transfer.started_sequence,
+            balance_minor=balance_minor,
+            to_sequence=to_sequence,
+        )
 
     # --- events of steps ---
 

@@ -21,6 +21,7 @@ from contracts.messages.events import (
     TransferDeduplicated,
     TransferForbidden,
     TransferRejected,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.results import Result
@@ -35,6 +36,7 @@ _TRANSFERS = (
     TransferCompleted,
     TransferRejected,
     TransferDeduplicated,
+    TransferSent,
     TransferStarted,
 )
 

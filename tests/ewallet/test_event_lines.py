@@ -15,8 +15,11 @@ from contracts.messages.events import (
     AccountOpenRejected,
     CoordinationBegun,
     CoordinationTimedOut,
+    CreditApplied,
+    CreditRejected,
     EpochOpened,
     Event,
+    OutboxSettled,
     StepRejected,
     StepResponseRecorded,
     StepTaken,
@@ -24,9 +27,12 @@ from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferFinished,
     TransferForbidden,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.frames import EventFrame, Source
@@ -83,6 +89,27 @@ TABLE: Final[list[tuple[Event, dict[str, Any] | None]]] = [
         {"type": "transfer_rejected", **SHOWN, "code": "insufficient_funds"},
     ),
     (TransferRejected(*SETTINGS, Rejection.IDEMPOTENCY_CONFLICT, "Tea"), None),
+    (
+        TransferSent(*SETTINGS, 2, 40, "Tea"),
+        {
+            "type": "transfer_started",
+            **SHOWN,
+            "coordination": "choreography",
+            "to_partition": 2,
+            "outbox_offset": 40,
+        },
+    ),
+    (
+        CreditApplied(*SETTINGS, 2, 40, "Tea"),
+        {"type": "transfer_completed", **SHOWN, "step": "credit"},
+    ),
+    (
+        TransferReturned(*SETTINGS, 2, 40, 5, Rejection.TO_ACCOUNT_CLOSED, "Tea"),
+        {**FINISHED, "step": "refund", "status": "rejected", "code": "to_account_closed"},
+    ),
+    (OutboxSettled(2, 41, 9), {"type": "outbox_settled", "to_partition": 2, "end_offset": 41}),
+    (CreditRejected(*SETTINGS, 2, 40, Rejection.TO_ACCOUNT_CLOSED), None),
+    (TransferDeferred(), None),
     (
         TransferStarted(*SETTINGS, Coordination.TWO_PHASE_COMMIT, "Tea"),
         {"type": "transfer_started", **SHOWN, "coordination": "2pc"},

@@ -14,8 +14,17 @@ import pytest
 from click.testing import CliRunner
 
 from contracts.chain import genesis
-from contracts.messages.events import AccountOpened
+from contracts.coordination import Coordination
+from contracts.messages.events import (
+    AccountOpened,
+    Event,
+    OutboxSettled,
+    TransferReturned,
+    TransferSent,
+    TransferStarted,
+)
 from contracts.money import DECIMALS
+from contracts.rejections import Rejection
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
@@ -191,3 +200,38 @@ def test_no_format_passes_control_characters_to_the_terminal(
     assert shown.replace("\n", "").isprintable()
     assert "\u5c71" in shown
     assert form != "json" or json.loads(shown) == {text: text}
+
+
+async def test_a_sent_transfer_is_pending_until_it_is_settled_or_returned(tmp_path: Path) -> None:
+    def content(name: str) -> tuple[str, str, int, str, str]:
+        return "ann", "ben", 100, "USD", name
+
+    frames: list[list[Event]] = [
+        [TransferSent(*content(name), 1, offset) for offset, name in enumerate("abcd")],
+        [
+            TransferSent(*content("e"), 2, 0),
+            TransferStarted(*content("f"), Coordination.TCC),
+            OutboxSettled(1, 1, 9),
+        ],
+        [
+            TransferReturned(*content("b"), 1, 1, 2, Rejection.TO_ACCOUNT_CLOSED),
+            OutboxSettled(1, 3, 9),
+        ],
+    ]
+    broker, tip = new_broker(), genesis(0)
+    for events in frames:
+        tip, data = next_frame(tip, *events)
+        await broker.publish(journal_subject(0), data)
+    await catch_up(tmp_path / "copy", broker, 1)
+    columns = "transaction_id, status, code, sequence, dense_rank() OVER (ORDER BY time)"
+    _, *rows = run_query(tmp_path / "copy", f"SELECT {columns} FROM transfers ORDER BY 1")  # noqa: S608
+    assert rows == [
+        ("a", "completed", None, 1, 2),
+        ("b", "rejected", "to_account_closed", 8, 3),
+        ("c", "completed", None, 3, 3),
+        ("d", "pending", None, 4, 1),
+        ("e", "pending", None, 5, 2),
+        ("f", "pending", None, 6, 2),
+    ]
+    _, *rows = run_query(tmp_path / "copy", "SELECT balance FROM entries ORDER BY sequence")
+    assert [balance for (balance,) in rows] == [-1, -2, -3, -4, -5, -4]

@@ -199,6 +199,6 @@ def sealed(frames: Frames, end: End | None = None, header: Header = HEADER) -> b
 async def backup_of(written: Frames) -> bytes:
     """Return the bytes of a backup with the largest consistent cut in some frames."""
     frames, cut = await cut_of(by_partition(written)), Cut()
-    for _, data in frames:
-        cut.add(decode_event_frame(data))
+    for partition, data in frames:
+        cut.add(partition, decode_event_frame(data))
     return sealed(frames, end_of(frames, cut.unfinished_count))
