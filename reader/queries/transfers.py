@@ -57,10 +57,10 @@ class TransferQueryHandler:
         payer = self._accounts.numbers.get(query.account_id)
         if payer is not None and payer in self._accounts.changed and (found := self._find(key)):
             start = found.steps[0].sequence if found.steps else found.sequence
-            settings = self._history.settings_at(payer, start) or self._accounts.opening_settings(
-                payer
-            )
-            if settings.owner == query.owner:
+            opening = self._accounts.opening_settings(payer)
+            settings = self._history.settings_at(payer, start) or opening
+            # A rejection may be older than the account, and then it had no owner.
+            if settings.owner == query.owner and start > opening.sequence:
                 return found
         return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
 

@@ -181,6 +181,14 @@ class Books:
                 return fact, fact.event
         return None
 
+    def owner_at_start(self, payer_id: str, transaction_id: str) -> str | None:
+        """Return who owned the payer's account when a transfer began; None if either is missing."""
+        started, opening = self.start(payer_id, transaction_id), self.opening(payer_id)
+        first = started[0] if started else self.outcome(payer_id, transaction_id)
+        if first is None or opening is None or first.sequence < opening.sequence:
+            return None
+        return self.settings(payer_id, first.sequence).owner
+
     def debit_steps(self, payer_id: str, transaction_id: str) -> list[Fact]:
         """The payer's leg of a cross-partition transfer, oldest step first."""
         return [

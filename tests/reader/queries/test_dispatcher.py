@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
@@ -51,7 +52,7 @@ from tests.reader.histories import (
     written,
     written_frames,
 )
-from tests.reader.journal_writer import FAR_IDS, Writer
+from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Writer
 from tests.reader.running import Journals, Running
 from tests.strategies import examples
 
@@ -209,7 +210,7 @@ def _everything(writer: Writer) -> list[Query]:
     ]
     names = [(payer, t) for payer in (*ACCOUNT_IDS, *FAR_IDS) for t in TRANSACTION_IDS]
     steps = [CreditStepsQuery("anna", *name) for name in names]
-    outcomes = [TransferQuery(*name) for name in names]
+    outcomes = [TransferQuery(*name, owner=owner) for name in names for owner in (None, *OWNERS)]
     pages = [EntriesQuery(account_id, 500) for account_id in ACCOUNT_IDS]
     changed = [
         ChangesQuery([Gap(account_id, after) for account_id in ACCOUNT_IDS], 500)
@@ -309,8 +310,11 @@ def _expected_transfers(
 ) -> Response:
     match query:
         case TransferQuery():
-            if query.owner is not None and not books.shows(query.account_id, query.owner, tip):
-                return NotFound(0, tip, Missing.TRANSFER)
+            maker = books.owner_at_start(query.account_id, query.transaction_id)
+            if query.owner not in {None, maker} and not books.shows(
+                query.account_id, query.owner, tip
+            ):
+                return NotFound(0, tip, Missing.VISIBLE_TRANSFER)
             return books.transfer(query.account_id, query.transaction_id, tip=tip)
         case TransfersQuery():
             return books.transfers(query)
@@ -429,6 +433,22 @@ async def test_a_rejected_transfer_is_found_by_its_key(tmp_path: Path) -> None:
             assert isinstance(response, TransferResponse)
             assert response.rejection is Rejection.FROM_ACCOUNT_NOT_FOUND
             assert response.to_account_id == "no-one"
+
+
+async def test_a_former_owner_cannot_read_a_rejection_from_before_the_account_existed(
+    tmp_path: Path,
+) -> None:
+    writer, desk = issuer_and_anna(), Desk(tmp_path)
+    commands: list[Command] = [
+        transfer("carl", "anna", 7, "t1"),
+        OpenAccount("carl", "USD", 0, "shop"),
+        transfer("carl", "anna", 7, "t2"),
+        ChangeAccount("carl", AS_KNOWN_NOW, "rival", 0, AccountStatus.OPEN),
+    ]
+    writer.write([("p1", 1, commands)])
+    desk.take_all(writer.frames)
+    assert [writer.books.owner_at_start("carl", each) for each in ("t1", "t2")] == [None, "shop"]
+    await _check(desk, writer.books, _everything(writer))
 
 
 async def test_a_point_in_time_that_may_still_change_is_not_served(tmp_path: Path) -> None:
