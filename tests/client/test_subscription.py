@@ -279,7 +279,7 @@ async def test_a_slow_reader_gets_conflated_states(
 ) -> None:
     """In the end it gets the present state."""
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
-    monkeypatch.setattr(outbox, "OUTBOX_NEWS_MAX", 20)
+    monkeypatch.setattr(outbox, "OUTBOX_UPDATES_MAX", 20)
     paused = asyncio.Event()
     original = outbox.ClientOutbox.pause
 

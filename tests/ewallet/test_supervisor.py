@@ -247,7 +247,7 @@ import asyncio, os, sys
 from pathlib import Path
 import uvloop
 from ewallet.embedded.child import Child, Program
-from ewallet.embedded.supervisor import Crew, supervise
+from ewallet.embedded.supervisor import ProcessGroup, supervise
 from ewallet.embedded.up import await_ready_line
 
 async def main(script, trace):
@@ -257,7 +257,7 @@ async def main(script, trace):
                       await_ready=await_ready_line))
         for name, behaviour in (("a", "run"), ("b", "stubborn"))
     ]
-    crew = Crew([children], [children])
+    crew = ProcessGroup([children], [children])
     pids = lambda: print(*(child.process_id for child in children), flush=True)
     await supervise(crew, asyncio.Event(), pids)
 

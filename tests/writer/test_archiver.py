@@ -123,7 +123,7 @@ async def test_a_journal_that_was_made_to_be_kept_whole_stays_whole(
     await fill(broker)
     faults = dict[str, str]()
     assert not await Archiver(broker, archive, faults).truncate_if_due(0)
-    assert "made without EWALLET_ARCHIVE" in faults[JOURNAL]
+    assert "created without EWALLET_ARCHIVE" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == 1
     await broker.close()
 
