@@ -102,7 +102,6 @@ class Legs:
             self._move_payee(transfer, Step.CREDIT, position)
         else:
             transfer.payee, transfer.payee_reason = "rejected", reason
-        _note_taken(transfer.payee_steps, Step.CREDIT, position, reason)
 
     def refund(self, transfer: Transfer, position: Position) -> None:
         """Record the refund of a rejected credit."""

@@ -7,7 +7,7 @@ simply an index.
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
-from contracts.coordination import Coordination
+from contracts.coordination import Coordination, Step
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.events import (
     CreditApplied,
@@ -17,7 +17,7 @@ from contracts.messages.events import (
     TransferSent,
 )
 from contracts.slot_map import SlotMap
-from simulation.audit.books import Books, Content, Transfer, check
+from simulation.audit.books import AuditedStep, Books, Content, Transfer, check
 from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
 from simulation.cases import CREDIT_RETURNED, CREDIT_WHILE_LOCKED, UNSETTLED_TAKEOVER
@@ -113,6 +113,10 @@ class Outboxes:
                 self._legs.settle(transfer, position, sent.balance_minor, event.receiver_sequence)
             else:
                 check(transfer.payer == "kept", f"{transfer.key} was rejected but not returned")
+            # Readers report the credit as of its acknowledgement, among the payer's steps.
+            position_there = event.receiver, event.receiver_sequence, position.at_ms
+            credit = AuditedStep(Step.CREDIT, *position_there, transfer.payee_reason)
+            transfer.payer_steps.insert(1, credit)
         beyond = outbox.sent[event.end_offset :]
         check(all(sent.transfer.ending is None for sent in beyond), "returned beyond the range")
         outbox.settled_count, outbox.has_open_returns = event.end_offset, False

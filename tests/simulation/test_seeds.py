@@ -13,7 +13,7 @@ import pytest
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
-from contracts.messages.events import TransferCompleted, TransferStarted
+from contracts.messages.events import TransferCompleted, TransferSent, TransferStarted
 from contracts.messages.frames import decode_event_frame
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.subjects import journal_stream
@@ -100,7 +100,7 @@ def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
     found: dict[tuple[str, str], Transfer] = {}
     for partition, data in written:
         for event in decode_event_frame(data).events if partition != COORDINATOR else ():
-            if isinstance(event, TransferCompleted | TransferStarted):
+            if isinstance(event, TransferCompleted | TransferSent | TransferStarted):
                 protocol = getattr(event, "coordination", Coordination.CHOREOGRAPHY)
                 found[event.from_account_id, event.transaction_id] = Transfer(
                     event.from_account_id,

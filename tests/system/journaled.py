@@ -3,19 +3,23 @@
 This module interprets the events independently of the writer and the reader.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from contracts.coordination import Coordination, Step
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
+    CreditApplied,
     EpochOpened,
     Event,
+    OutboxSettled,
     StepTaken,
     TransferCompleted,
     TransferFinished,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.money import format_amount
@@ -28,6 +32,15 @@ IdempotencyKey = tuple[str, str]
 
 DEBIT, CREDIT, HOLD, RELEASE, _ = Direction
 
+_Posted = (
+    TransferCompleted
+    | TransferSent
+    | CreditApplied
+    | TransferStarted
+    | TransferFinished
+    | StepTaken
+)
+
 
 class Outcome(NamedTuple):
     """The outcome of a transfer in its payer's journal."""
@@ -35,7 +48,7 @@ class Outcome(NamedTuple):
     is_completed: bool
     sequence: int
     balance_minor: int
-    """The payer's posted balance just after."""
+    """The payer's posted balance just after that sequence."""
 
 
 class Journaled:
@@ -52,13 +65,17 @@ class Journaled:
         """Transfers that were started in one epoch and finished in a later one."""
         self._started: dict[IdempotencyKey, tuple[TransferStarted, int]] = {}
         self._holds: dict[IdempotencyKey, int] = {}
+        self._outboxes = defaultdict[int, deque[tuple[TransferSent, Outcome, int]]](deque)
+        """By receiver, the current journal's unsettled transfers and their epochs."""
         for journal in journals:
             epoch = 0
+            self._outboxes.clear()
             for sequence, event in enumerate(journal, 1):
                 epoch += isinstance(event, EpochOpened)
                 self._take(sequence, event, epoch)
 
     def _take(self, sequence: int, event: Event, epoch: int) -> None:
+        assert not isinstance(event, TransferReturned), "every payee accepts its credits"
         match event:
             case TransferCompleted():
                 self._post(sequence, event, event.from_account_id, DEBIT, event.amount_minor)
@@ -66,6 +83,15 @@ class Journaled:
                 self._end(sequence, event, is_completed=True)
             case TransferRejected():
                 self._end(sequence, event, is_completed=False)
+            case TransferSent():
+                self._post(sequence, event, event.from_account_id, DEBIT, event.amount_minor)
+                balance = self.posted[event.from_account_id]
+                outcome = Outcome(is_completed=True, sequence=sequence, balance_minor=balance)
+                self._outboxes[event.receiver].append((event, outcome, epoch))
+            case CreditApplied():
+                self._receive(sequence, event)
+            case OutboxSettled():
+                self._settle(event, epoch)
             case TransferStarted():
                 self._started[event.from_account_id, event.transaction_id] = event, epoch
                 if event.coordination is Coordination.CHOREOGRAPHY:
@@ -76,6 +102,16 @@ class Journaled:
                 self._finish(sequence, event, epoch)
             case _:
                 pass
+
+    def _settle(self, event: OutboxSettled, epoch: int) -> None:
+        """Complete a range of transfers. Each keeps the sequence and balance of its debit."""
+        outbox = self._outboxes[event.receiver]
+        while outbox and outbox[0][0].offset < event.end_offset:
+            sent, outcome, sent_in = outbox.popleft()
+            name = sent.from_account_id, sent.transaction_id
+            assert name not in self.outcomes, "a transfer ends once"
+            self.outcomes[name] = outcome
+            self.survivors += sent_in < epoch
 
     def _take_step(self, sequence: int, event: StepTaken) -> None:
         payer, amount = event.from_account_id, event.amount_minor
@@ -119,14 +155,14 @@ class Journaled:
         balance = self.posted[event.from_account_id]
         self.outcomes[name] = Outcome(is_completed, sequence, balance)
 
-    def _receive(self, sequence: int, event: TransferCompleted | StepTaken) -> None:
+    def _receive(self, sequence: int, event: TransferCompleted | CreditApplied | StepTaken) -> None:
         self.received[event.from_account_id, event.transaction_id] += 1
         self._post(sequence, event, event.to_account_id, CREDIT, event.amount_minor)
 
     def _post(
         self,
         sequence: int,
-        event: TransferCompleted | TransferStarted | TransferFinished | StepTaken,
+        event: _Posted,
         account_id: str,
         direction: Direction,
         amount: int,
@@ -137,7 +173,7 @@ class Journaled:
     def _add(
         self,
         sequence: int,
-        event: TransferCompleted | TransferStarted | TransferFinished | StepTaken,
+        event: _Posted,
         account_id: str,
         direction: Direction,
         amount: int,
