@@ -203,7 +203,7 @@ async def test_an_unknown_account_is_rejected_and_the_others_continue(wallet: Li
     async with watching(wallet.url, "ann", "nobody") as live:
         with pytest.raises(RejectedError) as rejected:
             await take(live, 2)
-        assert str(rejected.value).startswith("nobody can't be watched: No account")
+        assert str(rejected.value).startswith("nobody can't be watched: The account does not")
         assert rejected.value.code == "account_not_found"
         sequence = await wallet.pay("ann", "t1")
         while (await anext(live))["sequence"] < sequence:
