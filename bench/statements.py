@@ -29,7 +29,7 @@ from bench.settings import BenchError, read_settings, take_no_arguments
 from contracts.messages.batches import Outcomes, TransferBatch
 from contracts.messages.frames import DecidedBatch
 from infra.storage.partition_store import PartitionStore
-from reader.core.batch_rows import BatchRows
+from reader.core.batch_rows import DecidedRows
 from reader.core.fingerprints import KeyFingerprints
 from reader.core.memtable import Memtable
 from reader.queries.history import History, store
@@ -73,7 +73,7 @@ def main() -> int:
     return 0
 
 
-def synthetic_batches() -> Iterator[BatchRows]:
+def synthetic_batches() -> Iterator[DecidedRows]:
     """Yield an endless sequence of decided batches."""
     rng, fingerprints = np.random.default_rng(1), KeyFingerprints()
     posted_minor = np.zeros(ACCOUNTS, np.int64)
@@ -95,12 +95,12 @@ def synthetic_batches() -> Iterator[BatchRows]:
         decided = DecidedBatch(
             1, 1 + number * BATCH_SIZE, b"", 1, BATCH_INTERVAL_MS * number, transfers, Outcomes()
         )
-        group = BatchRows(decided, np.arange(ACCOUNTS), posted_minor, fingerprints)
-        posted_minor = posted_minor + group.changes_minor
+        group = DecidedRows(decided, np.arange(ACCOUNTS), posted_minor, fingerprints)
+        posted_minor = posted_minor + group.local_changes()
         yield group
 
 
-def write(files: PartitionStore, batches: Iterator[BatchRows], transfers: int) -> float:
+def write(files: PartitionStore, batches: Iterator[DecidedRows], transfers: int) -> float:
     """Append transfers to a store and return the CPU time per transfer in µs."""
     used_s = 0.0
     for _ in range(transfers // BATCH_SIZE // SEGMENT_BATCHES):

@@ -59,7 +59,6 @@ async def serve_on(
         broker,
         ResultSender(broker, unix_us),
         Outbox(),
-        {},
         asyncio.Lock(),
         Lookups(ThreadPoolExecutor(1, "past")),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // settings.partition_count),

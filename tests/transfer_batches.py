@@ -6,13 +6,24 @@ import numpy as np
 
 from contracts.messages.batches import (
     COMPLETED,
+    DEFERRED,
     DUPLICATE,
+    SENT,
     Outcomes,
     TransferBatch,
     columns_of,
 )
 from contracts.messages.commands import Transfer
-from contracts.messages.events import AccountOpened, Event, TransferDeduplicated, TransferRejected
+from contracts.messages.events import (
+    AccountOpened,
+    CreditRejected,
+    Event,
+    TransferDeduplicated,
+    TransferDeferred,
+    TransferRejected,
+    TransferReturned,
+    TransferSent,
+)
 from writer.core.machine import QueuedBatch
 
 
@@ -57,6 +68,8 @@ def outcomes_of(
     duplicates = [
         event.first_sequence for event in events if isinstance(event, TransferDeduplicated)
     ]
+    sent = [event for event in events if isinstance(event, TransferSent)]
+    first_offsets = {event.receiver: event.offset for event in reversed(sent)}
     return Outcomes(
         codes=codes if any(codes) else b"",
         first_sequences=np.array(duplicates, "<i8").tobytes(),
@@ -64,10 +77,14 @@ def outcomes_of(
         accounts=np.array(
             [numbers.get(each, -1) for each in batch.account_ids.split()], "<i4"
         ).tobytes(),
+        receivers=np.array([event.receiver for event in sent], "<u2").tobytes(),
+        first_offsets=np.array([at for _, at in sorted(first_offsets.items())], "<i8").tobytes(),
     )
 
 
 def _code(event: Event) -> int:
-    if isinstance(event, TransferRejected):
+    if isinstance(event, TransferRejected | TransferReturned | CreditRejected):
         return int(event.reason)
+    if isinstance(event, TransferSent | TransferDeferred):
+        return SENT if isinstance(event, TransferSent) else DEFERRED
     return DUPLICATE if isinstance(event, TransferDeduplicated) else COMPLETED

@@ -231,8 +231,11 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
 
     partition: int
     sequence: int
-    """Sequence of the deciding event, or of the start while there is no outcome."""
+    """Sequence of the deciding event, or of the start while there is no outcome. For a transfer
+    that completed through an outbox, that of its debit.
+    """
     at_ms: int
+    """Time of the outcome, or of the start while there is none, Unix ms."""
     to_account_id: str
     amount_minor: int
     currency: str
@@ -243,16 +246,20 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     is_finished: bool
     steps: list[StepRecord]
     """Steps of the payer's leg, oldest first. Empty for a transfer within one partition, and in
-    listings.
+    listings. With an outbox they include the credit, as of its acknowledgement.
     """
     reference: str = ""
     from_account_id: str = ""
     transaction_id: str = ""
+    debit: Rank | None = None
+    """The debit, if the transfer went through an outbox."""
+    to_sequence: int = 0
+    """See `Result.to_sequence`."""
 
     @property
     def rank(self) -> Rank:
         """Its rank among the transfers of all partitions."""
-        return Rank(self.at_ms, self.partition, self.sequence)
+        return self.debit or Rank(self.at_ms, self.partition, self.sequence)
 
 
 class CreditStepsResponse(Struct, frozen=True, array_like=True, tag=5):

@@ -15,9 +15,11 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     balance_minor: int
     """Posted balance of the payer (or opened account) just after the deciding event."""
     sequence: int
-    """Sequence of the deciding event; for a duplicate, that of the original."""
+    """Sequence of the deciding event; for a duplicate, that of the original. For a transfer that
+    completed through an outbox, that of its debit.
+    """
     at_ms: int
-    """Time of the deciding event, Unix ms."""
+    """Time of the deciding event, or of the settlement that completed a transfer, Unix ms."""
     duplicate: bool
     """Whether the request duplicates an earlier one. A duplicate transfer carries only the
     sequence, and the proxy fetches its outcome with an `OutcomesQuery`.
@@ -25,13 +27,13 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     coordination: Coordination = Coordination.NONE
     """The commit protocol used; also NONE for a transfer that one partition rejected on its own."""
     to_sequence: int = 0
-    """Sequence of the event that credited a payee in another partition; 0 if the reader doesn't
-    know it.
+    """For a transfer that completed through an outbox, a sequence at which the payee's partition
+    includes the credit. Otherwise 0, and the proxy queries the payee's partition.
     """
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):
-    """The outcomes of one batch of transfers."""
+    """The outcomes of one batch of transfers. While any code is SENT, another result follows."""
 
     first_number: int
     """Request number of the first transfer."""

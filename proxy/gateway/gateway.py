@@ -122,6 +122,7 @@ class Gateway:
                 sequence=first.sequence,
                 at_ms=first.at_ms,
                 coordination=first.coordination,
+                to_sequence=first.to_sequence,
             )
         is_rejected = result.rejection is not None
         self.metrics.record(

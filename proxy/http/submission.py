@@ -118,7 +118,7 @@ async def _success_body(
             if result.coordination is not Coordination.NONE:
                 to_partition = app.gateway.slots.partition_of(command.to_account_id)
                 to_sequence = result.to_sequence
-            if not to_sequence:  # a duplicate, or a reader that has just started
+            if not to_sequence:  # without an outbox, only the payee's partition knows it
                 names = (command.to_account_id, command.from_account_id, command.transaction_id)
                 steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
                 to_sequence = credited_at(steps)

@@ -1,7 +1,8 @@
 """Responses about recorded transfers: one with its steps, a page, or the unfinished ones.
 
 A transfer within one partition is a single event. A cross-partition transfer has two legs, each of
-which records its steps in its own partition's journal.
+which records its steps in its own partition's journal. With an outbox, the payer's partition knows
+them all.
 """
 
 from collections.abc import Iterable, Sequence
@@ -39,7 +40,8 @@ StepName = Annotated[
     Meta(
         description=(
             "Steps that end in `credit` are taken by the payee's partition, all others by the"
-            " payer's. With choreography, `start` debits the payer."
+            " payer's. With choreography, `start` debits the payer, and credits are acknowledged in"
+            " ranges: `credit` has the sequence and the time of that acknowledgement."
         ),
         extra_json_schema={"enum": [_START, *(step.name.lower() for step in Step)]},
     ),
@@ -135,8 +137,10 @@ class TransferSummary(TransferFields):
     status: Literal["completed", "rejected"]
     code: Annotated[Reason | None, Meta(description="Why it was rejected; null if it completed.")]
     partition: PartitionNumber
-    sequence: Annotated[int, Meta(description="Sequence of the outcome.")]
-    at: Annotated[Timestamp, Meta(description="Time of the outcome.")]
+    sequence: Annotated[
+        int, Meta(description="Sequence of the outcome; with choreography, of the debit.")
+    ]
+    at: Annotated[Timestamp, Meta(description="Time of the event at that sequence.")]
 
 
 class TransferPage(TypedDict):
@@ -168,12 +172,13 @@ def transfer_record(
     if not response.is_finished:
         return {"status": "pending", **shared, "started_at": at}
     if response.rejection is None:
+        to_sequence = response.to_sequence or credited_at(credit_steps)
         is_one_event = response.coordination is Coordination.NONE
         return {
             "status": "completed",
             **shared,
             "balance": format_amount(response.balance_minor, response.currency),
-            "to_sequence": response.sequence if is_one_event else credited_at(credit_steps),
+            "to_sequence": response.sequence if is_one_event else to_sequence,
             "completed_at": at,
         }
     reason = BY_REJECTION[response.rejection]
@@ -250,12 +255,12 @@ def transfer_list(found: Sequence[TransferResponse], limit: int) -> TransferPage
 
 
 def _summary(transfer: TransferResponse) -> TransferSummary:
-    reason = transfer.rejection
+    reason, rank = transfer.rejection, transfer.rank
     return {
         **transfer_fields(transfer),
         "status": "completed" if reason is None else "rejected",
         "code": None if reason is None else BY_REJECTION[reason].code,
         "partition": transfer.partition,
-        "sequence": transfer.sequence,
-        "at": format_timestamp(transfer.at_ms),
+        "sequence": rank.sequence,
+        "at": format_timestamp(rank.at_ms),
     }

@@ -100,16 +100,18 @@ class TransferCompleted(TransferFields):
     """A transfer that has completed durably."""
 
     status: Literal["completed"]
-    balance: Annotated[Text, Meta(description="Posted balance of the payer just after it.")]
+    balance: Annotated[Text, Meta(description="Posted balance of the payer just after `sequence`.")]
     coordination: CoordinationName
     partition: PartitionNumber
-    sequence: Annotated[int, Meta(description="Sequence of the deciding event.")]
+    sequence: Annotated[
+        int, Meta(description="Sequence of the deciding event; with choreography, of the debit.")
+    ]
     to_partition: PayeePartition
     to_sequence: Annotated[
         int | None,
         Meta(
             description=(
-                "Sequence in `to_partition` at which the payee was credited. Pass it as"
+                "A sequence at which `to_partition` includes the credit. Pass it as"
                 " `min_sequence` to read the payee's account. null if it was not known in time;"
                 " fetch it from the URL in `Location`."
             )

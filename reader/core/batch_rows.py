@@ -1,34 +1,137 @@
-"""The rows of a decided batch, kept in columnar form until they are looked up."""
+"""The rows of a decided or received batch, kept in columnar form until they are looked up."""
 
-from collections.abc import Iterator, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import compress, pairwise
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import (
     COMPLETED,
+    DEFERRED,
     DUPLICATE,
+    SENT,
     Numbers,
     Texts,
+    TransferBatch,
     accounts_of,
     texts_in,
 )
-from contracts.messages.frames import DecidedBatch
+from contracts.messages.frames import DecidedBatch, ReceivedBatch
 from contracts.postings import PostingColumn, batch_postings, net_changes
+from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage.rows import GROUP_ROWS, RowGroup, Table, in_groups
-from reader.core.fingerprints import KeyFingerprints, Records, Sums, fingerprints_of, records_of
-from reader.core.rows import OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
+from reader.core.fingerprints import (
+    NO_RECORDS,
+    KeyFingerprints,
+    Records,
+    Sums,
+    fingerprints_of,
+    records_of,
+)
+from reader.core.rows import NO_ACCOUNT, OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
 
-_HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, *KEY_NOT_CONSUMED])
+Mask = NDArray[np.bool_]
+
+_HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
 
 
-class BatchRows:
-    """The rows of one batch, with the same lookup interface as `memtable.EventRows`."""
+class ColumnarRows(ABC):
+    """The rows of one columnar frame, with the same lookup interface as `memtable.EventRows`."""
+
+    def __init__(self, frame: DecidedBatch | ReceivedBatch, has_row: Mask, is_posted: Mask) -> None:
+        """The masks say which events produce a row, and which of them move money."""
+        self.first_sequence = frame.first_sequence
+        self._at_ms = frame.at_ms
+        self._has_row = has_row
+        self._is_posted = is_posted
+
+    @property
+    @abstractmethod
+    def slim_count(self) -> int:
+        """Number of transfers that take little memory, because they have no references."""
+
+    # --- lookups ---
+
+    def until(self, sequence: int) -> TransferRow | RejectionRow | None:
+        """Return the newest row up to a sequence, None if all are later."""
+        index = min(sequence - self.first_sequence, len(self._has_row) - 1)
+        while index >= 0 and not self._has_row[index]:
+            index -= 1
+        return self._row(index) if index >= 0 else None
+
+    def first_after(self, at_ms: int) -> int | None:
+        """Return the first sequence if the batch was decided after `at_ms`, otherwise None."""
+        return self.first_sequence if self._at_ms > at_ms else None
+
+    def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
+        """Return up to `count` sequences under `key` in (after, before), newest first."""
+        if key > OUTCOMES:
+            return []
+        found = self.first_sequence + np.flatnonzero(self._is_under(key))
+        newest_first: list[int] = found[(found > after) & (found < before)][::-1][:count].tolist()
+        return newest_first
+
+    @abstractmethod
+    def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
+        """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
+
+    @abstractmethod
+    def _is_under(self, key: int) -> Mask:
+        """Return which events have a row that is indexed under a key."""
+
+    # --- flushing ---
+
+    def row_groups(self) -> Iterator[RowGroup]:
+        """Yield the rows in their on-disk form."""
+        count = len(self._has_row)
+        starts = np.arange(0, count, GROUP_ROWS)
+        are_posted = np.logical_and.reduceat(self._is_posted, starts)
+        changes = starts[np.flatnonzero(np.diff(are_posted)) + 1].tolist()
+        for start, end in pairwise([0, *changes, count]):
+            if self._is_posted[start:end].all():
+                yield from self._table.groups(start, end)
+            else:
+                indexes = np.flatnonzero(self._has_row[start:end]) + start
+                yield from in_groups(map(self._row, indexes.tolist()))
+
+    @abstractmethod
+    def records(self) -> Records:
+        """Return the on-disk records that map idempotency keys to sequences."""
+
+    @abstractmethod
+    def index(self) -> Numbers:
+        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+
+    # --- rows ---
+
+    @property
+    def transfers(self) -> Iterator[TransferRow]:
+        """Yield the rows of the transfers that moved money."""
+        return compress(self._table.rows(TransferRow), self._is_posted.tolist())
+
+    def _row(self, index: int) -> TransferRow | RejectionRow:
+        """Return the row of a transfer that has one."""
+        return TransferRow(*self._table[index][1:])
+
+    @cached_property
+    def _table(self) -> Table:
+        """The rows, as if all transfers had moved money."""
+        return Table.of(TRANSFER_TAG, self.first_sequence, self._at_ms, self._columns())
+
+    @abstractmethod
+    def _columns(self) -> Sequence[NDArray[Any]]:
+        """Return the fields of `TransferRow` after its timestamp."""
+
+
+class DecidedRows(ColumnarRows):
+    """The rows of a batch whose payers are in this partition."""
 
     def __init__(
         self,
@@ -39,11 +142,10 @@ class BatchRows:
     ) -> None:
         """Take the numbers of the batch's accounts and their posted balances before the batch.
 
-        An account that was never opened has NO_ACCOUNT and a balance of 0.
+        An account that is not open in this partition has NO_ACCOUNT and a balance of 0.
         """
-        self.first_sequence = decided.first_sequence
-        self._at_ms = decided.at_ms
         self._batch = batch = decided.transfers
+        self._receivers = decided.outcomes.receivers
         self._numbers = accounts
         self._before = posted_minor
         self._fingerprints = fingerprints
@@ -53,58 +155,52 @@ class BatchRows:
         codes = np.frombuffer(decided.outcomes.codes or bytes(batch.count), np.uint8)
         self._codes = codes
         self._is_completed = codes == COMPLETED
-        self.changes_minor = net_changes(self._postings, len(accounts))
-        """What the batch adds to the posted balance of each of its accounts."""
+        self._is_sent = codes == SENT
+        super().__init__(decided, _HAS_ROW.take(codes), self._is_completed | self._is_sent)
 
     @property
     def slim_count(self) -> int:
         """Number of transfers that take little memory, because they have no references."""
-        return 0 if self._batch.references else self._batch.count
+        return _slim_count(self._batch)
 
     # --- balances ---
 
-    @property
-    def _postings(self) -> tuple[PostingColumn, ...]:
-        moved = np.where(self._is_completed, self._amounts, 0)
-        return batch_postings(self._payers, self._payees, moved)
+    def local_changes(self) -> Numbers:
+        """Return what the transfers within the partition add to each of the batch's accounts."""
+        return net_changes(self._local_postings(), len(self._numbers))
 
-    @property
+    def debits(self) -> tuple[Numbers, Numbers]:
+        """Return the payers' numbers and the amounts of the transfers that went into outboxes."""
+        sent = np.flatnonzero(self._is_sent)
+        return self._numbers.take(self._payers.take(sent)), self._amounts.take(sent)
+
+    def _local_postings(self) -> tuple[PostingColumn, PostingColumn]:
+        return batch_postings(self._payers, self._payees, self._amounts * self._is_completed)
+
     def _balances(self) -> Numbers:
-        """Posted balances after each transfer, shape (2, transfers): payers, then payees."""
-        postings = self._postings
+        """Return the posted balances after each transfer, shape (2, transfers): payers, payees."""
+        postings = debits, _ = self._local_postings()
+        if self._receivers:
+            debits.posted_minor[:] += SEND.posted * self._amounts * self._is_sent
+        changes = net_changes(postings, len(self._numbers))
         # 16 bits are enough for the accounts of a batch, and sort fastest.
         accounts = np.stack([each.accounts for each in postings], axis=1).astype(np.uint16).ravel()
         moved = np.stack([each.posted_minor for each in postings], axis=1).ravel()
         order = accounts.argsort(kind="stable")
         # The running sum does not reset between accounts, so subtract the preceding ones.
-        starts = self._before + self.changes_minor - np.cumsum(self.changes_minor)
+        starts = self._before + changes - np.cumsum(changes)
         balances = np.empty_like(moved)
         balances[order] = np.cumsum(moved[order]) + starts[accounts[order]]
         return balances.reshape(-1, len(postings)).T.copy()
 
     # --- lookups ---
 
-    def until(self, sequence: int) -> TransferRow | RejectionRow | None:
-        """Return the newest row up to a sequence, None if all are later."""
-        offset = min(sequence - self.first_sequence, self._batch.count - 1)
-        while offset >= 0 and not _HAS_ROW[self._codes[offset]]:
-            offset -= 1
-        return self._row(offset) if offset >= 0 else None
-
-    def first_after(self, at_ms: int) -> int | None:
-        """Return the first sequence if the batch was decided after `at_ms`, otherwise None."""
-        return self.first_sequence if self._at_ms > at_ms else None
-
-    def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
-        """Return up to `count` sequences under `key` in (after, before), newest first."""
+    def _is_under(self, key: int) -> Mask:
         if key == OUTCOMES:
-            found = self._outcomes
-        else:
-            is_match = self._numbers == key
-            is_entry = (is_match[self._payers] | is_match[self._payees]) & self._is_completed
-            found = self.first_sequence + np.flatnonzero(is_entry)
-        newest_first: list[int] = found[(found > after) & (found < before)][::-1][:count].tolist()
-        return newest_first
+            return self._has_row
+        is_match = self._numbers == key
+        is_entry: Mask = (is_match[self._payers] | is_match[self._payees]) & self._is_posted
+        return is_entry
 
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
@@ -113,34 +209,22 @@ class BatchRows:
 
     @cached_property
     def _sequences(self) -> dict[bytes, int]:
-        """Fingerprint of an idempotency key → the sequence of its outcome."""
+        """Fingerprint of an idempotency key → the sequence that consumed it."""
         return dict(zip(fingerprints_of(self._sums), self._outcomes.tolist(), strict=True))
 
     @property
     def _sums(self) -> Sums:
-        """Hash sums of the idempotency keys that have an outcome here."""
+        """Hash sums of the idempotency keys that this batch consumed."""
         sums = self._fingerprints.transactions(self._transaction_ids)
         sums += self._fingerprints.payers(self._account_ids).take(self._payers, axis=0)
         return sums.take(self._outcomes - self.first_sequence, axis=0)
 
     @property
     def _outcomes(self) -> Numbers:
-        """Sequences of the outcomes that this batch records, which excludes duplicates."""
-        return self.first_sequence + np.flatnonzero(_HAS_ROW[self._codes])
+        """Sequences of the transfers that consumed their idempotency keys."""
+        return self.first_sequence + np.flatnonzero(self._has_row)
 
     # --- flushing ---
-
-    def row_groups(self) -> Iterator[RowGroup]:
-        """Yield the rows in their on-disk form."""
-        starts = np.arange(0, self._batch.count, GROUP_ROWS)
-        are_completed = np.logical_and.reduceat(self._is_completed, starts)
-        changes = starts[np.flatnonzero(np.diff(are_completed)) + 1].tolist()
-        for start, end in pairwise([0, *changes, self._batch.count]):
-            if self._is_completed[start:end].all():
-                yield from self._table.groups(start, end)
-            else:
-                offsets = np.flatnonzero(_HAS_ROW[self._codes[start:end]]) + start
-                yield from in_groups(map(self._row, offsets.tolist()))
 
     def records(self) -> Records:
         """Return the on-disk records that map idempotency keys to sequences."""
@@ -148,51 +232,47 @@ class BatchRows:
 
     def index(self) -> Numbers:
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
-        offsets, outcomes = np.flatnonzero(self._is_completed), self._outcomes
-        moved = self.first_sequence + offsets
-        payers, payees = (self._numbers[each[offsets]] for each in (self._payers, self._payees))
+        debited, credited = np.flatnonzero(self._is_posted), np.flatnonzero(self._is_completed)
+        outcomes = np.flatnonzero(self._has_row)
+        payers, payees = self._numbers[self._payers[debited]], self._numbers[self._payees[credited]]
         keys = np.concatenate([payers, payees, np.full(len(outcomes), OUTCOMES)])
-        return np.stack([keys, np.concatenate([moved, moved, outcomes])])
+        return np.stack([keys, self.first_sequence + np.concatenate([debited, credited, outcomes])])
 
     # --- rows ---
 
-    @property
-    def transfers(self) -> Iterator[TransferRow]:
-        """Yield the rows of the completed transfers."""
-        return compress(self._table.rows(TransferRow), self._is_completed.tolist())
-
-    def _row(self, offset: int) -> TransferRow | RejectionRow:
-        """Return the row of a transfer that has one."""
-        _, *fields = self._table[offset]
-        row, code = TransferRow(*fields), int(self._codes[offset])
-        if code == COMPLETED:
+    def _row(self, index: int) -> TransferRow | RejectionRow:
+        row = TransferRow(*self._table[index][1:])
+        if self._is_posted[index]:
             return row
         ids = self._account_ids
         return RejectionRow(
             row.sequence,
             row.at_ms,
-            ids[self._payers[offset]].decode(),
-            ids[self._payees[offset]].decode(),
+            ids[self._payers[index]].decode(),
+            ids[self._payees[index]].decode(),
             row.transaction_id,
             row.reference,
             row.amount_minor,
             self._batch.currency,
-            code,
+            int(self._codes[index]),
             row.payer_balance_minor,
         )
 
-    @cached_property
-    def _table(self) -> Table:
-        """The rows, as if all transfers were completed."""
+    def _columns(self) -> Sequence[NDArray[Any]]:
         columns = (
             self._numbers[self._payers],
             self._numbers[self._payees],
             self._transaction_ids,
-            np.array([text.encode() for text in self._batch.references] or b""),
+            _references(self._batch),
             self._amounts,
-            *self._balances,
+            *self._balances(),
         )
-        return Table.of(TRANSFER_TAG, self.first_sequence, self._at_ms, columns)
+        if not self._receivers:
+            return columns
+        remote_ids = np.where(self._numbers == NO_ACCOUNT, self._account_ids, b"")
+        receivers = np.zeros(len(self._codes), np.int16)
+        receivers[self._is_sent] = np.frombuffer(self._receivers, "<u2")
+        return *columns, remote_ids.take(self._payees), receivers
 
     @cached_property
     def _account_ids(self) -> Texts:
@@ -200,6 +280,115 @@ class BatchRows:
 
     @property
     def _transaction_ids(self) -> Texts:
-        ends = np.frombuffer(self._batch.id_ends, "<i4")
-        lengths = np.diff(ends, prepend=np.int32(0))
-        return texts_in(self._batch.transaction_ids.encode(), lengths)
+        return _transaction_ids(self._batch)
+
+
+class ReceivedRows(ColumnarRows):
+    """The rows of credits from other partitions. A rejected credit has none."""
+
+    def __init__(self, received: ReceivedBatch, posted_minor: Numbers) -> None:
+        """Take the posted balances of all accounts before the batch."""
+        self._ranges = ranges = received.ranges
+        codes = b"".join(each.outcomes.codes or bytes(each.transfers.count) for each in ranges)
+        is_applied = np.frombuffer(codes, np.uint8) == COMPLETED
+        super().__init__(received, is_applied, is_applied)
+        self._payees: Numbers = np.concatenate(
+            [
+                np.frombuffer(each.outcomes.accounts, "<i4").take(_payees(each.transfers))
+                for each in ranges
+            ],
+            dtype=np.int64,
+        )
+        amounts = b"".join(each.transfers.amounts_minor for each in ranges)
+        self._amounts = np.frombuffer(amounts, "<i8")
+        self._before = balances_of(self._payees, posted_minor)
+
+    @property
+    def slim_count(self) -> int:
+        """Number of transfers that take little memory, because they have no references."""
+        return sum(_slim_count(each.transfers) for each in self._ranges)
+
+    def credits(self) -> Iterator[tuple[Numbers, Numbers]]:
+        """Yield the payees' numbers and the amounts of the applied credits, by currency."""
+        currencies = [each.transfers.currency for each in self._ranges]
+        counts = [each.transfers.count for each in self._ranges]
+        for currency in dict.fromkeys(currencies):
+            is_wanted = np.repeat([each == currency for each in currencies], counts)
+            is_wanted &= self._is_posted
+            yield self._payees[is_wanted], self._amounts[is_wanted]
+
+    def _balances(self) -> Numbers:
+        """Return the payee's posted balance after each credit."""
+        # Sorting packed pairs is several times as fast as a stable argsort.
+        packed = np.sort(self._payees << 32 | np.arange(len(self._payees)))
+        order = packed & 0xFFFF_FFFF
+        moved = (RECEIVE.posted * self._amounts * self._is_posted).take(order)
+        sums = np.cumsum(moved)
+        # The running sum does not reset between accounts, so subtract the preceding ones.
+        starts = np.flatnonzero(np.diff(packed >> 32, prepend=NO_ACCOUNT - 1))
+        sums -= (sums - moved).take(starts).repeat(np.diff(starts, append=len(sums)))
+        balances = np.empty_like(sums)
+        balances[order] = sums
+        return balances + self._before
+
+    def _is_under(self, key: int) -> Mask:
+        is_entry: Mask = (self._payees == key) & self._is_posted
+        return is_entry
+
+    def find_keys(self, _wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
+        """Return nothing: only the payer's partition records idempotency keys."""
+        return {}
+
+    def records(self) -> Records:
+        """Return no records: see `find_keys`."""
+        return NO_RECORDS
+
+    def index(self) -> Numbers:
+        """Return the index entries, shape (2, entries): row keys, then their sequences."""
+        applied = np.flatnonzero(self._is_posted)
+        return np.stack([self._payees.take(applied), self.first_sequence + applied])
+
+    def _columns(self) -> Sequence[NDArray[Any]]:
+        batches, count = [each.transfers for each in self._ranges], len(self._payees)
+        return (
+            np.full(count, NO_ACCOUNT, np.int8),
+            self._payees,
+            np.concatenate([*map(_transaction_ids, batches)]),
+            np.concatenate([*map(_references, batches)]),
+            self._amounts,
+            np.zeros(count, np.int8),
+            self._balances(),
+            np.concatenate([accounts_of(each).take(_payers(each)) for each in batches]),
+        )
+
+
+def balances_of(numbers: Numbers, posted_minor: Numbers) -> Numbers:
+    """Return a copy of the posted balances of these accounts, with 0 for NO_ACCOUNT."""
+    if not len(posted_minor):
+        return np.zeros(len(numbers), np.int64)
+    balances: Numbers = posted_minor.take(numbers) * (numbers != NO_ACCOUNT)
+    return balances
+
+
+def _slim_count(batch: TransferBatch) -> int:
+    return 0 if batch.references else batch.count
+
+
+def _payers(batch: TransferBatch) -> NDArray[np.uint32]:
+    return np.frombuffer(batch.payers, np.dtype("<u4"))
+
+
+def _payees(batch: TransferBatch) -> NDArray[np.uint32]:
+    return np.frombuffer(batch.payees, np.dtype("<u4"))
+
+
+def _transaction_ids(batch: TransferBatch) -> Texts:
+    lengths = np.diff(np.frombuffer(batch.id_ends, "<i4"), prepend=np.int32(0))
+    return texts_in(batch.transaction_ids.encode(), lengths)
+
+
+def _references(batch: TransferBatch) -> Texts:
+    """Return the references as UTF-8."""
+    if not batch.references:
+        return np.zeros(batch.count, "S1")
+    return np.array([text.encode() for text in batch.references])

@@ -7,21 +7,30 @@ from typing import Final
 
 from contracts.accounts import Accounts
 from contracts.messages.changes import Change, Direction
-from reader.core.rows import EntryRow, TransferRow
+from reader.core.rows import NO_ACCOUNT, EntryRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT
 
 
-def changes_of(row: TransferRow, accounts: Accounts) -> tuple[Change, Change]:
-    """Return the payer's and the payee's change for a transfer that was just applied."""
+def changes_of(row: TransferRow, accounts: Accounts) -> list[Change]:
+    """Return the changes of a transfer that was just applied: the payer's, then the payee's.
+
+    An account in another partition has none.
+    """
     ids, held, payer, payee = accounts.account_ids, accounts.held_minor, row.payer, row.payee
     when, what = (row.sequence, row.at_ms), (row.transaction_id, row.amount_minor)
     debited, credited = row.payer_balance_minor, row.payee_balance_minor
-    return (
-        Change(ids[payer], *when, debited, held[payer], *what, _DEBIT, row.reference),
-        Change(ids[payee], *when, credited, held[payee], *what, _CREDIT, row.reference),
-    )
+    changes = []
+    if payer != NO_ACCOUNT:
+        changes.append(
+            Change(ids[payer], *when, debited, held[payer], *what, _DEBIT, row.reference)
+        )
+    if payee != NO_ACCOUNT:
+        changes.append(
+            Change(ids[payee], *when, credited, held[payee], *what, _CREDIT, row.reference)
+        )
+    return changes
 
 
 def change_of(row: EntryRow, account: int, account_id: str, held_minor: int) -> Change:

@@ -1,4 +1,4 @@
-"""Projects this partition's legs of cross-partition transfers.
+"""Projects this partition's legs of the cross-partition transfers that take individual steps.
 
 Tracks the unfinished transfers, the row of each step, and the requests awaiting an outcome. It is
 independent of the commit protocol: `contracts.postings` says what each step does to its account.
@@ -41,8 +41,6 @@ WAITING_REQUESTS_MAX: Final = 64
 request is resent by its proxy after a second.
 """
 
-PAYMENTS_MAX: Final = 16_384
-
 # Plain numbers, because looking up an enum's member is slow.
 _START: Final = int(StepKind.START)
 _DEBIT: Final = int(StepKind.DEBIT)
@@ -73,24 +71,12 @@ class StartedTransfer:
 class CoordinatedTransfers:
     """This partition's legs of cross-partition transfers."""
 
-    def __init__(
-        self,
-        state: State,
-        accounts: Accounts,
-        memtable: Memtable,
-        payments: dict[IdempotencyKey, int],
-    ) -> None:
-        """Resume from the unfinished transfers in `state`.
-
-        `payments` is a cache, shared by all partitions of a reader, from an unfinished transfer to
-        the sequence at which its payee was credited. On a miss, the result omits that sequence and
-        the proxy queries a reader of the payee's partition.
-        """
+    def __init__(self, state: State, accounts: Accounts, memtable: Memtable) -> None:
+        """Resume from the unfinished transfers in `state`."""
         self.legs = dict(state.legs)
         """The unfinished legs of both payers and payees."""
         self._accounts = accounts
         self._memtable = memtable
-        self._payments = payments
         self._unfinished: dict[IdempotencyKey, StartedTransfer] = {}
         for row in state.unfinished:
             key = (accounts.account_ids[row.start.account], row.start.transaction_id)
@@ -163,7 +149,6 @@ class CoordinatedTransfers:
     ) -> None:
         key = (event.from_account_id, event.transaction_id)
         outcome = self._add_debit_step(event, sequence, context)
-        to_sequence = self._payments.pop(key, 0)
         pending = self._memtable.pending
         pending.sequence_by_key[key] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
@@ -171,8 +156,8 @@ class CoordinatedTransfers:
             if duplicate:
                 result = duplicate_transfer(request_number, sequence)
             else:
-                result = _outcome_result(outcome, request_number, to_sequence)
-            context.results.setdefault(proxy_id, []).append(result)
+                result = _outcome_result(outcome, request_number)
+            context.results.singles.setdefault(proxy_id, []).append(result)
 
     def _step_taken(self, event: StepTaken, sequence: int, number: int, context: Context) -> None:
         if event.step in CREDIT_STEPS:
@@ -202,9 +187,6 @@ class CoordinatedTransfers:
         )
         if self._add(event, row, context).moved_minor:
             assert self._accounts.currency(payee) == event.currency, "it was checked before"
-            self._payments[payer_id, event.transaction_id] = sequence
-            if len(self._payments) > PAYMENTS_MAX:
-                del self._payments[next(iter(self._payments))]  # the oldest one
         key = credit_key(payer_id, event.transaction_id, event.step)
         self._memtable.pending.sequence_by_key[key] = sequence
 
@@ -259,7 +241,7 @@ class CoordinatedTransfers:
         return row
 
 
-def _outcome_result(row: StepRow, request_number: int, to_sequence: int) -> Result:
+def _outcome_result(row: StepRow, request_number: int) -> Result:
     """Return the result for the first request of a transfer that has its outcome."""
     return Result(
         request_number=request_number,
@@ -269,5 +251,4 @@ def _outcome_result(row: StepRow, request_number: int, to_sequence: int) -> Resu
         at_ms=row.at_ms,
         duplicate=False,
         coordination=_COORDINATIONS[row.coordination],
-        to_sequence=to_sequence,
     )

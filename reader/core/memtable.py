@@ -15,7 +15,7 @@ import numpy as np
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Numbers
 from infra.storage.rows import RowGroup, in_groups
-from reader.core.batch_rows import BatchRows
+from reader.core.batch_rows import ColumnarRows
 from reader.core.fingerprints import KeyFingerprints, Records, records_of
 from reader.core.rows import AnyRow
 
@@ -83,7 +83,7 @@ class EventRows:
         return np.stack([keys, np.fromiter(every, np.int64, len(keys))])
 
 
-AnyRows = EventRows | BatchRows
+AnyRows = EventRows | ColumnarRows
 
 
 class Memtable:
@@ -108,7 +108,7 @@ class Memtable:
             yield pending
         yield from reversed(self._closed)
 
-    def add(self, part: BatchRows) -> None:
+    def add(self, part: ColumnarRows) -> None:
         """Append the rows of a batch."""
         self._close()
         self._closed = [*self._closed, part]

@@ -10,7 +10,6 @@ from typing import Final
 import numpy as np
 
 from contracts.accounts import Accounts
-from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import numbers_of
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import (
@@ -23,20 +22,21 @@ from contracts.messages.events import (
     TimestampClosed,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferForbidden,
     TransferRejected,
 )
-from contracts.messages.frames import DecidedBatch, JournalFrame, ReceivedBatch
-from contracts.messages.results import Result, duplicate_transfer
+from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
+from contracts.messages.results import BatchResult, Result, duplicate_transfer
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from reader.core.batch_rows import BatchRows
+from reader.core.batch_rows import ColumnarRows, DecidedRows, ReceivedRows, balances_of
 from reader.core.changes import changes_of
-from reader.core.context import Applier, Context
+from reader.core.context import Applier, Context, Results
 from reader.core.coordinated import CoordinatedTransfers
 from reader.core.directory import Directory
 from reader.core.memtable import Memtable
+from reader.core.outboxes import Outboxes
 from reader.core.rows import (
-    NO_ACCOUNT,
     OUTCOMES,
     SETTINGS,
     Cursor,
@@ -56,10 +56,8 @@ have to search hundreds of parts.
 class Projection:
     """The accounts of one partition as of `cursor`, and their recent history."""
 
-    def __init__(
-        self, state: State, memtable: Memtable, payments: dict[IdempotencyKey, int]
-    ) -> None:
-        """Resume from `state`, adding rows to `memtable`. `payments`: see CoordinatedTransfers."""
+    def __init__(self, state: State, memtable: Memtable) -> None:
+        """Resume from `state`, adding rows to `memtable`."""
         self.cursor = state.cursor
         self.at_ms = state.at_ms
         """Timestamp of the newest event. The tip's can be later, if a source has no events."""
@@ -70,7 +68,8 @@ class Projection:
         if state.accounts:
             accounts.load_state(iter(state.accounts))
         self.directory = Directory(accounts)
-        self.coordinated = CoordinatedTransfers(state, accounts, memtable, payments)
+        self.coordinated = CoordinatedTransfers(state, accounts, memtable)
+        self.outboxes = Outboxes(state, accounts, memtable)
         # A dict is the fastest way to dispatch on the event's type.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
@@ -84,27 +83,38 @@ class Projection:
             TransferForbidden: self._transfer_forbidden,
             TransferDeduplicated: self._transfer_deduplicated,
             TimestampClosed: self._timestamp_closed,
+            TransferDeferred: self._transfer_deferred,
+            **self.outboxes.appliers,
             **self.coordinated.appliers,
         }
 
     def apply(
         self, frame: JournalFrame, cursor: Cursor, changes: list[Change] | None = None
-    ) -> dict[str, list[Result]]:
-        """Apply the frame that leads to `cursor`, and return its results by proxy, in order.
+    ) -> Results:
+        """Apply the frame that leads to `cursor`, and return its results.
 
-        A decided batch returns none, because the frame itself holds its outcomes. Account changes
-        are appended to `changes`, if given.
+        Account changes are appended to `changes`, if given.
         """
+        assert frame.first_sequence + frame.count == cursor.tip.sequence + 1, "the cursor follows"
+        results = Results()
+        if isinstance(frame, EventFrame):
+            self._apply_events(frame, results, changes, is_batch=False)
+        elif frame.count < COLUMNS_MIN:
+            self._apply_events(frame.expanded(), Results(), changes, is_batch=True)
+        else:
+            self._apply_columns(frame, changes)
         if isinstance(frame, DecidedBatch):
-            if frame.count < COLUMNS_MIN:
-                self.apply(frame.expanded(), cursor, changes)
-            else:
-                self._apply_batch(frame, changes)
-                self.cursor = cursor
-            return {}
-        if isinstance(frame, ReceivedBatch):
-            frame = frame.expanded()
-        results: dict[str, list[Result]] = {}
+            batch, outcomes = frame.transfers, frame.outcomes
+            result = BatchResult(batch.first_number, outcomes.final_codes, outcomes.replayed)
+            results.batches[batch.sender_id, batch.first_number] = result
+            if outcomes.receivers:
+                self.outboxes.await_settlement(frame)
+        self.cursor = cursor
+        return results
+
+    def _apply_events(
+        self, frame: EventFrame, results: Results, changes: list[Change] | None, *, is_batch: bool
+    ) -> None:
         appliers = self._appliers
         sequence = frame.first_sequence
         events = iter(frame.events)
@@ -114,8 +124,8 @@ class Projection:
             at_ms = source.at_ms
             if at_ms != self.at_ms:
                 self._note_time(sequence, at_ms)
-            context = Context(at_ms, source.sender_id, results, changes)
-            responses = results.setdefault(source.sender_id, [])
+            context = Context(at_ms, source.sender_id, results, changes, is_batch)
+            responses = results.singles.setdefault(source.sender_id, [])
             request_number = source.first_number
             for event in islice(events, source.count):
                 result = appliers[type(event)](event, sequence, request_number, context)
@@ -123,25 +133,36 @@ class Projection:
                     responses.append(result)
                 sequence += 1
                 request_number += 1
-        assert sequence == cursor.tip.sequence + 1, "chain and projection count alike"
-        self.cursor = cursor
-        # Many sources are steps of writers, which get no results.
-        return {sender_id: responses for sender_id, responses in results.items() if responses}
+            if not responses:  # many sources are writers, which get no results
+                del results.singles[source.sender_id]
 
-    def _apply_batch(self, decided: DecidedBatch, changes: list[Change] | None) -> None:
+    def _apply_columns(
+        self, frame: DecidedBatch | ReceivedBatch, changes: list[Change] | None
+    ) -> None:
         """Apply a batch, with the same effect as applying its events one by one."""
-        if decided.at_ms != self.at_ms:
-            self._note_time(decided.first_sequence, decided.at_ms)
-        numbers = numbers_of(decided.transfers, self.accounts.numbers, decided.outcomes)
-        is_known = numbers != NO_ACCOUNT
-        before = np.zeros(len(numbers), np.int64)
-        before[is_known] = np.frombuffer(self.accounts.posted_minor, np.int64)[numbers[is_known]]
-        group = BatchRows(decided, numbers, before, self.memtable.fingerprints)
-        self.accounts.post_net(numbers, group.changes_minor)
-        self.memtable.add(group)
+        if frame.at_ms != self.at_ms:
+            self._note_time(frame.first_sequence, frame.at_ms)
+        rows = self._decided(frame) if isinstance(frame, DecidedBatch) else self._received(frame)
+        self.memtable.add(rows)
         if changes is not None:
-            for transfer in group.transfers:
+            for transfer in rows.transfers:
                 changes += changes_of(transfer, self.accounts)
+
+    def _decided(self, decided: DecidedBatch) -> ColumnarRows:
+        """Post a decided batch, and return its rows."""
+        numbers = numbers_of(decided.transfers, self.accounts.numbers, decided.outcomes)
+        before = balances_of(numbers, np.frombuffer(self.accounts.posted_minor, np.int64))
+        rows = DecidedRows(decided, numbers, before, self.memtable.fingerprints)
+        self.accounts.post_net(numbers, rows.local_changes())
+        if decided.outcomes.receivers:
+            self.outboxes.send(decided, rows)
+        return rows
+
+    def _received(self, received: ReceivedBatch) -> ColumnarRows:
+        """Post a received batch, and return its rows."""
+        rows = ReceivedRows(received, np.frombuffer(self.accounts.posted_minor, np.int64))
+        self.outboxes.receive(rows)
+        return rows
 
     def _note_time(self, sequence: int, at_ms: int) -> None:
         self.at_ms = at_ms
@@ -295,6 +316,11 @@ class Projection:
     ) -> Result:
         reason = Rejection.ACCOUNT_NOT_OWNED
         return Result(request_number, reason, 0, sequence, context.at_ms, duplicate=False)
+
+    def _transfer_deferred(
+        self, _event: TransferDeferred, _sequence: int, _number: int, _context: Context
+    ) -> None:
+        """Do nothing: the batch's result tells the proxy to resend the transfer."""
 
     def _transfer_deduplicated(
         self, event: TransferDeduplicated, _sequence: int, request_number: int, _context: Context

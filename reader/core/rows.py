@@ -23,7 +23,12 @@ HOLDS: Final = 1 << 28
 SETTINGS: Final = 2 << 28
 """Plus an account's number: the changes to its settings."""
 OUTCOMES: Final = 3 << 28
-"""Outcomes of all transfers of the partition's payers."""
+"""All transfers of the partition's payers: their outcomes, or with an outbox their debits."""
+SETTLEMENTS: Final = OUTCOMES + 1
+"""Plus a partition's number: the settlements of the outbox for it."""
+
+NO_ACCOUNT: Final = -1
+"""Number of an account that is in another partition, or was never opened."""
 
 
 class Cursor(NamedTuple):
@@ -52,7 +57,11 @@ TRANSFER_TAG: Final = 3
 
 
 class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
-    """A completed transfer inside this partition. Payer and payee are account numbers."""
+    """Money that moved in one event. Payer and payee are account numbers.
+
+    A debit into an outbox has the payee NO_ACCOUNT. A credit or a refund from another partition has
+    the payer NO_ACCOUNT. The balance of that side is 0.
+    """
 
     payer: int
     payee: int
@@ -61,6 +70,15 @@ class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
     amount_minor: int
     payer_balance_minor: int
     payee_balance_minor: int
+    remote_id: str = ""
+    """Id of the account in the other partition, if there is one."""
+    receiver: int = 0
+    """For a debit into an outbox, the payee's partition."""
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether this is a debit into an outbox."""
+        return self.payee == NO_ACCOUNT
 
     def balance_of(self, account: int) -> int:
         """Return an account's posted balance in minor units after this transfer."""
@@ -81,6 +99,25 @@ class RejectionRow(Row, frozen=True, tag=4):
     """Posted balance of the payer, 0 for an unknown account."""
 
 
+class Refund(NamedTuple):
+    """The return of a transfer whose credit was rejected."""
+
+    sequence: int
+    reason: int
+
+
+class SettlementRow(Row, frozen=True, tag=6):
+    """The outcomes of consecutive transfers of one outbox: completed, unless refunded."""
+
+    first_debit: int
+    """Sequence of the first transfer's debit."""
+    last_debit: int
+    receiver_sequence: int
+    """A sequence at which the receiver's journal includes all of them."""
+    refunds: dict[int, Refund]
+    """By the sequence of the debit."""
+
+
 class StepKind(IntEnum):
     """The kind of a step of a cross-partition transfer. Persisted: never renumber."""
 
@@ -92,10 +129,6 @@ class StepKind(IntEnum):
     """The payer's leg ended: this is the transfer's outcome."""
     CREDIT = 3
     """The payee's leg took or rejected a step."""
-
-
-NO_ACCOUNT: Final = -1
-"""Number of a payee's account that was never opened."""
 
 
 class StepRow(Row, frozen=True, tag=5):
@@ -145,9 +178,11 @@ EntryRow = TransferRow | StepRow
 """An entry of an account's statement."""
 
 OutcomeRow = TransferRow | RejectionRow | StepRow
-"""The outcome of a transfer. A step is one if its kind is OUTCOME."""
+"""The outcome of a transfer. A step is one if its kind is OUTCOME. A debit into an outbox stands
+in for its outcome, which is in a `SettlementRow`.
+"""
 
-AnyRow = TimestampRow | SettingsRow | TransferRow | RejectionRow | StepRow
+AnyRow = TimestampRow | SettingsRow | TransferRow | RejectionRow | SettlementRow | StepRow
 
 _KINDS: Final[dict[int, type[AnyRow]]] = {
     kind.__struct_config__.tag: kind for kind in get_args(AnyRow)
@@ -172,7 +207,16 @@ class UnfinishedRow(NamedTuple):
     """The newest step of the payer's leg; the start itself if there is none."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=3):
+class OutboxState(NamedTuple):
+    """The unsettled transfers to one partition."""
+
+    receiver: int
+    first_offset: int
+    debits: bytes
+    """Their sequences, 64 bits each."""
+
+
+class State(Struct, frozen=True, array_like=True, tag=5):
     """A projection's state, excluding its history.
 
     Increase the tag when a field or a row changes, so that older snapshots are skipped.
@@ -187,5 +231,6 @@ class State(Struct, frozen=True, array_like=True, tag=3):
     """Oldest first."""
     legs: Sequence[tuple[IdempotencyKey, OpenLeg]] = ()
     """The unfinished legs of both payers and payees."""
+    outboxes: Sequence[OutboxState] = ()
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

@@ -18,6 +18,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         projection.memtable.fingerprints.key,
         projection.coordinated.unfinished_rows,
         [*projection.coordinated.legs.items()],
+        projection.outboxes.states,
     )
     return chain(map(msgpack.encode, [state]), projection.accounts.dump_state())
 

@@ -130,10 +130,10 @@ class AccountQueryHandler:
         if isinstance(row, StepRow):
             counterparty_id, amount_minor = row.counterparty_id, row.moved_minor
         elif account == row.payer:
-            counterparty_id = self._accounts.account_ids[row.payee]
+            counterparty_id = row.remote_id or self._accounts.account_ids[row.payee]
             amount_minor = -row.amount_minor
         else:
-            counterparty_id = self._accounts.account_ids[row.payer]
+            counterparty_id = row.remote_id or self._accounts.account_ids[row.payer]
             amount_minor = row.amount_minor
         return Entry(
             sequence=row.sequence,

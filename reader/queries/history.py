@@ -5,13 +5,14 @@ direction, so a lookup from any thread misses none.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 
 from contracts.accounts import AccountSettings
 from contracts.coordination import CREDIT_STEPS
 from contracts.identifiers import IdempotencyKey
+from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
@@ -23,16 +24,21 @@ from reader.core.rows import (
     HOLDS,
     OUTCOMES,
     SETTINGS,
+    SETTLEMENTS,
     AnyRow,
     EntryRow,
     OutcomeRow,
     RejectionRow,
     SettingsRow,
+    SettlementRow,
     StepRow,
     TransferRow,
     credit_key,
     row_of,
 )
+
+_FIRST_STRIDE: Final = 256
+"""Events after a debit among which its settlement is looked for first."""
 
 
 class Page(NamedTuple):
@@ -122,10 +128,36 @@ class History:
         found = self._find_keys([credit_key(*key, step) for step in CREDIT_STEPS])
         return [self._step(sequence) for sequence in sorted(found.values())]
 
-    def outcomes_before(self, sequence: int, limit: int) -> list[OutcomeRow]:
-        """Return the newest outcomes of transfers before a sequence, newest first."""
-        found = self._sequences(OUTCOMES, sequence, limit)
-        return [self._outcome(at) for at in self._prefetched(found)]
+    def outcomes_before(self, sequence: int, limit: int, skipped: Numbers) -> list[OutcomeRow]:
+        """Return the newest outcomes before a sequence, newest first, except for `skipped`."""
+        found = np.array(self._sequences(OUTCOMES, sequence, limit + len(skipped)), np.int64)
+        wanted = found[~np.isin(found, skipped)][:limit].tolist()
+        return [self._outcome(at) for at in self._prefetched(wanted)]
+
+    def transfer_at(self, sequence: int) -> TransferRow:
+        """Return the row of a debit into an outbox, or of a refund."""
+        row = self._row(sequence)
+        assert isinstance(row, TransferRow)
+        return row
+
+    def settlement_of(self, debit: TransferRow, tip: int) -> SettlementRow:
+        """Return the settlement that covers a debit. It must be at or before `tip`.
+
+        This is an exponential search (Bentley and Yao, 1976), as the settlement is usually near.
+        """
+        low, high, stride = debit.sequence, tip, _FIRST_STRIDE  # it is in (low, high]
+        while low < high:
+            middle = min(low + stride, (low + high + 1) // 2)
+            newest = self._sequences(SETTLEMENTS + debit.receiver, middle + 1, 1, low)
+            row = self._row(newest[0]) if newest else None
+            assert row is None or isinstance(row, SettlementRow)
+            if row is None or row.last_debit < debit.sequence:
+                low, stride = middle, 2 * stride
+            elif row.first_debit > debit.sequence:
+                high = row.sequence - 1
+            else:
+                return row
+        raise CorruptFileError(f"no settlement of the debit at sequence {debit.sequence} is known")
 
     # --- time ---
 

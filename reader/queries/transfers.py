@@ -4,6 +4,11 @@ The newest transfers are looked up in a thread. A single transfer is looked up o
 which is faster than handing it to a thread.
 """
 
+from collections.abc import Iterable
+from operator import attrgetter
+
+from msgspec.structs import replace
+
 from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
@@ -27,7 +32,7 @@ from contracts.messages.queries import (
 )
 from contracts.rejections import Rejection
 from reader.core.projection import Projection
-from reader.core.rows import OutcomeRow, RejectionRow, StepRow, TransferRow
+from reader.core.rows import OutcomeRow, RejectionRow, SettlementRow, StepRow, TransferRow
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
 
@@ -72,7 +77,58 @@ class TransferQueryHandler:
         row = self._history.outcome(key)
         if row is None:
             return None
-        return _outcome_response(row, self._partition, self._accounts, self._history)
+        if not (isinstance(row, TransferRow) and row.is_sent):
+            return _outcome_response(row, self._partition, self._accounts, self._history)
+        if self._projection.outboxes.is_unsettled(row):
+            return _sent(row, self._partition, self._accounts)
+        settlement = self._history.settlement_of(row, self._projection.cursor.tip.sequence)
+        return self._settled(row, settlement)
+
+    def _settled(self, debit: TransferRow, settlement: SettlementRow) -> TransferResponse:
+        """Return the response for a transfer that has left its outbox."""
+        sent = _sent(debit, self._partition, self._accounts)
+        at_ms, to_sequence = settlement.at_ms, settlement.receiver_sequence
+        if debit.sequence not in settlement.refunds:
+            steps = (
+                StepRecord(Step.CREDIT, debit.receiver, to_sequence, at_ms, None),
+                StepRecord(Step.COMPLETE, self._partition, settlement.sequence, at_ms, None),
+            )
+            return replace(
+                sent,
+                at_ms=at_ms,
+                is_finished=True,
+                steps=[*sent.steps, *steps],
+                to_sequence=to_sequence,
+            )
+        sequence, code = settlement.refunds[debit.sequence]
+        refund, reason = self._history.transfer_at(sequence), Rejection(code)
+        steps = (
+            StepRecord(Step.CREDIT, debit.receiver, to_sequence, refund.at_ms, reason),
+            StepRecord(Step.REFUND, self._partition, sequence, refund.at_ms, reason),
+        )
+        return replace(
+            sent,
+            sequence=sequence,
+            at_ms=refund.at_ms,
+            rejection=reason,
+            balance_minor=refund.payee_balance_minor,
+            is_finished=True,
+            steps=[*sent.steps, *steps],
+        )
+
+    def _finished(self, rows: Iterable[OutcomeRow], tip: int) -> TransfersResponse:
+        """Return the response for transfers that are finished at `tip`, without their steps."""
+        found: list[TransferResponse] = []
+        settlements: dict[int, SettlementRow] = {}  # by receiver: neighbours often share one
+        for row in rows:
+            if not (isinstance(row, TransferRow) and row.is_sent):
+                found.append(_outcome_response(row, self._partition, self._accounts))
+                continue
+            known = settlements.get(row.receiver)
+            if known is None or not known.first_debit <= row.sequence <= known.last_debit:
+                known = settlements[row.receiver] = self._history.settlement_of(row, tip)
+            found.append(replace(self._settled(row, known), steps=[]))
+        return TransfersResponse(found)
 
     def _no_transfer(self, query: TransferQuery, missing: Missing) -> NotFound:
         is_early = query.at_ms is not None and query.at_ms >= self._projection.at_ms
@@ -81,10 +137,13 @@ class TransferQueryHandler:
 
     def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
         """Return the transfers with these idempotency keys that have an outcome."""
-        rows = self._history.outcomes(query.keys)
-        return TransfersResponse(
-            [_outcome_response(row, self._partition, self._accounts) for row in rows]
+        is_unsettled = self._projection.outboxes.is_unsettled
+        rows = (
+            row
+            for row in self._history.outcomes(query.keys)
+            if not (isinstance(row, TransferRow) and row.is_sent and is_unsettled(row))
         )
+        return self._finished(rows, self._projection.cursor.tip.sequence)
 
     def credit_steps(self, query: CreditStepsQuery) -> CreditStepsResponse:
         """Return the steps that this partition took for a payee."""
@@ -103,13 +162,11 @@ class TransferQueryHandler:
         """Return the newest transfers that have an outcome."""
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+        unsettled = self._projection.outboxes.unsettled()
 
         def lookup() -> Response:
             before = tip + 1 if query.before is None else self._until(query.before, tip, at_ms)
-            rows = self._history.outcomes_before(before, limit)
-            return TransfersResponse(
-                [_outcome_response(row, self._partition, self._accounts) for row in rows]
-            )
+            return self._finished(self._history.outcomes_before(before, limit, unsettled), tip)
 
         return await self._lookups.run(lookup)
 
@@ -125,15 +182,21 @@ class TransferQueryHandler:
         """Return the oldest transfers that were started here and have no outcome."""
         limit = min(max(query.limit, 0), PAGE_ENTRIES_MAX)
         tip, coordinated = self._projection.cursor.tip, self._projection.coordinated
+        outboxes = self._projection.outboxes
+        found = [
+            _unfinished_transfer(transfer.start, transfer.newest, self._accounts)
+            for transfer in coordinated.oldest_unfinished(limit)
+        ]
+        found += (
+            _unsettled_transfer(self._history.transfer_at(sequence), self._accounts)
+            for sequence in outboxes.oldest_unsettled(limit)
+        )
         return UnfinishedResponse(
             partition=self._partition,
             sequence=tip.sequence,
             at_ms=tip.at_ms,
-            count=coordinated.unfinished_count,
-            transfers=[
-                _unfinished_transfer(transfer.start, transfer.newest, self._accounts)
-                for transfer in coordinated.oldest_unfinished(limit)
-            ],
+            count=coordinated.unfinished_count + outboxes.unsettled_count,
+            transfers=sorted(found, key=attrgetter("started_sequence"))[:limit],
         )
 
 
@@ -201,6 +264,42 @@ def _unfinished_transfer(start: StepRow, newest: StepRow, accounts: Accounts) ->
         started_at_ms=start.at_ms,
         last_step=Step(newest.step) if newest.step else None,
         reference=start.reference,
+    )
+
+
+def _unsettled_transfer(debit: TransferRow, accounts: Accounts) -> UnfinishedTransfer:
+    return UnfinishedTransfer(
+        from_account_id=accounts.account_ids[debit.payer],
+        to_account_id=debit.remote_id,
+        amount_minor=debit.amount_minor,
+        currency=accounts.currency(debit.payer),
+        transaction_id=debit.transaction_id,
+        coordination=Coordination.CHOREOGRAPHY,
+        started_sequence=debit.sequence,
+        started_at_ms=debit.at_ms,
+        last_step=None,
+        reference=debit.reference,
+    )
+
+
+def _sent(debit: TransferRow, partition: int, accounts: Accounts) -> TransferResponse:
+    """Return the response for a transfer that is in an outbox."""
+    return TransferResponse(
+        partition=partition,
+        sequence=debit.sequence,
+        at_ms=debit.at_ms,
+        to_account_id=debit.remote_id,
+        amount_minor=debit.amount_minor,
+        currency=accounts.currency(debit.payer),
+        rejection=None,
+        balance_minor=debit.payer_balance_minor,
+        coordination=Coordination.CHOREOGRAPHY,
+        is_finished=False,
+        steps=[StepRecord(None, partition, debit.sequence, debit.at_ms, None)],
+        reference=debit.reference,
+        from_account_id=accounts.account_ids[debit.payer],
+        transaction_id=debit.transaction_id,
+        debit=Rank(debit.at_ms, partition, debit.sequence),
     )
 
 

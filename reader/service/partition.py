@@ -8,9 +8,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import ChangeFrame
-from contracts.messages.frames import DecidedBatch
 from contracts.messages.status import ReaderPartition
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
@@ -34,12 +32,11 @@ _log = logging.getLogger(__name__)
 
 
 class Shared(Struct, frozen=True):
-    """Connections and caches that all partitions of a reader share."""
+    """Connections and limits that all partitions of a reader share."""
 
     broker: Broker
     results: ResultSender
     changes: Outbox[int, ChangeFrame]
-    payments: dict[IdempotencyKey, int]
     compaction: asyncio.Lock
     """Allows one compaction at a time, because a compaction keeps the disk busy."""
     lookups: Lookups
@@ -60,7 +57,7 @@ class Partition:
         self._folder = folder
         memtable, (files, state) = Memtable(), opened(folder, number)
         self._history = History(memtable, files)
-        self._projection = Projection(state, memtable, shared.payments)
+        self._projection = Projection(state, memtable)
         self.flusher = Flusher(
             number, self._projection, files, shared.compaction, due_events=shared.due_events
         )
@@ -174,10 +171,7 @@ class Partition:
         was_read = newest is not None and message.sequence <= newest.stream_sequence
         self._high_water_mark.record(tip.sequence, tip.hash, message.sequence)
         if not (is_quiet or was_read):
-            if isinstance(frame, DecidedBatch):
-                self._shared.results.push_batch(frame, message.at_ns // 1_000)
-            else:
-                self._shared.results.push(results, message.at_ns // 1_000)
+            self._shared.results.push(results, message.at_ns // 1_000)
         if changes:
             self._changes.push(changes)
         self._projected.advance(tip.sequence)

@@ -5,15 +5,16 @@ The results for one proxy from one event loop iteration are coalesced into a fra
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from itertools import islice
 
 from contracts.limits import EVENT_FRAME_EVENTS_MAX
-from contracts.messages.frames import RESULT_FRAME, DecidedBatch, ResultFrame
-from contracts.messages.results import BatchResult, Result
+from contracts.messages.frames import RESULT_FRAME, ResultFrame
+from contracts.messages.results import Result
 from contracts.subjects import result_subject
 from infra.broker.port import Broker, DisconnectedError
 from infra.runtime.outbox import Outbox
+from reader.core.context import Results
 
 _log = logging.getLogger(__name__)
 
@@ -29,21 +30,16 @@ class ResultSender:
         self._outbox: Outbox[str, Result] = Outbox()
         self._batches: Outbox[str, ResultFrame] = Outbox()
 
-    def push(self, results: Mapping[str, list[Result]], journaled_us: int) -> None:
+    def push(self, results: Results, journaled_us: int) -> None:
         """Send the results of one journal frame at the end of this event loop iteration.
 
-        `journaled_us` is when that frame was stored, Unix µs.
+        `journaled_us` is when that frame was stored, Unix µs. Each batch gets a frame of its own.
         """
-        for proxy_id, responses in results.items():
+        for proxy_id, responses in results.singles.items():
             self._outbox.add(proxy_id, responses)
             self._journaled_us[proxy_id] = max(journaled_us, self._journaled_us.get(proxy_id, 0))
-
-    def push_batch(self, decided: DecidedBatch, journaled_us: int) -> None:
-        """Send a batch's outcomes in a frame of their own, at the end of this loop iteration."""
-        batch, outcomes = decided.transfers, decided.outcomes
-        result = BatchResult(batch.first_number, outcomes.final_codes, outcomes.replayed)
-        frame = ResultFrame([], journaled_us, self._now_us(), [result])
-        self._batches.add(batch.sender_id, [frame])
+        for (proxy_id, _), result in results.batches.items():
+            self._batches.add(proxy_id, [ResultFrame([], journaled_us, self._now_us(), [result])])
 
     async def run(self) -> None:
         """Send until cancelled."""

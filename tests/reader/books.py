@@ -18,13 +18,17 @@ from contracts.messages.events import (
     AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
+    CreditApplied,
     Event,
+    OutboxSettled,
     StepRejected,
     StepTaken,
     TransferCompleted,
     TransferDeduplicated,
     TransferFinished,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.messages.queries import (
@@ -37,6 +41,7 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
     OutcomesQuery,
+    Rank,
     Response,
     StepRecord,
     TransferResponse,
@@ -58,6 +63,9 @@ _ABOUT_TRANSFERS: Final = (
     TransferFinished,
     StepTaken,
     StepRejected,
+    TransferSent,
+    TransferReturned,
+    CreditApplied,
 )
 
 
@@ -173,6 +181,28 @@ class Books:
                 continue
             if isinstance(event, TransferCompleted | TransferRejected | TransferFinished):
                 return fact
+        return self._outcome_of_sent(payer_id, transaction_id)
+
+    def _outcome_of_sent(self, payer_id: str, transaction_id: str) -> Fact | None:
+        """Return a transfer's refund, or else the settlement that covers it."""
+        for fact in self.named(payer_id, transaction_id):
+            if isinstance(fact.event, TransferReturned):
+                return fact
+        sent = self.sent(payer_id, transaction_id)
+        return self.settlement(sent[1]) if sent else None
+
+    def sent(self, payer_id: str, transaction_id: str) -> tuple[Fact, TransferSent] | None:
+        for fact in self.named(payer_id, transaction_id):
+            if isinstance(fact.event, TransferSent):
+                return fact, fact.event
+        return None
+
+    def settlement(self, sent: TransferSent) -> Fact | None:
+        for fact in self.facts:
+            event = fact.event
+            is_settlement = isinstance(event, OutboxSettled) and event.receiver == sent.receiver
+            if is_settlement and sent.offset < getattr(event, "end_offset", 0):
+                return fact
         return None
 
     def start(self, payer_id: str, transaction_id: str) -> tuple[Fact, TransferStarted] | None:
@@ -215,12 +245,13 @@ class Books:
     def held(self, account_id: str, sequence: int) -> int:
         return sum(each.held for each in self.changes_of(account_id, sequence))
 
-    def unfinished(self) -> list[Fact]:
+    def unfinished(self, kinds: tuple[type, ...] = (TransferStarted,)) -> list[Fact]:
         self._read_on()
         return [
             fact
             for fact in self.facts
-            if isinstance(fact.event, TransferStarted)
+            if isinstance(fact.event, TransferStarted | TransferSent)
+            and type(fact.event) in kinds
             and self.outcome(fact.event.from_account_id, fact.event.transaction_id) is None
         ]
 
@@ -235,12 +266,19 @@ class Books:
                 TransferStarted(coordination=Coordination.CHOREOGRAPHY) | StepTaken(step=Step.DEBIT)
             ):
                 yield event.from_account_id, -event.amount_minor, 0, event.to_account_id
+            case TransferSent():
+                yield event.from_account_id, -event.amount_minor, 0, event.to_account_id
+            case TransferReturned():
+                yield event.from_account_id, event.amount_minor, 0, event.to_account_id
             case StepTaken(step=Step.TRY_DEBIT):
                 yield event.from_account_id, 0, event.amount_minor, event.to_account_id
             case StepTaken(step=Step.CONFIRM_DEBIT):
                 amount = event.amount_minor
                 yield event.from_account_id, -amount, -amount, event.to_account_id
-            case StepTaken(step=Step.CREDIT | Step.CONFIRM_CREDIT | Step.COMMIT_CREDIT):
+            case (
+                StepTaken(step=Step.CREDIT | Step.CONFIRM_CREDIT | Step.COMMIT_CREDIT)
+                | CreditApplied()
+            ):
                 yield event.to_account_id, event.amount_minor, 0, event.from_account_id
             case TransferFinished():
                 yield self._end(event)
@@ -377,6 +415,8 @@ class Books:
         )
 
     def transfer(self, payer_id: str, transaction_id: str, *, tip: int) -> Response:
+        if sent := self.sent(payer_id, transaction_id):
+            return self._sent_transfer(*sent)
         outcome, started = self.outcome(payer_id, transaction_id), None
         if outcome is None or isinstance(outcome.event, TransferFinished):
             started = self.start(payer_id, transaction_id)
@@ -403,6 +443,39 @@ class Books:
             transaction_id=transaction_id,
         )
 
+    def _sent_transfer(self, debit: Fact, sent: TransferSent) -> TransferResponse:
+        """Return the record of a transfer that went into an outbox."""
+        outcome = self.outcome(sent.from_account_id, sent.transaction_id)
+        reason = getattr(outcome.event, "reason", None) if outcome else None
+        deciding = outcome if outcome and reason else debit
+        steps, to_sequence = [self._step_record(debit)], 0
+        if outcome and (settlement := self.settlement(sent)):
+            assert isinstance(settlement.event, OutboxSettled)
+            to_sequence = settlement.event.receiver_sequence
+            last = Step.REFUND if reason else Step.COMPLETE
+            steps += [
+                StepRecord(Step.CREDIT, sent.receiver, to_sequence, outcome.at_ms, reason),
+                StepRecord(last, self.partition, outcome.sequence, outcome.at_ms, reason),
+            ]
+        return TransferResponse(
+            partition=self.partition,
+            sequence=deciding.sequence,
+            at_ms=(outcome or debit).at_ms,
+            to_account_id=sent.to_account_id,
+            amount_minor=sent.amount_minor,
+            currency=sent.currency,
+            rejection=reason,
+            balance_minor=self.posted(sent.from_account_id, deciding.sequence),
+            coordination=Coordination.CHOREOGRAPHY,
+            is_finished=outcome is not None,
+            steps=steps,
+            reference=sent.reference,
+            from_account_id=sent.from_account_id,
+            transaction_id=sent.transaction_id,
+            debit=Rank(debit.at_ms, self.partition, debit.sequence),
+            to_sequence=0 if reason else to_sequence,
+        )
+
     def accounts(self, query: AccountsQuery, *, tip: int) -> AccountsResponse:
         """Return the accounts after an id in the order of their ids."""
         self._read_on()
@@ -423,7 +496,7 @@ class Books:
         listed = [self._listed(*name, fact) for name, fact in found if fact is not None]
         if query.before is not None:
             listed = [each for each in listed if each.rank < query.before]
-        listed.sort(key=lambda transfer: transfer.sequence, reverse=True)
+        listed.sort(key=lambda transfer: transfer.rank, reverse=True)
         return TransfersResponse(listed[: query.limit])
 
     def outcomes(self, query: OutcomesQuery) -> TransfersResponse:
@@ -449,7 +522,7 @@ class Books:
         return CreditStepsResponse(self.partition, tip, [self._step_record(step) for step in steps])
 
     def unfinished_response(self, limit: int, *, tip: int, at_ms: int) -> UnfinishedResponse:
-        unfinished = self.unfinished()
+        unfinished = self.unfinished((TransferStarted, TransferSent))
         return UnfinishedResponse(
             partition=self.partition,
             sequence=tip,
@@ -460,15 +533,15 @@ class Books:
 
     def _unfinished_transfer(self, start: Fact) -> UnfinishedTransfer:
         event = start.event
-        assert isinstance(event, TransferStarted)
-        newest = self.debit_steps(event.from_account_id, event.transaction_id)[-1]
+        assert isinstance(event, TransferStarted | TransferSent)
+        newest = [start, *self.debit_steps(event.from_account_id, event.transaction_id)][-1]
         return UnfinishedTransfer(
             event.from_account_id,
             event.to_account_id,
             event.amount_minor,
             event.currency,
             event.transaction_id,
-            event.coordination,
+            getattr(event, "coordination", Coordination.CHOREOGRAPHY),
             start.sequence,
             start.at_ms,
             self._step_record(newest).step,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from contracts.chain import Chained, verify_frame
 from contracts.messages.changes import Change
-from contracts.messages.results import Result
+from contracts.messages.results import BatchResult, Result
 from reader.core.memtable import Memtable
 from reader.core.projection import Projection
 from reader.core.rows import AnyRow, Cursor, row_of
@@ -17,7 +17,7 @@ from reader.service.flusher import opened
 class Desk:
     """A projection and its store, flushed only when the test says so.
 
-    With `expands`, decided batches are applied as frames of single events.
+    With `expands`, columnar frames are applied as frames of single events.
     """
 
     def __init__(self, folder: Path, partition: int = 0, *, expands: bool = False) -> None:
@@ -25,7 +25,9 @@ class Desk:
         self.files, self.state = opened(folder, partition)
         self.memtable = Memtable()
         self.history = History(self.memtable, self.files)
-        self.projection = Projection(self.state, self.memtable, {})
+        self.projection = Projection(self.state, self.memtable)
+        self.batch_results: dict[tuple[str, int], BatchResult] = {}
+        """Those of the latest frame, by proxy and first request number."""
         self._stream_sequence = self.state.cursor.stream_sequence
         self._taken: Iterator[bytes] | None = None
 
@@ -34,7 +36,9 @@ class Desk:
         step = verify_frame(self.projection.cursor.tip, data)
         assert isinstance(step, Chained), step
         content = step.frame if self._expands else step.content
-        return self.projection.apply(content, Cursor(step.tip, self._stream_sequence), changes)
+        results = self.projection.apply(content, Cursor(step.tip, self._stream_sequence), changes)
+        self.batch_results = results.batches
+        return results.singles
 
     def take_all(self, frames: Sequence[bytes]) -> None:
         for data in frames:

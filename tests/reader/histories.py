@@ -14,7 +14,17 @@ from contracts.messages.commands import (
     OpenAccount,
     Transfer,
 )
-from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Advance, Cause, Incoming, Writer
+from tests.reader.journal_writer import (
+    AS_KNOWN_NOW,
+    FAR_IDS,
+    RECEIVERS,
+    Advance,
+    Cause,
+    Credit,
+    Incoming,
+    Settle,
+    Writer,
+)
 from tests.strategies import combinations_of
 
 ACCOUNT_IDS: Final = ("issuer", "anna", "bert", "carl")
@@ -38,7 +48,7 @@ changes: Final = combinations_of(
 transfers: Final = combinations_of(
     Transfer,
     (*ACCOUNT_IDS, "nobody"),
-    (*ACCOUNT_IDS, *STRANGER_IDS, *FAR_IDS, *FAR_IDS),
+    (*ACCOUNT_IDS, *STRANGER_IDS, *FAR_IDS, *FAR_IDS, *RECEIVERS, *RECEIVERS),
     range(1, 61),
     ("USD", "USD", "USD", "EUR"),
     TRANSACTION_IDS,
@@ -47,7 +57,19 @@ transfers: Final = combinations_of(
     (None, None, None, Caller("shop", may_debit_any=False)),
 )
 goings_on: Final = combinations_of(Advance, range(3), range(12))
+settlements: Final = combinations_of(Settle, (1, 2), (1, 2, 3, 9), (0, 0, 0, 1, 2, 5, 255))
+
+
+def _credits(payer_id: str, currency: str) -> st.SearchStrategy[Transfer]:
+    payee_ids = (*ACCOUNT_IDS, *ACCOUNT_IDS, "nobody")
+    columns = (payee_ids, range(1, 61), (currency,), TRANSACTION_IDS, PROTOCOLS[:1], REFERENCES)
+    return combinations_of(Transfer, (payer_id,), *columns)
+
+
 steps: Final = st.one_of(
+    settlements,
+    settlements,
+    st.builds(Credit, _credits("remote", "USD")),
     goings_on,
     goings_on,
     combinations_of(
@@ -74,17 +96,24 @@ sources: Final = st.one_of(
 
 
 class BatchSpec(NamedTuple):
-    """A decided batch: its sender, ms since the last frame, and transfers within the partition."""
+    """A decided batch: its sender, ms since the last frame, and its transfers."""
 
     sender_id: str
     passed_ms: int
     transfers: list[Transfer]
 
 
-near_transfers: Final = combinations_of(
+class ReceivedSpec(NamedTuple):
+    """A received batch: ms since the last frame, and the transfers of each range."""
+
+    passed_ms: int
+    ranges: list[list[Transfer]]
+
+
+batched_transfers: Final = combinations_of(
     Transfer,
     (*ACCOUNT_IDS, "nobody"),
-    (*ACCOUNT_IDS, *STRANGER_IDS),
+    (*ACCOUNT_IDS, *STRANGER_IDS, *RECEIVERS, *RECEIVERS, *RECEIVERS),
     range(1, 61),
     ("USD",),
     TRANSACTION_IDS,
@@ -95,10 +124,23 @@ batches: Final = st.builds(
     BatchSpec,
     st.sampled_from(("p1", "p2")),
     st.integers(0, 2),
-    st.lists(near_transfers, min_size=1, max_size=9),
+    st.lists(batched_transfers, min_size=1, max_size=9),
+)
+ranges: Final = st.one_of(
+    st.lists(_credits("remote", "USD"), min_size=1, max_size=5),
+    st.lists(_credits("remote-two", "USD"), min_size=1, max_size=5),
+    st.lists(_credits("remote", "EUR"), min_size=1, max_size=5),
 )
 written_frames: Final = st.lists(
-    st.one_of(st.lists(sources, min_size=1, max_size=4), batches), max_size=10
+    st.one_of(
+        st.lists(sources, min_size=1, max_size=4),
+        st.lists(sources, min_size=1, max_size=4),
+        batches,
+        batches,
+        st.builds(ReceivedSpec, st.integers(0, 2), st.lists(ranges, min_size=1, max_size=3)),
+        st.tuples(st.tuples(st.just(""), st.integers(0, 2), st.lists(settlements, min_size=1))),
+    ),
+    max_size=14,
 )
 
 OPENED: Final[list[Command]] = [
@@ -108,7 +150,8 @@ OPENED: Final[list[Command]] = [
 
 
 def written(
-    frames: Sequence[Sequence[tuple[str, int, Sequence[Cause]]] | BatchSpec], partition: int = 0
+    frames: Sequence[Sequence[tuple[str, int, Sequence[Cause]]] | BatchSpec | ReceivedSpec],
+    partition: int = 0,
 ) -> Writer:
     """Return a writer that opened all accounts except for the last, and then wrote these frames."""
     writer = Writer(partition)
@@ -116,6 +159,8 @@ def written(
     for frame in frames:
         if isinstance(frame, BatchSpec):
             writer.write_batch(*frame)
+        elif isinstance(frame, ReceivedSpec):
+            writer.write_received(*frame)
         else:
             writer.write_if_any(frame)
     return writer

@@ -7,8 +7,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination, Step
+from contracts.messages.batches import COMPLETED, SENT, ReceivedRange
 from contracts.messages.commands import (
     AccountStatus,
     ChangeAccount,
@@ -23,26 +26,45 @@ from contracts.messages.events import (
     AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
+    CreditApplied,
+    CreditRejected,
     EpochOpened,
     Event,
+    OutboxSettled,
     StepRejected,
     StepTaken,
     TimestampClosed,
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferFinished,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
-from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, DecidedBatch, EventFrame, Source
-from contracts.messages.results import Result, duplicate_transfer
+from contracts.messages.frames import (
+    DECIDED_BATCH,
+    EVENT_FRAME,
+    RECEIVED_BATCH,
+    DecidedBatch,
+    EventFrame,
+    JournalFrame,
+    ReceivedBatch,
+    Source,
+)
+from contracts.messages.queries import TransferResponse
+from contracts.messages.results import BatchResult, Result, duplicate_transfer
 from contracts.rejections import Rejection
 from tests.reader.books import START_MS, Books, Fact
 from tests.transfer_batches import batch_frame_of, outcomes_of
 
 FAR_IDS: Final = ("far-1", "far-2")
-"""Accounts of other partitions."""
+"""Accounts of other partitions, which transfers reach by individual steps."""
+
+RECEIVERS: Final = {"remote": 1, "remote-two": 2}
+"""Accounts that transfers reach through an outbox, and their partitions."""
 
 AS_KNOWN_NOW: Final = 0
 """In a ChangeAccount, a placeholder for the sequence of the account's current settings."""
@@ -67,7 +89,22 @@ class Incoming(NamedTuple):
     reference: str = ""
 
 
-Cause = Command | Advance | Incoming
+class Settle(NamedTuple):
+    """Settle the oldest transfers of an outbox."""
+
+    receiver: int
+    most: int
+    returned: int = 0
+    """Bit n is set if the credit of the nth transfer was rejected."""
+
+
+class Credit(NamedTuple):
+    """Take a transfer from the outbox of its payer's partition."""
+
+    transfer: Transfer
+
+
+Cause = Command | Advance | Incoming | Settle | Credit
 
 
 class Transition(NamedTuple):
@@ -166,7 +203,11 @@ class Writer:
     )
     """Key of a transfer from another partition → its content and last step."""
     expected: list[dict[str, list[Result]]] = field(default_factory=list)
-    """The results of each frame, by proxy. A decided batch has none: it carries its own."""
+    """The results of each frame's single commands, by proxy."""
+    expected_batches: list[dict[tuple[str, int], BatchResult]] = field(default_factory=list)
+    """The results that each frame has for batches, by proxy and first request number."""
+    batches: list[DecidedBatch] = field(default_factory=list)
+    reported: dict[tuple[str, int], BatchResult] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.tip = genesis(self.partition)
@@ -221,10 +262,11 @@ class Writer:
         self.requests[sender_id] = first + count
         for number, command in enumerate(transfers, first):
             self._take(sender_id, number, command, {})
-        events, requested = (
-            [fact.event for fact in self.facts],
-            batch_frame_of(transfers, first, sender_id),
-        )
+            if isinstance(sent := self.facts[-1].event, TransferSent):
+                del self.requesters[_name(sent)]
+        events = [fact.event for fact in self.facts]
+        requested = batch_frame_of(transfers, first, sender_id)
+        # The original of a duplicate is a refund or a settlement, whose code is the final one.
         decided = DecidedBatch(
             epoch=self.tip.epoch,
             first_sequence=self.tip.sequence + 1,
@@ -234,33 +276,101 @@ class Writer:
             transfers=requested,
             outcomes=outcomes_of(requested, events[-count:], events),
         )
+        self.batches.append(decided)
         return self._append(decided, DECIDED_BATCH.encode(decided), {})
 
-    def _append(
-        self, frame: EventFrame | DecidedBatch, data: bytes, expected: dict[str, list[Result]]
-    ) -> bytes:
+    def write_received(self, passed_ms: int, ranges: Sequence[Sequence[Transfer]]) -> bytes:
+        """Write a received batch. The transfers of a range share their partition and currency."""
+        self.at_ms += passed_ms
+        made = []
+        for transfers in ranges:
+            for each in transfers:
+                self._take("", 0, Credit(each), {})
+            events, batch = [fact.event for fact in self.facts], batch_frame_of(transfers)
+            first = events[-len(transfers)]
+            assert isinstance(first, CreditApplied | CreditRejected)
+            outcomes = outcomes_of(batch, events[-len(transfers) :], events)
+            made.append(ReceivedRange(first.sender, first.offset, batch, outcomes))
+        tip = self.tip
+        frame = ReceivedBatch(tip.epoch, tip.sequence + 1, tip.hash, 0, self.at_ms, made)
+        return self._append(frame, RECEIVED_BATCH.encode(frame), {})
+
+    def _append(self, frame: JournalFrame, data: bytes, expected: dict[str, list[Result]]) -> bytes:
         self.tip = advance_tip(self.tip, frame, data)
         self.frames.append(data)
         self.expected.append(expected)
+        now = {
+            (each.transfers.sender_id, each.transfers.first_number): self._batch_result(each)
+            for each in self.batches
+        }
+        changed = {key: each for key, each in now.items() if self.reported.get(key) != each}
+        self.expected_batches.append(changed)
+        self.reported = now
         return data
+
+    def _batch_result(self, decided: DecidedBatch) -> BatchResult:
+        """Return a batch's outcomes so far."""
+        codes = bytearray(decided.outcomes.final_codes)
+        for index in (index for index, code in enumerate(codes) if code == SENT):
+            sent = self.facts[decided.first_sequence + index - 1].event
+            assert isinstance(sent, TransferSent)
+            if outcome := self.books.outcome(*_name(sent)):
+                codes[index] = getattr(outcome.event, "reason", COMPLETED)
+        return BatchResult(decided.transfers.first_number, bytes(codes), decided.outcomes.replayed)
+
+    def _settle(self, cause: Settle, expected: dict[str, list[Result]]) -> None:
+        unsettled = [
+            (fact.sequence, fact.event)
+            for fact in self.books.unfinished((TransferSent,))
+            if isinstance(fact.event, TransferSent) and fact.event.receiver == cause.receiver
+        ][: cause.most]
+        events: list[Event] = [
+            TransferReturned(
+                *_content(sent), sent.receiver, sent.offset, sequence, _FULL, sent.reference
+            )
+            for index, (sequence, sent) in enumerate(unsettled)
+            if cause.returned >> index & 1
+        ]
+        if unsettled:
+            end_offset = unsettled[-1][1].offset + 1
+            events.append(OutboxSettled(cause.receiver, end_offset, 1_000 + len(self.facts)))
+        for event in events:
+            self.facts.append(Fact(len(self.facts) + 1, self.at_ms, event))
+        for _, sent in unsettled:
+            for proxy_id, number, _ in self.requesters.pop(_name(sent), []):
+                record = self.books.transfer(*_name(sent), tip=len(self.facts))
+                assert isinstance(record, TransferResponse)
+                outcome = (record.rejection, record.balance_minor, record.sequence, record.at_ms)
+                result = Result(number, *outcome, duplicate=False, coordination=record.coordination)
+                result = replace(result, to_sequence=record.to_sequence)
+                expected.setdefault(proxy_id, []).append(result)
 
     def _take(
         self, sender_id: str, number: int, cause: Cause, expected: dict[str, list[Result]]
     ) -> None:
-        event = self._decide(cause)
+        if isinstance(cause, Settle):
+            self._settle(cause, expected)
+            return
+        event = self._receive(cause.transfer) if isinstance(cause, Credit) else self._decide(cause)
         if event is None:
             return
         sequence = len(self.facts) + 1
         self.facts.append(Fact(sequence, self.at_ms, event))
         waiting: list[tuple[str, int, bool]] = []
         match event:
-            case TransferStarted():
+            case TransferStarted() | TransferSent():
                 self.requesters[_name(event)] = [(sender_id, number, False)]
             case TransferAwaited():
                 self.requesters[_name(event)].append((sender_id, number, True))
             case TransferFinished():
                 waiting = self.requesters.pop(_name(event))
-            case StepTaken() | StepRejected():
+            case (
+                StepTaken()
+                | StepRejected()
+                | CreditApplied()
+                | CreditRejected()
+                | TransferDeferred()
+            ):
                 pass
             case _:
                 expected.setdefault(sender_id, []).append(self.books.result(number, sequence))
@@ -269,7 +379,7 @@ class Writer:
             again = duplicate_transfer(request_number, sequence)
             expected.setdefault(proxy_id, []).append(again if duplicate else result)
 
-    def _decide(self, cause: Cause) -> Event | None:
+    def _decide(self, cause: Command | Advance | Incoming) -> Event | None:
         match cause:
             case OpenAccount():
                 return self._decide_opening(cause)
@@ -314,31 +424,50 @@ class Writer:
         return AccountChanged(account_id, owner, limit_minor, status)
 
     def _decide_transfer(self, command: Transfer) -> Event:
-        content = (
-            command.from_account_id,
-            command.to_account_id,
-            command.amount_minor,
-            command.currency,
-            command.transaction_id,
-        )
+        content = _content(command)
         reference, tip = command.reference, len(self.facts)
         if command.caller and not self.books.shows(content[0], command.caller.name, tip):
             return TransferRejected(*content, Rejection.ACCOUNT_NOT_OWNED, reference)
         name = (command.from_account_id, command.transaction_id)
-        first, start = self.books.outcome(*name), self.books.start(*name)
+        first, start = self.books.outcome(*name), self.books.start(*name) or self.books.sent(*name)
         event = start[1] if start else first and first.event
         if event is not None:
-            assert isinstance(event, TransferCompleted | TransferRejected | TransferStarted)
+            assert isinstance(
+                event, TransferCompleted | TransferRejected | TransferStarted | TransferSent
+            )
             known = (event.to_account_id, event.amount_minor, event.currency, event.reference)
             if known != (*content[1:4], reference):
                 return TransferRejected(*content, Rejection.IDEMPOTENCY_CONFLICT, reference)
-            return TransferDeduplicated(*name, first.sequence) if first else TransferAwaited(*name)
+            waits = (
+                TransferDeferred() if isinstance(event, TransferSent) else TransferAwaited(*name)
+            )
+            return TransferDeduplicated(*name, first.sequence) if first else waits
+        return self._decide_new_transfer(command)
+
+    def _decide_new_transfer(self, command: Transfer) -> Event:
+        content, reference = _content(command), command.reference
         reason = self._why_rejected(command)
         if reason is not None:
             return TransferRejected(*content, reason, reference)
         if command.to_account_id in FAR_IDS:
             return TransferStarted(*content, command.coordination, reference)
+        if receiver := RECEIVERS.get(command.to_account_id):
+            offset = sum(
+                getattr(fact.event, "receiver", 0) == receiver
+                for fact in self.facts
+                if isinstance(fact.event, TransferSent)
+            )
+            return TransferSent(*content, receiver, offset, reference)
         return TransferCompleted(*content, reference)
+
+    def _receive(self, transfer: Transfer) -> Event:
+        sender = RECEIVERS[transfer.from_account_id]
+        offset = sum(getattr(fact.event, "sender", 0) == sender for fact in self.facts)
+        payee, reference = self.books.opened(transfer.to_account_id), transfer.reference
+        if payee is not None and payee.currency == transfer.currency:
+            return CreditApplied(*_content(transfer), sender, offset, reference)
+        reason = Rejection.CURRENCY_MISMATCH if payee else Rejection.TO_ACCOUNT_NOT_FOUND
+        return CreditRejected(*_content(transfer), sender, offset, reason, reference)
 
     def _why_rejected(self, command: Transfer) -> Rejection | None:
         if command.from_account_id == command.to_account_id:
@@ -349,7 +478,7 @@ class Writer:
         if payer is None:
             return Rejection.FROM_ACCOUNT_NOT_FOUND
         currencies = {payer.currency}
-        if command.to_account_id not in FAR_IDS:
+        if command.to_account_id not in {*FAR_IDS, *RECEIVERS}:
             payee = self.books.opened(command.to_account_id)
             if payee is None:
                 return Rejection.TO_ACCOUNT_NOT_FOUND
@@ -365,7 +494,7 @@ class Writer:
         settings = self.books.settings(payer_id, tip)
         if settings.status is not AccountStatus.OPEN:
             return Rejection.FROM_ACCOUNT_NOT_OPEN
-        is_near = payee_id not in FAR_IDS
+        is_near = payee_id not in {*FAR_IDS, *RECEIVERS}
         if is_near and self.books.settings(payee_id, tip).status is AccountStatus.CLOSED:
             return Rejection.TO_ACCOUNT_CLOSED
         if not is_currency_right:
@@ -418,5 +547,11 @@ class Writer:
         return StepRejected(*content, transition.reason, first.reference)
 
 
-def _name(event: TransferStarted | TransferAwaited | TransferFinished) -> tuple[str, str]:
+def _content(of: Transfer | TransferSent) -> tuple[str, str, int, str, str]:
+    return of.from_account_id, of.to_account_id, of.amount_minor, of.currency, of.transaction_id
+
+
+def _name(
+    event: TransferSent | TransferStarted | TransferAwaited | TransferFinished,
+) -> tuple[str, str]:
     return event.from_account_id, event.transaction_id

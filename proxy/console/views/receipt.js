@@ -98,7 +98,7 @@ export class ReceiptView {
       Reference: transfer.reference || null,
       [`New balance of ${payer}`]: status === "completed" ? money(transfer.balance, currency) : null,
       "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
-      [status === "pending" ? "Started by" : "Decided by"]:
+      [eventLabel(transfer)]:
         `event ${count(transfer.sequence)} of partition ${transfer.partition}`,
       Transaction: html`<span class="id">${transfer.transaction_id}</span>`,
     };
@@ -131,6 +131,12 @@ export class ReceiptView {
         : "The stages of its request are shown only in the tab that sent it, until you reload that tab."}</p>
     </section>`;
   }
+}
+
+/** Return what the event at a transfer's `sequence` did. */
+function eventLabel({ status, coordination }) {
+  if (status === "pending") return "Started by";
+  return status === "completed" && coordination === "choreography" ? "Debited by" : "Decided by";
 }
 
 function summary({ from_account_id: payer, to_account_id: payee, amount, currency }) {

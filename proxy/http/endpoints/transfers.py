@@ -104,7 +104,7 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
             raise Problem(TRANSFER_NOT_EXECUTED) from None
         raise
     steps: Sequence[StepRecord] = ()
-    if response.coordination is not Coordination.NONE:
+    if response.coordination is not Coordination.NONE and response.debit is None:
         is_paid = response.is_finished and response.rejection is None
         names = (response.to_account_id, query.account_id, query.transaction_id)
         steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=is_paid))

@@ -65,19 +65,18 @@ async def test_a_cross_partition_transfer_gets_one_response_with_its_outcome(
     assert first is not None
     assert (first.rejection, first.balance_minor, first.coordination) == (None, -7, coordination)
     assert again is not None
-    assert again == structs.replace(
-        first, request_number=again.request_number, duplicate=True, to_sequence=0
-    )
+    assert again == structs.replace(first, request_number=again.request_number, duplicate=True)
     assert rejected is not None
     assert rejected.rejection is Rejection.INSUFFICIENT_FUNDS
     assert isinstance(found, TransferResponse)
     assert (found.is_finished, found.coordination) == (True, coordination)
     assert isinstance(credit, CreditStepsResponse)
     assert credit.partition == apart.slots.partition_of("b") != found.partition
-    paid = [step.sequence for step in credit.steps if step.step in PAYING_STEPS]
-    assert paid == [first.to_sequence], "known without a query"
-    assert {step.step in CREDIT_STEPS for step in found.steps} == {False}
-    assert {step.step in CREDIT_STEPS for step in credit.steps} == {True}
+    steps = [*found.steps, *credit.steps]
+    (paid,) = (step for step in steps if step.step in PAYING_STEPS)
+    assert first.to_sequence == (paid.sequence if found.debit else 0)
+    for step in steps:
+        assert step.partition == (credit if step.step in CREDIT_STEPS else found).partition
     assert sorted(response.partition for response in unfinished) == [0, 1]
     assert [response.count for response in unfinished] == [0, 0]
 

@@ -152,8 +152,9 @@ def test_every_result_matches_the_model(frames: list, data: st.DataObject) -> No
     writer = written(frames)
     with TemporaryDirectory() as folder:
         desk = Desk(Path(folder))
-        for frame, expected in zip(writer.frames, writer.expected, strict=True):
-            assert desk.take(frame) == expected
+        for number, frame in enumerate(writer.frames):
+            assert desk.take(frame) == writer.expected[number]
+            assert desk.batch_results == writer.expected_batches[number]
             if data.draw(st.booleans()):
                 desk.store_pending()
             if data.draw(st.integers(0, 7)) == 0:
@@ -165,11 +166,12 @@ def test_every_result_matches_the_model(frames: list, data: st.DataObject) -> No
             if account is not None:
                 assert account.posted_minor == writer.books.posted(account_id, tip)
                 assert account.held_minor == writer.books.held(account_id, tip)
+        desk.projection.accounts.check()
 
 
 @examples(60)
 @given(written_frames)
-def test_a_decided_batch_has_the_same_effect_as_its_events_one_by_one(
+def test_a_columnar_frame_has_the_same_effect_as_its_events_one_by_one(
     frames: list,  # type: ignore[type-arg] # drawn
 ) -> None:
     writer, left = written(frames), []

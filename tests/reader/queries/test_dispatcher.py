@@ -217,6 +217,7 @@ def _everything(writer: Writer) -> list[Query]:
         for after in range(tip)
     ]
     batches: list[Query] = [AccountsQuery(500), TransfersQuery(500), UnfinishedQuery(500)]
+    batches += [OutcomesQuery([*names[:48]]), TransfersQuery(2), UnfinishedQuery(2)]
     for at_ms in {fact.at_ms for fact in writer.facts}:
         batches += [TransfersQuery(500, Rank(at_ms, partition, 0)) for partition in (-1, 1)]
         batches += [
