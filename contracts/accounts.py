@@ -19,6 +19,7 @@ from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.postings import IN_TRANSIT, TO_PAYEE, TO_PAYER, Postings, total_minor
 from contracts.protocols.lifecycle import Move
+from contracts.totals import BalanceSums, Totals
 
 _CHUNK_ACCOUNTS: Final = 1_024
 
@@ -58,8 +59,14 @@ class _Columns(Struct, frozen=True, array_like=True):
 class Accounts:
     """Account columns, indexed by account number. `numbers` maps ids to numbers."""
 
-    def __init__(self, *, checks_limits: bool = True) -> None:
-        """With `checks_limits`, assert after each posting that its account is within its limits."""
+    def __init__(self, *, checks_limits: bool = True, keeps_totals: bool = False) -> None:
+        """With `checks_limits`, assert after each posting that its account is within its limits.
+
+        With `keeps_totals`, maintain the running sums that `totals` returns.
+        """
+        self._keeps_totals = keeps_totals
+        self._sums: list[BalanceSums] = []
+        """For each of `currencies`."""
         self._checks_limits = checks_limits
         self.numbers: dict[str, int] = {}
         self.account_ids: list[str] = []
@@ -116,6 +123,7 @@ class Accounts:
     def _currency_number(self, currency: str) -> int:
         if currency not in self.currencies:
             self.currencies.append(currency)
+            self._sums.append(BalanceSums())
         return self.currencies.index(currency)
 
     def settings(self, number: int) -> AccountSettings:
@@ -185,7 +193,7 @@ class Accounts:
                 self._post_in_transit(posting.currency, posting.posted_minor)
                 continue
             number = self.numbers[posting.account_id]
-            self.posted_minor[number] += posting.posted_minor
+            self._add(number, posting.posted_minor)
             self.held_minor[number] = held = self.held_minor[number] + posting.held_minor
             incoming = self.incoming_minor[number] + posting.incoming_minor
             self.incoming_minor[number] = incoming
@@ -199,8 +207,13 @@ class Accounts:
         if self._checks_limits:
             assert payer != payee, "a transfer has two accounts"
             assert 0 < amount_minor <= self.available_minor(payer), "no account passes its limit"
-        self.posted_minor[payer] += TO_PAYER * amount_minor
-        self.posted_minor[payee] += TO_PAYEE * amount_minor
+        posted = self.posted_minor
+        if self._keeps_totals and (posted[payer] < amount_minor or posted[payee] < 0):
+            self._add(payer, TO_PAYER * amount_minor)
+            self._add(payee, TO_PAYEE * amount_minor)
+        else:  # money that moves between positive balances changes no total
+            posted[payer] += TO_PAYER * amount_minor
+            posted[payee] += TO_PAYEE * amount_minor
 
     def post_move(self, move: Move, number: int, amount_minor: int) -> None:
         """Apply `move_postings` without allocating them."""
@@ -209,11 +222,26 @@ class Accounts:
         self.incoming_minor[number] = incoming
         assert held >= 0 <= incoming, "only amounts that were set aside are released"
         if move.posted:
-            self.posted_minor[number] += move.posted * amount_minor
+            self._add(number, move.posted * amount_minor)
             self._post_in_transit(self.currency(number), -move.posted * amount_minor)
             if self._checks_limits:
                 available, headroom = self.available_minor(number), self.headroom_minor(number)
                 assert available >= 0 <= headroom, "no account passes a limit"
+
+    def _add(self, number: int, change_minor: int) -> None:
+        """Change a posted balance, and the totals with it."""
+        before = self.posted_minor[number]
+        self.posted_minor[number] = after = before + change_minor
+        if self._keeps_totals:
+            self._sums[self.currency_numbers[number]].replace(before, after)
+
+    def totals(self) -> list[Totals]:
+        """Return the current totals for each of `currencies`, without scanning accounts."""
+        assert self._keeps_totals, "only readers keep totals"
+        return [
+            (sums.positive_minor, sums.negative_minor, self.in_transit_minor.get(currency, 0))
+            for currency, sums in zip(self.currencies, self._sums, strict=True)
+        ]
 
     def _post_in_transit(self, currency: str, amount_minor: int) -> None:
         self.in_transit_minor[currency] = self.in_transit_minor.get(currency, 0) + amount_minor
@@ -234,8 +262,7 @@ class Accounts:
             np.add.at(incoming, numbers, move.incoming * amounts_minor)
             assert incoming[numbers].min() >= 0, "only amounts that were set aside are released"
         if move.posted:
-            posted = np.frombuffer(self.posted_minor, np.int64)
-            np.add.at(posted, numbers, move.posted * amounts_minor)
+            self._add_columns(numbers, move.posted * amounts_minor)
             currency = self.currency(int(numbers[0]))
             self._post_in_transit(currency, -move.posted * total_minor(amounts_minor))
             assert not self._checks_limits or self._within_limits(numbers, 0, 0).all(), (
@@ -262,10 +289,22 @@ class Accounts:
         assert changes_minor.sum() == 0, "no money is made or lost"
         assert not changes_minor[~is_known].any(), "only accounts that were opened have money"
         known = numbers[is_known]
-        np.frombuffer(self.posted_minor, np.int64)[known] += changes_minor[is_known]
+        moved = np.flatnonzero(changes_minor)  # the others may be in another currency
+        self._add_columns(numbers[moved], changes_minor[moved])
         assert not self._checks_limits or self._within_limits(known, 0, 0).all(), (
             "no account passes a limit"
         )
+
+    def _add_columns(self, numbers: Numbers, changes_minor: Numbers) -> None:
+        """Apply `_add` for each pair of account and change. The accounts share a currency."""
+        posted = np.frombuffer(self.posted_minor, np.int64)
+        if not (self._keeps_totals and len(numbers)):
+            np.add.at(posted, numbers, changes_minor)
+            return
+        before = posted[numbers]
+        np.add.at(posted, numbers, changes_minor)
+        sums = self._sums[self.currency_numbers[numbers[0]]]
+        sums.post(numbers, changes_minor, before, posted[numbers])
 
     def check(self) -> None:
         """Assert that the books balance: posted balances and money in transit sum to 0."""
@@ -365,3 +404,8 @@ class Accounts:
             self.owner += columns.owners
             self.changed.update(columns.changed)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"
+        if self._keeps_totals:
+            posted = np.frombuffer(self.posted_minor, np.int64)
+            currencies = np.frombuffer(self.currency_numbers, np.uint16)
+            for number, sums in enumerate(self._sums):
+                sums.add(posted[currencies == number])

@@ -109,6 +109,9 @@ class AccountsQuery(Struct, frozen=True, array_like=True, tag=7):
     """Begin after this id."""
     owner: str | None = None
     """List only accounts of this owner; None lists all."""
+    at_ms: int | None = None
+    """A closed timestamp, Unix ms: list the accounts that were open then, as they were then."""
+    min_sequence: int = 0
 
 
 class Rank(Struct, frozen=True, array_like=True, order=True):
@@ -135,6 +138,17 @@ class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
     min_sequence: int = 0
 
 
+class ClockQuery(Struct, frozen=True, array_like=True, tag=20):
+    """Get the newest timestamps in a partition's journal."""
+
+
+class TotalsQuery(Struct, frozen=True, array_like=True, tag=21):
+    """Get a partition's totals at a closed timestamp."""
+
+    at_ms: int
+    min_sequence: int = 0
+
+
 Query = (
     AccountQuery
     | EntriesQuery
@@ -145,6 +159,8 @@ Query = (
     | AccountsQuery
     | TransfersQuery
     | OutcomesQuery
+    | ClockQuery
+    | TotalsQuery
 )
 
 
@@ -345,6 +361,23 @@ class TransfersResponse(Struct, frozen=True, array_like=True, tag=10):
     """Fewer than the query's limit if these are the last. Keys without an outcome are omitted."""
 
 
+class ClockResponse(Struct, frozen=True, array_like=True, tag=20):
+    """The newest timestamps of a partition, Unix ms. They are negative if it has no events."""
+
+    sequence: int
+    at_ms: int
+    """Time of that sequence's event. All earlier timestamps are closed."""
+    active_ms: int
+    """Time of the newest event that did more than close a timestamp."""
+
+
+class TotalsResponse(Struct, frozen=True, array_like=True, tag=21):
+    """The totals of a partition."""
+
+    totals: dict[str, str]
+    """Currency → `contracts.totals.encode_totals`, for each currency that had an account."""
+
+
 class Overloaded(Struct, frozen=True, array_like=True, tag=8):
     """Load shedding: the query is rejected because too many others wait for the reader's disk."""
 
@@ -359,6 +392,8 @@ Response = (
     | ChangesResponse
     | AccountsResponse
     | TransfersResponse
+    | ClockResponse
+    | TotalsResponse
     | Overloaded
 )
 

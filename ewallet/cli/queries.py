@@ -1,4 +1,4 @@
-"""`ewallet balance` and `ewallet entries`: queries about one account."""
+"""`ewallet balance`, `ewallet entries` and `ewallet totals`: queries about balances."""
 
 from typing import Any, Final
 
@@ -7,7 +7,7 @@ import click
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
-from ewallet_client.types import Statement
+from ewallet_client.types import Statement, WalletTotals
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),
@@ -50,3 +50,17 @@ def statement_text(page: Statement) -> str:
         for entry in page["entries"]
     )
     return page_text(ENTRY_FIELDS, signed, page["next_page_token"])
+
+
+@click.command()
+@click.option("--at", help="Show the totals at this time, such as 2026-01-31T12:00:00Z.")
+@wallet_options
+def totals(wallet: Wallet, *, at: str | None) -> None:
+    """Show the sums of all balances, and the money in transit."""
+    wallet.show(lambda client: client.totals(at=at), totals_text)
+
+
+def totals_text(found: WalletTotals) -> str:
+    """Return a table with a line for each currency."""
+    lines = ({**each, "at": found["at"]} for each in found["totals"])
+    return render_documents(("currency", "positive", "negative", "in_transit", "at"), lines)

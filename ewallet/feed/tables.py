@@ -2,7 +2,7 @@
 
 `events` has a column for each field of the lines that docs/guide/events.md describes. Everything
 else is a view of it, so storing an event costs one row, and a view can change at any time.
-The view `entries` takes its rules from `contracts.postings`.
+The view `postings`, behind `entries` and `totals`, takes its rules from `contracts.postings`.
 """
 
 from collections.abc import Iterator
@@ -33,15 +33,19 @@ FROM events GROUP BY partition
 
 
 def _posting_rules() -> Iterator[str]:
-    """Yield an SQL row for each kind of line and each account whose posted balance it changes."""
+    """Yield an SQL row for each kind of line and each account whose posted balance it changes.
+
+    The row also has the posting to the clearing account, which only lines with one account make.
+    """
     for event, postings in unit_postings("USD"):
+        in_transit = sum(each.posted_minor for each in postings if each.account_id is IN_TRANSIT)
         for posting in postings:
             if posting.posted_minor and posting.account_id is not IN_TRANSIT:
                 line = FIELDS[type(event)](event)
                 if line is None:
                     raise NotImplementedError(f"{event} posts, so it needs a line in the feed")
                 kind = (line.get(field, "") for field in ("type", "coordination", "step", "status"))
-                yield repr((*kind, posting.account_id == PAYER, posting.posted_minor))
+                yield repr((*kind, posting.account_id == PAYER, posting.posted_minor, in_transit))
 
 
 VIEWS: Final = f"""
@@ -69,14 +73,15 @@ ASOF LEFT JOIN (
     ON settlement.partition = start.partition AND settlement.to_partition = start.to_partition
     AND settlement.end_offset > start.outbox_offset;
 
-CREATE OR REPLACE VIEW entries AS
-WITH rules (type, coordination, step, status, is_payer, factor) AS (
+CREATE OR REPLACE VIEW postings AS
+WITH rules (type, coordination, step, status, is_payer, factor, in_transit_factor) AS (
     VALUES {", ".join(dict.fromkeys(_posting_rules()))}
-), postings AS (
+), matched AS (
     -- The line of an outcome lacks the transfer's details, so they come from its start.
     SELECT
         from_account_id, coalesce(line.to_account_id, start.to_account_id) AS to_account_id,
         is_payer, factor * coalesce(line.amount, start.amount) AS amount,
+        in_transit_factor * coalesce(line.amount, start.amount) AS in_transit,
         coalesce(line.currency, start.currency) AS currency,
         transaction_id, coalesce(line.reference, start.reference) AS reference,
         line."at" AS time, line.partition, line.sequence
@@ -87,19 +92,36 @@ WITH rules (type, coordination, step, status, is_payer, factor) AS (
         AND rules.status = coalesce(line.status, '')
     LEFT JOIN (FROM events WHERE type = 'transfer_started') AS start
         USING (from_account_id, transaction_id)
-), moves AS (
-    SELECT
-        *, if(is_payer, from_account_id, to_account_id) AS account_id,
-        if(is_payer, to_account_id, from_account_id) AS counterparty_id
-    FROM postings
 )
+SELECT
+    *, if(is_payer, from_account_id, to_account_id) AS account_id,
+    if(is_payer, to_account_id, from_account_id) AS counterparty_id
+FROM matched;
+
+CREATE OR REPLACE VIEW entries AS
 SELECT
     account_id, amount,
     sum(amount) OVER (
         PARTITION BY account_id ORDER BY sequence ROWS UNBOUNDED PRECEDING
     ) AS balance,
     currency, counterparty_id, transaction_id, reference, time, partition, sequence
-FROM moves;
+FROM postings;
+
+CREATE OR REPLACE MACRO totals_at(cut) AS TABLE
+SELECT
+    opening.currency,
+    sum(greatest(coalesce(posted.balance, 0), 0)) AS positive,
+    sum(least(coalesce(posted.balance, 0), 0)) AS negative,
+    sum(coalesce(posted.in_transit, 0)) AS in_transit
+FROM events AS opening
+LEFT JOIN (
+    SELECT account_id, sum(amount) AS balance, sum(in_transit) AS in_transit
+    FROM postings WHERE time <= cut::TIMESTAMPTZ GROUP BY account_id
+) AS posted USING (account_id)
+WHERE opening.type = 'account_opened' AND opening."at" <= cut::TIMESTAMPTZ
+GROUP BY opening.currency ORDER BY opening.currency;
+
+CREATE OR REPLACE VIEW totals AS FROM totals_at('infinity');
 
 CREATE OR REPLACE VIEW accounts AS
 SELECT

@@ -93,15 +93,22 @@ class Segment:
         rows = self._group(int(np.searchsorted(self.groups[0], sequence, "right")) - 1)
         return rows[bisect_right(rows, sequence, key=_sequence) - 1]
 
-    def first_after(self, at_ms: int) -> int | None:
-        """Return the sequence of the first row after `at_ms`, or None. Raise CorruptFileError."""
+    def row_after(self, at_ms: int) -> StoredRow | None:
+        """Return the first row after `at_ms`, or None. Raise CorruptFileError."""
         group = int(np.searchsorted(self.groups[1], at_ms, "right"))
         if group:
             rows = self._group(group - 1)
             at = bisect_right(rows, at_ms, key=_time)
             if at < len(rows):
-                return int(_sequence(rows[at]))
-        return int(self.groups[0][group]) if group < self.head.group_count else None
+                return rows[at]
+        return self._group(group)[0] if group < self.head.group_count else None
+
+    def first_after(self, at_ms: int) -> int | None:
+        """Return the sequence of the first row after `at_ms`, or None. Raise CorruptFileError."""
+        if at_ms < self.groups[1][0]:
+            return self.first_sequence  # without reading the file
+        row = self.row_after(at_ms)
+        return None if row is None else int(_sequence(row))
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return a key's newest `count` sequences strictly between `after` and `before`.

@@ -6,12 +6,15 @@ such an event.
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Sequence
+from itertools import count
+from typing import Final, NamedTuple
 
 from contracts.messages.commands import CloseTimestamp
+from contracts.messages.queries import ClockResponse
 from contracts.messages.results import Result
-from proxy.problems import UNAVAILABLE, Problem
+from contracts.slot_map import SlotMap
+from proxy.problems import TIMESTAMP_IN_FUTURE, UNAVAILABLE, Problem
 
 _AHEAD_MS_MAX: Final = 1_000
 """The proxy waits for a timestamp that is at most this far ahead of the writer's clock, to tolerate
@@ -19,56 +22,112 @@ clock skew on the client.
 """
 
 
+class Cut(NamedTuple):
+    """A timestamp that is closed in every partition, and so a consistent cut of the wallet."""
+
+    at_ms: int
+    sequences: Sequence[int]
+    """For each partition, the sequence of a later event."""
+
+
+def present_ms(clocks: Sequence[ClockResponse]) -> int:
+    """Return the wallet's present timestamp, given the clocks of all partitions.
+
+    It includes every event except those that only closed a timestamp. Otherwise each read of an
+    idle wallet would have to close the timestamp that the previous read created.
+    """
+    closed_ms = min(clock.at_ms for clock in clocks) - 1
+    return max(0, closed_ms, *(clock.active_ms for clock in clocks))
+
+
 class ClosedTimestamps:
     """Sends `CloseTimestamp` commands, at most one at a time per partition."""
 
-    def __init__(self, send: Callable[[CloseTimestamp], asyncio.Future[Result | None]]) -> None:
+    def __init__(
+        self, send: Callable[[CloseTimestamp], asyncio.Future[Result | None]], slots: SlotMap
+    ) -> None:
         """`send` sends a command and returns a future of its result, which is None on timeout."""
         self._send = send
+        self._slots = slots
         self._sent: dict[int, asyncio.Future[Result | None]] = {}
         """The future result of each partition's latest command."""
         self._earliest_ms: dict[int, int] = {}
         """The timestamp that each partition's next command must reach."""
 
-    async def close(self, partition: int, account_id: str, at_ms: int) -> int:
+    async def close(self, partition: int, at_ms: int) -> int:
         """Return the sequence of an event later than `at_ms` (Unix ms).
 
         Return the sequence of the newest event instead if `at_ms` is far in the future. Raise
         Problem if the writer does not respond.
         """
-        closed = await self._request_close(partition, account_id)
-        if closed.at_ms <= at_ms:  # that command may predate this query; the next one cannot
-            closed = await self._request_close(partition, account_id)
+        closed = await self._close_present(partition, at_ms)
         if not 0 <= at_ms - closed.at_ms <= _AHEAD_MS_MAX:
             return closed.sequence
-        return await self.advance(partition, account_id, at_ms, closed.at_ms)
+        await _wait_until_past(at_ms, closed.at_ms)
+        return await self._advance(partition, at_ms)
 
-    async def advance(self, partition: int, account_id: str, at_ms: int, reached_ms: int) -> int:
-        """Advance a partition's clock past `at_ms`, and return the sequence of the later event.
+    async def cut(self, clocks: Sequence[ClockResponse], at_ms: int | None) -> Cut:
+        """Close a timestamp, by default the present one, in all partitions that have not passed it.
 
-        `reached_ms` is a timestamp from any journal. The difference passes in real time first, so
-        no number of queries can make the wallet's clock run fast. Raise Problem if the writer does
-        not respond.
+        `clocks` are those of all partitions. Raise Problem if the timestamp is in the future for
+        all of them, or if a writer does not respond.
         """
-        if at_ms >= reached_ms:
-            await asyncio.sleep((at_ms + 1 - reached_ms) / 1_000)  # noqa: TID251  # see above
+        newest_ms = max(0, *(clock.at_ms for clock in clocks))
+        if at_ms is None:
+            at_ms = present_ms(clocks)
+        elif at_ms > newest_ms:  # idle journals are behind their writers' clocks
+            closed = await asyncio.gather(
+                *(self._close_present(partition, at_ms) for partition in range(len(clocks)))
+            )
+            clocks = [ClockResponse(each.sequence, each.at_ms, each.at_ms) for each in closed]
+            newest_ms = max(clock.at_ms for clock in clocks)
+            if at_ms - newest_ms > _AHEAD_MS_MAX:
+                raise Problem(TIMESTAMP_IN_FUTURE)
+        await _wait_until_past(at_ms, newest_ms)
+        sequences = [clock.sequence for clock in clocks]
+        lagging = [partition for partition, clock in enumerate(clocks) if clock.at_ms <= at_ms]
+        advanced = await asyncio.gather(*(self._advance(each, at_ms) for each in lagging))
+        for partition, sequence in zip(lagging, advanced, strict=True):
+            sequences[partition] = sequence
+        return Cut(at_ms, sequences)
+
+    async def _close_present(self, partition: int, at_ms: int) -> Result:
+        """Return an event that is later than `at_ms`, or else shows the writer's present time."""
+        closed = await self._request_close(partition)
+        if closed.at_ms <= at_ms:  # that command may predate this query; the next one cannot
+            closed = await self._request_close(partition)
+        return closed
+
+    async def _advance(self, partition: int, at_ms: int) -> int:
+        """Move a partition's clock past `at_ms`, and return the sequence of the later event."""
         self._earliest_ms[partition] = max(at_ms + 1, self._earliest_ms.get(partition, 0))
         while True:  # at most twice, if it joins an earlier command
-            closed = await self._request_close(partition, account_id)
+            closed = await self._request_close(partition)
             if closed.at_ms > at_ms:
                 return closed.sequence
 
-    async def _request_close(self, partition: int, account_id: str) -> Result:
+    async def _request_close(self, partition: int) -> Result:
         """Return the result of the command in flight, or of a new one."""
         sent = self._sent.get(partition)
         if sent is None or sent.done():
+            ids = map(str, count())
+            account_id = next(each for each in ids if self._slots.partition_of(each) == partition)
             command = CloseTimestamp(account_id, self._earliest_ms.get(partition, 0))
             sent = self._sent[partition] = self._send(command)
         result = await asyncio.shield(sent)
-        if result is None:
+        if result is None or result.rejection is not None:
             raise Problem(
                 UNAVAILABLE,
-                "The writer of the account's partition is not responding, so the state at this"
+                f"The writer of partition {partition} is not responding, so the state at this"
                 " time may still change. Retry in a few seconds.",
             )
         return result
+
+
+async def _wait_until_past(at_ms: int, reached_ms: int) -> None:
+    """Wait until a clock that showed `reached_ms` has passed `at_ms`.
+
+    Clocks are advanced only after this, so no number of queries can make the wallet's run fast.
+    """
+    if at_ms >= reached_ms:
+        await asyncio.sleep((at_ms + 1 - reached_ms) / 1_000)  # noqa: TID251  # real time must pass

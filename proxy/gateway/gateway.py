@@ -22,6 +22,8 @@ from contracts.messages.queries import (
     AccountResponse,
     AccountsQuery,
     AccountsResponse,
+    ClockQuery,
+    ClockResponse,
     CreditStepsQuery,
     EntriesQuery,
     Missing,
@@ -29,6 +31,8 @@ from contracts.messages.queries import (
     OutcomesQuery,
     Query,
     Response,
+    TotalsQuery,
+    TotalsResponse,
     TransferQuery,
     TransferResponse,
     TransfersQuery,
@@ -44,10 +48,11 @@ from contracts.messages.status import (
 )
 from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
+from contracts.totals import Totals, decode_totals, sum_totals
 from infra.broker.port import Broker
 from proxy.gateway.admission import Admission
 from proxy.gateway.batch_sender import BatchSender
-from proxy.gateway.closed_timestamps import ClosedTimestamps
+from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
@@ -85,7 +90,7 @@ class Gateway:
         self._batch_sender = BatchSender(self._commands, slots)
         self._commands.on_batch_results = self._batch_sender.receive
         self._closed_timestamps = ClosedTimestamps(
-            lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter
+            lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter, slots
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
@@ -193,7 +198,7 @@ class Gateway:
         if isinstance(response, NotFound) and response.missing is Missing.LATER_EVENT:
             assert isinstance(query, AccountQuery | EntriesQuery | TransferQuery)
             assert query.at_ms is not None
-            sequence = await self._closed_timestamps.close(partition, query.account_id, query.at_ms)
+            sequence = await self._closed_timestamps.close(partition, query.at_ms)
             query = replace(query, min_sequence=max(sequence, query.min_sequence))
             response = await self.query_partition(partition, query)
         return response
@@ -203,9 +208,37 @@ class Gateway:
 
         The last page is shorter than the query's limit. Raise Problem if a query fails.
         """
-        responses = await self.query_all_partitions(query, AccountsResponse)
+        if query.at_ms is None:
+            responses = await self.query_all_partitions(query, AccountsResponse)
+        else:
+            responses = await self._query_cut(await self._cut(query.at_ms), query, AccountsResponse)
         found = [account for response in responses for account in response.accounts.items()]
         return dict(sorted(found, key=itemgetter(0))[: query.limit])
+
+    async def totals(self, at_ms: int | None = None) -> tuple[int, dict[str, Totals]]:
+        """Return a timestamp, by default the present one, and the totals at it by currency.
+
+        Raise Problem if the timestamp is in the future or can't be closed, or if a query fails.
+        """
+        cut = await self._cut(at_ms)
+        parts: defaultdict[str, list[Totals]] = defaultdict(list)
+        for response in await self._query_cut(cut, TotalsQuery(cut.at_ms), TotalsResponse):
+            for currency, text in response.totals.items():
+                parts[currency].append(decode_totals(text))
+        return cut.at_ms, {currency: sum_totals(parts[currency]) for currency in sorted(parts)}
+
+    async def _cut(self, at_ms: int | None) -> Cut:
+        clocks = await self.query_all_partitions(ClockQuery(), ClockResponse)
+        return await self._closed_timestamps.cut(clocks, at_ms)
+
+    async def _query_cut(
+        self, cut: Cut, query: AccountsQuery | TotalsQuery, kind: type[_T]
+    ) -> list[_T]:
+        """Query every partition, on a reader that has seen the cut's timestamp closed."""
+        return [
+            await self._query_for(partition, replace(query, min_sequence=sequence), kind)
+            for partition, sequence in enumerate(cut.sequences)
+        ]
 
     async def transfers(self, query: TransfersQuery) -> list[TransferResponse]:
         """Return a page of transfers from all partitions, newest first.
@@ -222,14 +255,15 @@ class Gateway:
 
         The queries are sequential, so a client that requests many listings does not starve others.
         """
-        found: list[_T] = []
-        for partition in range(self.slots.partition_count):
-            response = await self.query_partition(partition, query)
-            if isinstance(response, NotFound):
-                raise Problem(BY_MISSING[response.missing])
-            assert isinstance(response, kind)
-            found.append(response)
-        return found
+        partitions = range(self.slots.partition_count)
+        return [await self._query_for(partition, query, kind) for partition in partitions]
+
+    async def _query_for(self, partition: int, query: Query, kind: type[_T]) -> _T:
+        response = await self.query_partition(partition, query)
+        if isinstance(response, NotFound):
+            raise Problem(BY_MISSING[response.missing])
+        assert isinstance(response, kind)
+        return response
 
     async def query_partition(self, partition: int, query: Query) -> Response:
         """Query a reader of a partition. Raise Problem on timeout or overload."""

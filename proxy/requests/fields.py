@@ -226,6 +226,14 @@ def _rank_token(text: str) -> Rank | InvalidValue:
     return Rank(*map(int, found.groups())) if found else invalid("invalid_page_token")
 
 
+def _account_token(text: str) -> tuple[str, int | None] | InvalidValue:
+    """Parse an account listing's page token: the last id, and the listing's timestamp if any."""
+    account_id, dot, at_ms = text.partition(".")
+    if not is_identifier(account_id) or (dot and not re.fullmatch("[0-9]{1,15}", at_ms)):
+        return invalid("invalid_page_token")
+    return account_id, int(at_ms) if dot else None
+
+
 def _validated_later(text: str) -> str:
     """Accept any string. Its validation needs more context and happens later."""
     return text
@@ -251,7 +259,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "min_sequence": _integer(0, SEQUENCE_MAX),
     "limit": _integer(1, PAGE_ENTRIES_MAX),
     "before_entry": _page_token,
-    "after_account_id": _text(is_identifier, "invalid_page_token"),
+    "after_account_id": _account_token,
     "before": _rank_token,
     "key": _validated_later,
 }

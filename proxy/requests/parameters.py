@@ -23,6 +23,7 @@ from proxy.requests.fields import (
     PageLimit,
     Sequence,
     Timestamp,
+    invalid,
 )
 from proxy.requests.validation import Values
 
@@ -104,8 +105,29 @@ class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[Identifier, Meta(description="List only ids that start with this prefix.")]
         | UnsetType
     ) = UNSET
+    at_ms: (
+        Annotated[
+            Timestamp,
+            Meta(
+                description=(
+                    "List the accounts as they were at this past time, on all pages. Their balances"
+                    " add up to the totals at that time."
+                )
+            ),
+        ]
+        | UnsetType
+    ) = field(default=UNSET, name="at")
     limit: Annotated[PageLimit, Meta(description="Accounts per page.")] = PAGE_ENTRIES_DEFAULT
     after_account_id: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+
+
+class TotalsParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for retrieving the totals."""
+
+    at_ms: (
+        Annotated[Timestamp, Meta(description="Return the immutable totals at this past time.")]
+        | UnsetType
+    ) = field(default=UNSET, name="at")
 
 
 class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
@@ -166,9 +188,16 @@ def entries_query(values: Values, owner: str | None) -> EntriesQuery:
 
 
 def accounts_query(values: Values, owner: str | None) -> AccountsQuery:
-    """Return the query for a page of accounts. Results may run past the end of the prefix."""
-    after = values["after_account_id"] or ""
+    """Return the query for a page of accounts. Results may run past the end of the prefix.
+
+    Raise Problem if the page token belongs to a listing at another timestamp.
+    """
+    after, at_ms = values["after_account_id"] or ("", None)
+    if at_ms is None:
+        at_ms = values["at_ms"]
+    elif values["at_ms"] not in {None, at_ms}:
+        raise Problem(INVALID_REQUEST, errors=[invalid("invalid_page_token").of("page_token")])
     if not after and (prefix := values["prefix"]):
         # DEL sorts after every id character, so this key sorts just before the first match.
         after = prefix[:-1] + chr(ord(prefix[-1]) - 1) + "\x7f"
-    return AccountsQuery(values["limit"], after, owner)
+    return AccountsQuery(values["limit"], after, owner, at_ms)

@@ -21,8 +21,8 @@ def parse_timestamp(text: str) -> int | None:
     if _TIMESTAMP.fullmatch(text) is None:
         return None
     try:
-        parsed = datetime.fromisoformat(text.upper())
-    except ValueError:  # such as 31 April, or a leap second
+        parsed = datetime.fromisoformat(text.upper()).astimezone(UTC)
+    except (ValueError, OverflowError):  # such as 31 April, a leap second, or the year 0 in UTC
         return None
     return (parsed - _EPOCH) // _MILLISECOND
 

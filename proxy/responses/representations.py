@@ -21,6 +21,7 @@ from contracts.messages.queries import (
 )
 from contracts.messages.results import Result
 from contracts.money import format_amount
+from contracts.totals import Totals
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 
@@ -155,6 +156,33 @@ class AccountPage(TypedDict):
     next_page_token: NextPage
 
 
+class CurrencyTotals(TypedDict):
+    """The totals of one currency. The three amounts add up to zero."""
+
+    currency: Currency
+    positive: Annotated[Text, Meta(description="Sum of the positive balances.")]
+    negative: Annotated[
+        Text, Meta(description="Sum of the negative balances.", examples=["-10.50"])
+    ]
+    in_transit: Annotated[
+        Text,
+        Meta(
+            description=(
+                "Money that has left its payer and not yet reached its payee. It can be negative"
+                " under two-phase commit, which credits first."
+            ),
+            examples=["0.00"],
+        ),
+    ]
+
+
+class WalletTotals(TypedDict):
+    """The totals of all accounts at one timestamp."""
+
+    at: Timestamp
+    totals: Annotated[list[CurrencyTotals], Meta(description="Sorted by currency.")]
+
+
 class StatementEntry(TypedDict):
     """A line of a statement: one change of the posted balance."""
 
@@ -277,8 +305,28 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
     }
 
 
-def account_list(found: Mapping[str, AccountResponse], limit: int) -> AccountPage:
-    """Describe a page of accounts."""
+def account_list(
+    found: Mapping[str, AccountResponse], limit: int, at_ms: int | None
+) -> AccountPage:
+    """Describe a page of accounts. Its token keeps the listing's timestamp, if it has one."""
     accounts = [account_state(account_id, response) for account_id, response in found.items()]
     token = accounts[-1]["account_id"] if len(accounts) == limit else None
+    if token is not None and at_ms is not None:
+        token += f".{at_ms}"
     return {"accounts": accounts, "next_page_token": token}
+
+
+def wallet_totals(at_ms: int, totals: Mapping[str, Totals]) -> WalletTotals:
+    """Describe the totals of all currencies at a timestamp."""
+    return {
+        "at": format_timestamp(at_ms),
+        "totals": [
+            {
+                "currency": currency,
+                "positive": format_amount(positive, currency),
+                "negative": format_amount(negative, currency),
+                "in_transit": format_amount(in_transit, currency),
+            }
+            for currency, (positive, negative, in_transit) in totals.items()
+        ],
+    }

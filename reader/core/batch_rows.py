@@ -34,7 +34,7 @@ from reader.core.fingerprints import (
     fingerprints_of,
     records_of,
 )
-from reader.core.rows import NO_ACCOUNT, OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
+from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
 
 Mask = NDArray[np.bool_]
 
@@ -72,7 +72,7 @@ class ColumnarRows(ABC):
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        if key > OUTCOMES:
+        if key >= HOLDS and key != OUTCOMES:
             return []
         found = self.first_sequence + np.flatnonzero(self._is_under(key))
         newest_first: list[int] = found[(found > after) & (found < before)][::-1][:count].tolist()
@@ -199,6 +199,8 @@ class DecidedRows(ColumnarRows):
         if key == OUTCOMES:
             return self._has_row
         is_match = self._numbers == key
+        if not is_match.any():  # most accounts are not in most batches
+            return np.zeros(0, np.bool_)
         is_entry: Mask = (is_match[self._payers] | is_match[self._payees]) & self._is_posted
         return is_entry
 

@@ -46,10 +46,15 @@ class EventRows:
         at = bisect_right(self.rows, sequence, key=_sequence)
         return self.rows[at - 1] if at else None
 
+    def row_after(self, at_ms: int) -> AnyRow | None:
+        """Return the first row after a time, None if there is none."""
+        at = bisect_right(self.rows, at_ms, key=_time)
+        return self.rows[at] if at < len(self.rows) else None
+
     def first_after(self, at_ms: int) -> int | None:
         """Return the sequence of the first row after a time, None if there is none."""
-        at = bisect_right(self.rows, at_ms, key=_time)
-        return self.rows[at].sequence if at < len(self.rows) else None
+        row = self.row_after(at_ms)
+        return None if row is None else row.sequence
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""

@@ -4,7 +4,7 @@ It takes chained frames (see `contracts.chain`), returns results for the proxies
 rows to the memtable. It performs no I/O.
 """
 
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import Final
 
 import numpy as np
@@ -29,6 +29,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
 from contracts.messages.results import BatchResult, Result, duplicate_transfer
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from contracts.totals import decode_totals, encode_totals
 from reader.core.batch_rows import ColumnarRows, DecidedRows, ReceivedRows, balances_of
 from reader.core.changes import changes_of
 from reader.core.context import Applier, Context, Results
@@ -39,6 +40,7 @@ from reader.core.outboxes import Outboxes
 from reader.core.rows import (
     OUTCOMES,
     SETTINGS,
+    TOTALS,
     Cursor,
     RejectionRow,
     SettingsRow,
@@ -61,9 +63,13 @@ class Projection:
         self.cursor = state.cursor
         self.at_ms = state.at_ms
         """Timestamp of the newest event. The tip's can be later, if a source has no events."""
+        self.active_ms = state.active_ms
+        """Timestamp of the newest event that did more than close a timestamp."""
+        self.recorded_totals = [*map(decode_totals, state.recorded_totals)]
+        """The totals before the first event with the timestamp `at_ms`, by currency number."""
         self.memtable = memtable
         memtable.fingerprints.use(state.fingerprint_key)
-        self.accounts = accounts = Accounts(checks_limits=False)
+        self.accounts = accounts = Accounts(checks_limits=False, keeps_totals=True)
         """The accounts; read-only for callers. The writer has already enforced their limits."""
         if state.accounts:
             accounts.load_state(iter(state.accounts))
@@ -110,6 +116,8 @@ class Projection:
             if outcomes.receivers:
                 self.outboxes.await_settlement(frame)
         self.cursor = cursor
+        if not _only_closes(frame):
+            self.active_ms = self.at_ms
         return results
 
     def _apply_events(
@@ -165,8 +173,18 @@ class Projection:
         return rows
 
     def _note_time(self, sequence: int, at_ms: int) -> None:
+        """Begin a new timestamp, and record the totals with which the previous one ended."""
         self.at_ms = at_ms
-        self.memtable.pending.rows.append(TimestampRow(sequence, at_ms))
+        pending, totals = self.memtable.pending, self.accounts.totals()
+        changed = {}
+        if totals != self.recorded_totals:
+            for number, (now, before) in enumerate(zip_longest(totals, self.recorded_totals)):
+                if now != before:
+                    changed[number] = encode_totals(now)
+            self.recorded_totals = totals
+        pending.rows.append(TimestampRow(sequence, at_ms, changed))
+        for number in changed:
+            pending.sequences_of[TOTALS + number].append(sequence)
 
     # --- one event each: see `Applier` ---
 
@@ -326,3 +344,9 @@ class Projection:
         self, event: TransferDeduplicated, _sequence: int, request_number: int, _context: Context
     ) -> Result:
         return duplicate_transfer(request_number, event.first_sequence)
+
+
+def _only_closes(frame: JournalFrame) -> bool:
+    return isinstance(frame, EventFrame) and all(
+        type(event) is TimestampClosed for event in frame.events
+    )

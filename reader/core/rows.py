@@ -3,7 +3,7 @@
 Each kind of row is a type, identified on disk by its tag.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple, get_args
 
@@ -26,6 +26,8 @@ OUTCOMES: Final = 3 << 28
 """All transfers of the partition's payers: their outcomes, or with an outbox their debits."""
 SETTLEMENTS: Final = OUTCOMES + 1
 """Plus a partition's number: the settlements of the outbox for it."""
+TOTALS: Final = OUTCOMES + (1 << 16)
+"""Plus a currency's number: the timestamp rows that record its totals."""
 
 NO_ACCOUNT: Final = -1
 """Number of an account that is in another partition, or was never opened."""
@@ -41,6 +43,11 @@ class Cursor(NamedTuple):
 
 class TimestampRow(Row, frozen=True, tag=1):
     """The first event with a new timestamp. An event has that of the newest row up to it."""
+
+    totals: Mapping[int, str] = {}
+    """Currency number → its totals before this event, if they changed at the previous timestamp.
+    They are stored as text (`contracts.totals`), because they may overflow 64 bits.
+    """
 
 
 class SettingsRow(Row, frozen=True, tag=2):
@@ -216,7 +223,7 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=5):
+class State(Struct, frozen=True, array_like=True, tag=6):
     """A projection's state, excluding its history.
 
     Increase the tag when a field or a row changes, so that older snapshots are skipped.
@@ -232,5 +239,9 @@ class State(Struct, frozen=True, array_like=True, tag=5):
     legs: Sequence[tuple[IdempotencyKey, OpenLeg]] = ()
     """The unfinished legs of both payers and payees."""
     outboxes: Sequence[OutboxState] = ()
+    active_ms: int = BEFORE_ANY_TIME
+    """Time of the newest event that did more than close a timestamp."""
+    recorded_totals: Sequence[str] = ()
+    """For each currency, the totals in its newest `TimestampRow`."""
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

@@ -6,6 +6,7 @@ from itertools import chain
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from contracts.totals import encode_totals
 from reader.core.projection import Projection
 from reader.core.rows import State
 
@@ -19,6 +20,8 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         projection.coordinated.unfinished_rows,
         [*projection.coordinated.legs.items()],
         projection.outboxes.states,
+        active_ms=projection.active_ms,
+        recorded_totals=[*map(encode_totals, projection.recorded_totals)],
     )
     return chain(map(msgpack.encode, [state]), projection.accounts.dump_state())
 

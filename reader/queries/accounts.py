@@ -1,8 +1,10 @@
-"""Serves account queries: current and point-in-time state, statements and listings.
+"""Serves account queries: current and point-in-time state, statements, listings and totals.
 
 Current state comes straight from the in-memory projection. Historical lookups run in a thread.
 """
 
+import asyncio
+from bisect import bisect_right
 from itertools import islice
 
 from contracts.limits import PAGE_ENTRIES_MAX
@@ -17,10 +19,13 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
     Response,
+    TotalsQuery,
+    TotalsResponse,
 )
+from contracts.totals import encode_totals
 from reader.core.directory import Account
 from reader.core.projection import Projection
-from reader.core.rows import EntryRow, StepRow
+from reader.core.rows import HOLDS, EntryRow, StepRow
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
 
@@ -42,13 +47,24 @@ class AccountQueryHandler:
         self._history = history
         self._lookups = lookups
 
-    async def respond(self, query: AccountQuery | EntriesQuery | AccountsQuery) -> Response:
+    async def respond(
+        self, query: AccountQuery | EntriesQuery | AccountsQuery | TotalsQuery
+    ) -> Response:
         """Respond to a query whose required sequence has been reached."""
-        if isinstance(query, AccountsQuery):
-            return self._list(query)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         if query.at_ms is not None and query.at_ms >= at_ms:
             return NotFound(self._partition, tip, Missing.LATER_EVENT)
+        if isinstance(query, TotalsQuery):
+            return await self._totals(query.at_ms, tip)
+        if isinstance(query, AccountsQuery):
+            if query.at_ms is None:
+                return self._list(query)
+            return await self._list_at(query, query.at_ms)
+        return await self._one_account(query, tip, at_ms)
+
+    async def _one_account(
+        self, query: AccountQuery | EntriesQuery, tip: int, at_ms: int
+    ) -> Response:
         account = self._directory.account(query.account_id, query.owner)
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
@@ -75,6 +91,40 @@ class AccountQueryHandler:
             }
         )
 
+    async def _list_at(self, query: AccountsQuery, at_ms: int) -> AccountsResponse:
+        """List the accounts that were open at a closed timestamp, as they were then."""
+        limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+        opened_count = bisect_right(self._accounts.opened_at_ms, at_ms)
+        ids: list[str] = []
+        after, numbers = query.after_account_id, self._accounts.numbers
+        while len(ids) < min(limit, opened_count):
+            candidates = [*islice(self._directory.ids_after(after, query.owner), PAGE_ENTRIES_MAX)]
+            if not candidates:
+                break
+            ids += (each for each in candidates if numbers[each] < opened_count)
+            after = candidates[-1]
+            await asyncio.sleep(0)  # noqa: TID251  # yields: it may skip a million newer accounts
+        accounts = {each: self._directory.account(each) for each in ids[:limit]}
+        tip = self._projection.cursor.tip.sequence
+
+        def rewound() -> dict[str, AccountResponse]:
+            sequence = self._history.sequence_at(at_ms, tip)
+            then_ms = self._history.time_of(sequence)
+            return {
+                each: self._account_response(self._rewind(now, sequence, tip), sequence, then_ms)
+                for each, now in accounts.items()
+                if now
+            }
+
+        return AccountsResponse(await self._lookups.run(rewound, query.owner) if ids else {})
+
+    async def _totals(self, at_ms: int, tip: int) -> TotalsResponse:
+        currencies = [*self._accounts.currencies]
+        totals = await self._lookups.run(
+            lambda: self._history.totals_at(at_ms, tip, len(currencies))
+        )
+        return TotalsResponse(dict(zip(currencies, map(encode_totals, totals), strict=False)))
+
     # --- in the thread ---
 
     def _account_as_of(self, account: Account, query: AccountQuery, tip: int) -> Response:
@@ -85,13 +135,23 @@ class AccountQueryHandler:
             sequence = min(sequence, query.at_sequence)
         if sequence < account.opened_sequence:
             return NotFound(self._partition, max(sequence, 0), Missing.TIMESTAMP)
-        settings = self._history.settings_at(account.number, sequence)
-        then = account._replace(
-            settings=settings or self._accounts.opening_settings(account.number),
-            posted_minor=self._history.posted_at(account.number, sequence),
-            held_minor=self._history.held_at(account.number, sequence),
-        )
+        then = self._rewind(account, sequence, tip)
         return self._account_response(then, sequence, self._history.time_of(sequence))
+
+    def _rewind(self, account: Account, sequence: int, tip: int) -> Account:
+        """Return an account as of a sequence, given its state at the tip.
+
+        Only what has changed since is looked up, so a recent sequence needs no old segments.
+        """
+        history, number = self._history, account.number
+        if account.settings.sequence > sequence:
+            settings = history.settings_at(number, sequence)
+            account = account._replace(settings=settings or self._accounts.opening_settings(number))
+        if history.has_changed(number, sequence, tip):
+            account = account._replace(posted_minor=history.posted_at(number, sequence))
+        if history.has_changed(HOLDS + number, sequence, tip):
+            account = account._replace(held_minor=history.held_at(number, sequence))
+        return account
 
     def _account_response(self, account: Account, sequence: int, at_ms: int) -> AccountResponse:
         settings = account.settings

@@ -20,6 +20,8 @@ from contracts.messages.queries import (
     AccountsQuery,
     ChangesQuery,
     ChangesResponse,
+    ClockQuery,
+    ClockResponse,
     CreditStepsQuery,
     EntriesQuery,
     Missing,
@@ -29,6 +31,7 @@ from contracts.messages.queries import (
     Query,
     Rank,
     Response,
+    TotalsQuery,
     TransferQuery,
     TransfersQuery,
     UnfinishedQuery,
@@ -189,8 +192,10 @@ class QueryDispatcher:
         self, query: Query, *, is_up_to_date: bool
     ) -> Response:
         match query:
-            case AccountQuery() | EntriesQuery() | AccountsQuery():
+            case AccountQuery() | EntriesQuery() | AccountsQuery() | TotalsQuery():
                 return await self._account_handler.respond(query)
+            case ClockQuery():
+                return ClockResponse(*self._tip(), self._projection.active_ms)
             case TransferQuery():
                 return self.transfers.transfer(query)
             case TransfersQuery():
@@ -241,7 +246,7 @@ async def _in_time(progress: Awaitable[bool]) -> bool:
 
 def _required_sequence(query: Query) -> int:
     """Return the sequence that must be reached before a query is served."""
-    if isinstance(query, CreditStepsQuery | UnfinishedQuery | AccountsQuery | TransfersQuery):
+    if isinstance(query, CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery):
         return 0
     if isinstance(query, AccountQuery) and query.at_sequence is not None:
         return max(query.min_sequence, query.at_sequence)

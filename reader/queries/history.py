@@ -14,17 +14,19 @@ from contracts.coordination import CREDIT_STEPS
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
+from contracts.totals import Totals, decode_totals
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
 from infra.storage.segments import NO_KEYS, Segment
 from infra.storage.sorted_runs import KEY_BYTES
 from reader.core.fingerprints import NO_RECORDS, fingerprints_of
-from reader.core.memtable import AnyRows, Memtable
+from reader.core.memtable import AnyRows, EventRows, Memtable
 from reader.core.rows import (
     HOLDS,
     OUTCOMES,
     SETTINGS,
     SETTLEMENTS,
+    TOTALS,
     AnyRow,
     EntryRow,
     OutcomeRow,
@@ -32,6 +34,7 @@ from reader.core.rows import (
     SettingsRow,
     SettlementRow,
     StepRow,
+    TimestampRow,
     TransferRow,
     credit_key,
     row_of,
@@ -90,6 +93,10 @@ class History:
         return AccountSettings(
             row.owner, row.overdraft_limit_minor, AccountStatus(row.status), row.sequence
         )
+
+    def has_changed(self, key: int, after: int, tip: int) -> bool:
+        """Return whether there is a row under a key in (after, tip]. It reads only newer parts."""
+        return after < tip and bool(self._sequences(key, tip + 1, 1, after))
 
     def changes(self, account: int, after: int, tip: int, limit: int) -> list[EntryRow] | None:
         """Return the rows in (after, tip] that changed an account's balance or holds.
@@ -176,7 +183,30 @@ class History:
                 break  # older parts have earlier times only
         return later - 1
 
+    def totals_at(self, at_ms: int, tip: int, currency_count: int) -> list[Totals]:
+        """Return the totals at a closed timestamp, for the currencies that were in use by then."""
+        next_sequence = self.sequence_at(at_ms, tip) + 1
+        assert next_sequence <= tip, "a later event has recorded the totals"
+        totals: list[Totals] = []
+        for number in range(currency_count):
+            newest = self._sequences(TOTALS + number, next_sequence + 1, 1)
+            if not newest:
+                break  # currencies are numbered in order of first use
+            totals.append(decode_totals(self._timestamp_row(newest[0]).totals[number]))
+        return totals
+
     # --- internals ---
+
+    def _timestamp_row(self, sequence: int) -> TimestampRow:
+        """Return the row that precedes the first event of a timestamp, given that event."""
+        before_ms = self.time_of(sequence) - 1
+        for part in self._parts():
+            if part.first_sequence <= sequence and isinstance(part, EventRows | Segment):
+                found = part.row_after(before_ms)
+                row = row_of(found) if isinstance(found, tuple) else found
+                if isinstance(row, TimestampRow) and row.sequence == sequence:
+                    return row
+        raise CorruptFileError(f"the timestamp row of sequence {sequence} is missing")
 
     def _parts(self) -> Iterator[_Part]:
         yield from self._memtable.parts
@@ -191,7 +221,8 @@ class History:
             found += part.sequences(key, after, before, count - len(found))
             if len(found) == count or part.first_sequence <= after + 1:
                 break
-            before = min(before, part.first_sequence)  # it may have moved to the next part
+            if found:
+                before = found[-1]  # these rows may have moved to the next part
         return found
 
     def _prefetched(self, sequences: Sequence[int]) -> Sequence[int]:

@@ -85,6 +85,17 @@ def test_metrics_are_shown_and_survive_a_reload(visit: Visit, wallet: BrowsedWal
     assert any(re.search(r"· [1-9]\S* done, 0 rejected", each) for each in readouts)
 
 
+def test_the_totals_follow_the_transfers(visit: Visit, wallet: BrowsedWallet) -> None:
+    payer, payee = wallet.open("totals-payer", "9000000000"), wallet.open("totals-payee")
+    wallet.pay(payer, payee, "1.00", "totals-1")
+    row = visit.go().get_by_role("region", name="Totals").get_by_role("row", name="USD")
+    expect(row).to_be_visible()
+    before = row.inner_text()
+    wallet.pay(payer, payee, "5000000000.00", "totals-2")
+    expect(row).not_to_have_text(before, use_inner_text=True)
+    expect(row).to_have_text(re.compile(r"USD\s*([\d,.]+)\s*\u2212\1\s*0\.00"))
+
+
 def module(name: str) -> str:
     """Return JavaScript that imports a module of the page."""
     return f"await import(document.querySelector(`link[href$='/{name}.js']`).href)"
@@ -194,7 +205,7 @@ def test_nothing_moves_while_transfers_are_made(
     rows, number = CHANGING[address]
     visit.page.set_viewport_size({"width": width, "height": 800})
     page = visit.go(address)
-    expect(page.locator("tbody tr")).to_have_count(rows)
+    expect(page.locator(".card:not(.totals) tbody tr")).to_have_count(rows)
     changing = page.locator(number).first
     expect(changing).to_have_text(re.compile(r"\d"))
     expect(page.get_by_text("Not shown")).to_be_hidden()  # a reader responds by now

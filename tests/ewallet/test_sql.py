@@ -26,6 +26,7 @@ from contracts.messages.events import (
 from contracts.money import DECIMALS
 from contracts.rejections import Rejection
 from contracts.subjects import journal_stream, journal_subject
+from contracts.totals import Totals, sum_totals
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
 from ewallet.feed.database import MEMORY_MAX, DatabaseError, catch_up, run_query
@@ -33,6 +34,7 @@ from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.runtime.process import FatalError
 from tests.ewallet.test_feed import journal, next_frame
 from tests.journals.recorded import FOLDER, read
+from tests.reader.desk import Desk
 
 COPIED: Final = "SELECT sequence FROM events ORDER BY sequence"
 HOLD: Final = "import duckdb, sys; held = duckdb.connect(sys.argv[1]); print(flush=True); input()"
@@ -113,6 +115,30 @@ async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> No
     _, *rows = run_query(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
     shown = {name: balance.scaleb(DECIMALS[currency]) for name, balance, currency in rows}
     assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
+
+
+async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) -> None:
+    recording, broker = read(max(FOLDER.glob("format-*.jsonl"))), new_broker(partitions=2)
+    history: list[dict[int, dict[str, Totals]]] = [{}, {}]
+    for partition, by_time in enumerate(history):
+        desk = Desk(tmp_path / str(partition), partition)
+        accounts = desk.projection.accounts
+        for data in recording.journal(partition):
+            await broker.publish(journal_subject(partition), data)
+            desk.take(data)
+            totals = zip(accounts.currencies, accounts.totals(), strict=True)
+            by_time[desk.projection.at_ms] = dict(totals)
+    await catch_up(tmp_path / "copy", broker, 2)
+    tables = {at_ms: f"totals_at(make_timestamptz({at_ms}000))" for at_ms in history[0]}
+    for at_ms, table in [*tables.items(), (2**62, "totals")]:
+        parts = [each[max(ms for ms in each if ms <= at_ms)] for each in history]
+        _, *rows = run_query(tmp_path / "copy", f"FROM {table}")
+        shown = {name: tuple(each.scaleb(DECIMALS[name]) for each in sums) for name, *sums in rows}
+        assert shown == {
+            name: sum_totals(part[name] for part in parts if name in part)
+            for name in parts[0] | parts[1]
+        }
+    assert any(in_transit for _, _, in_transit in shown.values())
 
 
 async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_rejected_too(

@@ -64,19 +64,19 @@ class World:
             yield
 
     @asynccontextmanager
-    async def writer(self, *absent: int) -> AsyncIterator[None]:
-        """Run a writer of all partitions except for the absent ones."""
+    async def writer(self, *absent: int, name: str = "w", skew_s: float = 0) -> AsyncIterator[None]:
+        """Run a writer of all partitions but the absent ones. Its clock is `skew_s` ahead."""
         async with AsyncExitStack() as works:
             connection = self.server.connect()
             writers = make_writers(
                 connection,
                 self.settings,
                 self.slots,
-                "w",
+                name,
                 works.enter_context(ExitStack()),
                 led=set(all_partitions(self.slots.partition_count)) - set(absent),
                 fresh_key=lambda: b"k" * FINGERPRINT_KEY_BYTES,
-                clock=Clock(self._passed_ns, self._wall_ns),
+                clock=Clock(self._passed_ns, lambda: self._wall_ns() + int(skew_s * 1e9)),
             )
             await serve_status(connection, writers)
             for work in writers.works():

@@ -44,6 +44,7 @@ from contracts.messages.queries import (
     Rank,
     Response,
     StepRecord,
+    TotalsResponse,
     TransferResponse,
     TransfersQuery,
     TransfersResponse,
@@ -484,9 +485,22 @@ class Books:
             for account_id in sorted(self._openings)
             if account_id > query.after_account_id and self.shows(account_id, query.owner, tip)
         ]
-        accounts = ((each, self.account(each, tip, tip=tip)) for each in listed[: query.limit])
-        return AccountsResponse(
-            {each: now for each, now in accounts if isinstance(now, AccountResponse)}
+        sequence = tip if query.at_ms is None else self.sequence_at(query.at_ms)
+        accounts = ((each, self.account(each, sequence, tip=tip)) for each in listed)
+        opened = [(each, then) for each, then in accounts if isinstance(then, AccountResponse)]
+        return AccountsResponse(dict(opened[: query.limit]))
+
+    def totals(self, at_ms: int, *, tip: int) -> TotalsResponse:
+        """Return the totals by scanning all accounts. What they lack is in transit."""
+        balances: dict[str, list[int]] = {}
+        for account in self.accounts(AccountsQuery(999, at_ms=at_ms), tip=tip).accounts.values():
+            balances.setdefault(account.currency, []).append(account.posted_minor)
+        return TotalsResponse(
+            {
+                currency: f"{sum(max(each, 0) for each in posted)}"
+                f" {sum(min(each, 0) for each in posted)} {-sum(posted)}"
+                for currency, posted in balances.items()
+            }
         )
 
     def transfers(self, query: TransfersQuery) -> TransfersResponse:

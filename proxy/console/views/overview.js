@@ -1,6 +1,6 @@
-// The wallet at a glance: health, metrics, partitions and recent transfers.
+// The wallet at a glance: health, metrics, partitions, totals and recent transfers.
 
-import { clock, count, duration, rate } from "../parts/format.js";
+import { amount, clock, count, duration, rate } from "../parts/format.js";
 import { healthLine } from "../parts/health.js";
 import { PagedList } from "../parts/paged_list.js";
 import { listEnd, transferTable } from "../parts/tables.js";
@@ -16,6 +16,7 @@ export class OverviewView {
   area = "";
   #status;
   #recent = null; // the newest transfers, for those who may see all
+  #totals = null; // likewise, the sums of all balances
   #firstSteps;
   #isNew = false; // whether money had never moved when this view was opened
   #drawnS = 0; // the latest timestamp in the charts
@@ -26,6 +27,7 @@ export class OverviewView {
     this.#firstSteps = new FirstSteps(session, update);
     if (session.may("every-account")) {
       this.#recent = new PagedList(() => `/wallet/transfers?limit=${SHOWN}`, "transfers", update);
+      this.#totals = new PagedList(() => "/wallet/totals", "totals", update);
       hasMovedNothing().then((isNew) => {
         this.#isNew = isNew;
         update();
@@ -35,10 +37,12 @@ export class OverviewView {
 
   close() {
     this.#recent?.close();
+    this.#totals?.close();
   }
 
   refresh() {
     this.#recent?.refresh(this.#status.tips);
+    this.#totals?.refresh(this.#status.tips);
     this.#refreshCharts();
   }
 
@@ -59,7 +63,8 @@ export class OverviewView {
       ${healthLine(this.#status)}
       ${isNew ? this.#firstSteps.template() : html`
         <section class="two" aria-label="Metrics">${this.#metrics()}${this.#latency()}</section>
-        ${report ? partitionTiles(report.partitions) : nothing}`}
+        ${report ? partitionTiles(report.partitions) : nothing}
+        ${this.#totals?.items?.length ? totalsTable(this.#totals.items) : nothing}`}
       ${list && (!isNew || list.items?.length) ? recentTransfers(list) : nothing}</div>`;
   }
 
@@ -133,6 +138,18 @@ function seen(times) {
 const readout = (seconds, text) => `${clock(new Date(seconds * 1000))} · ${text}`;
 
 const accountsOf = ({ accounts }) => (accounts === 1 ? "1 account" : `${count(accounts)} accounts`);
+
+function totalsTable(totals) {
+  return html`<section class="card totals" aria-labelledby="totals">
+    <h2 id="totals">Totals <span>each line adds up to zero</span></h2>
+    <table aria-labelledby="totals">
+      <thead><tr><th>Currency<th class="num">Positive balances<th class="num">Negative balances
+        <th class="num">In transit</tr></thead>
+      <tbody>${totals.map((each) => html`<tr><td>${each.currency}</td>
+        <td class="num">${amount(each.positive)}</td>
+        <td class="num">${amount(each.negative)}</td>
+        <td class="num">${amount(each.in_transit)}</td></tr>`)}</tbody></table></section>`;
+}
 
 function recentTransfers(list) {
   return html`<section class="card list" aria-labelledby="recent">

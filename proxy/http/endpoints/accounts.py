@@ -26,6 +26,7 @@ from proxy.requests.parameters import (
     AccountParameters,
     AccountsParameters,
     EntriesParameters,
+    TotalsParameters,
     accounts_query,
     entries_query,
 )
@@ -41,9 +42,11 @@ from proxy.responses.representations import (
     AccountPending,
     AccountState,
     Statement,
+    WalletTotals,
     account_list,
     account_state,
     statement,
+    wallet_totals,
 )
 
 
@@ -82,14 +85,25 @@ async def accounts(app: App, request: Request) -> WholeResponse:
     own, wanted = request.identity.owner, request.values["owner"]
     if wanted not in {None, own}:
         check_reads_all(request.identity)
-    found = await app.gateway.accounts(accounts_query(request.values, own or wanted))
+    query = accounts_query(request.values, own or wanted)
+    found = await app.gateway.accounts(query)
     prefix = request.values["prefix"] or ""
     found = {
         account_id: account
         for account_id, account in found.items()
         if account_id.startswith(prefix)
     }
-    return json_response(200, account_list(found, request.values["limit"]))
+    return json_response(200, account_list(found, query.limit, query.at_ms))
+
+
+async def totals(app: App, request: Request) -> WholeResponse:
+    """Retrieve the totals of all accounts, now or at a point in time.
+
+    For each currency, the positive balances, the negative balances and the money in transit add up
+    to zero. The totals at the returned timestamp never change. Requires the `every-account` scope.
+    """
+    check_reads_all(request.identity)
+    return json_response(200, wallet_totals(*await app.gateway.totals(request.values["at_ms"])))
 
 
 async def account(app: App, request: Request) -> WholeResponse:
@@ -164,6 +178,7 @@ ACCOUNTS: Final = EndpointGroup(
             Scope.READ,
             parameters=AccountsParameters,
             replies=(Reply(200, "A page of accounts.", (AccountPage,)),),
+            problems=(problems.TIMESTAMP_IN_FUTURE,),
         ),
         Endpoint(
             "GET",
@@ -182,6 +197,15 @@ ACCOUNTS: Final = EndpointGroup(
             parameters=EntriesParameters,
             replies=(Reply(200, "A page of entries.", (Statement,)),),
             problems=(*_POINT_IN_TIME_PROBLEMS, problems.HISTORY_REPLACED),
+        ),
+        Endpoint(
+            "GET",
+            "/wallet/totals",
+            totals,
+            Scope.READ,
+            parameters=TotalsParameters,
+            replies=(Reply(200, "The totals of each currency.", (WalletTotals,)),),
+            problems=(problems.TIMESTAMP_IN_FUTURE,),
         ),
     ),
 )

@@ -16,6 +16,7 @@ from contracts.messages.queries import (
     TransferResponse,
 )
 from contracts.messages.results import Result
+from contracts.slot_map import SlotMap
 from proxy.gateway.closed_timestamps import ClosedTimestamps
 from proxy.gateway.gateway import Gateway
 from proxy.problems import Problem
@@ -143,10 +144,10 @@ async def test_a_query_that_joins_a_slow_command_gets_an_event_after_its_own_tim
         sent.append(asyncio.get_running_loop().create_future())
         return sent[-1]
 
-    past = ClosedTimestamps(send)
-    early = asyncio.create_task(past.close(0, "a", at_ms=900))
+    past = ClosedTimestamps(send, SlotMap(1))
+    early = asyncio.create_task(past.close(0, at_ms=900))
     await asyncio.sleep(0)
-    late = asyncio.create_task(past.close(0, "a", at_ms=3_000))
+    late = asyncio.create_task(past.close(0, at_ms=3_000))
     await asyncio.sleep(0)
     sent[0].set_result(Result(1, None, 0, 7, 1_000, duplicate=False))
     assert await early == 7

@@ -115,6 +115,35 @@ async def test_accounts_are_listed_by_id_in_pages_also_by_owner(open_wallet: Any
         assert [each["account_id"] for each in ownerless[0]] == names[4:]
 
 
+async def test_a_listing_keeps_the_timestamp_of_the_totals_on_all_pages(open_wallet: Any) -> None:
+    async with open_wallet(partition_count=3) as wallet:
+        assert (await wallet.get("/wallet/totals"))["body"]["totals"] == []
+        await wallet.open("a", overdraft="20")
+        await wallet.open("c")
+        await wallet.transfer("t1", "10.50", from_account_id="a", to_account_id="c")
+        totals = (await wallet.get("/wallet/totals"))["body"]
+        sums = {"currency": "USD", "positive": "10.50", "negative": "-10.50", "in_transit": "0.00"}
+        assert totals == {"at": totals["at"], "totals": [sums]}
+        first = (await wallet.get(f"/wallet/accounts?limit=1&at={totals['at']}"))["body"]
+        await wallet.open("b")
+        await wallet.transfer("t2", "1.00", from_account_id="c", to_account_id="b")
+        path = f"/wallet/accounts?page_token={first['next_page_token']}"
+        for same in (path, f"{path}&at={totals['at']}"):
+            listed = first["accounts"] + (await wallet.get(same))["body"]["accounts"]
+            balances = {each["account_id"]: each["balance"] for each in listed}
+            assert balances == {"a": "-10.50", "c": "10.50"}
+        assert (await wallet.get(f"/wallet/totals?at={totals['at']}"))["body"] == totals
+        for wrong, code in {
+            f"{path}&at=2001-01-01T00:00:00Z": "invalid_request",
+            "/wallet/accounts?page_token=a.": "invalid_request",
+            "/wallet/accounts?at=9999-01-01T00:00:00Z": "timestamp_in_future",
+            "/wallet/totals?at=9999-01-01T00:00:00Z": "timestamp_in_future",
+        }.items():
+            assert (await wallet.get(wrong))["body"]["code"] == code
+        early = await wallet.get("/wallet/totals?at=0001-01-01T00:00:00%2B23:00")
+        assert early["body"]["code"] == "invalid_request"
+
+
 async def test_accounts_can_be_filtered_by_id_prefix(open_wallet: Any) -> None:
     names = sorted(["-", "--", "-a", "a", "a-", "a-b", "aZ", "a_", "aa", "az" * 32, "b", "b1", "_"])
     async with open_wallet(partition_count=3) as wallet:

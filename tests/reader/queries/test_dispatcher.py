@@ -14,10 +14,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount
+from contracts.messages.events import TimestampClosed
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
     ChangesQuery,
+    ClockQuery,
+    ClockResponse,
     CreditStepsQuery,
     EntriesQuery,
     EntriesResponse,
@@ -28,6 +31,7 @@ from contracts.messages.queries import (
     Query,
     Rank,
     Response,
+    TotalsQuery,
     TransferQuery,
     TransferResponse,
     TransfersQuery,
@@ -82,6 +86,8 @@ queries = st.lists(
         st.builds(
             AccountsQuery, st.integers(1, 4), st.sampled_from(("", "b", *ACCOUNT_IDS)), owners
         ),
+        st.builds(AccountsQuery, st.integers(1, 4), owner=owners, at_ms=moments),
+        st.builds(TotalsQuery, moments),
         st.builds(
             TransfersQuery,
             st.integers(1, 9),
@@ -217,7 +223,10 @@ def _everything(writer: Writer) -> list[Query]:
         for after in range(tip)
     ]
     batches: list[Query] = [AccountsQuery(500), TransfersQuery(500), UnfinishedQuery(500)]
+    batches.append(ClockQuery())
     batches += [OutcomesQuery([*names[:48]]), TransfersQuery(2), UnfinishedQuery(2)]
+    for at_ms in {fact.at_ms for fact in writer.facts}:
+        batches += [TotalsQuery(at_ms), AccountsQuery(500, at_ms=at_ms)]
     for at_ms in {fact.at_ms for fact in writer.facts}:
         batches += [TransfersQuery(500, Rank(at_ms, partition, 0)) for partition in (-1, 1)]
         batches += [
@@ -265,10 +274,17 @@ def _no_damage(damage: CorruptFileError) -> None:
     raise damage
 
 
-def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:
+def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  # noqa: PLR0911  # a case per kind
     match query:
         case AccountQuery() | EntriesQuery():
             return _expected_account(books, query, tip)
+        case AccountsQuery(at_ms=int(at_ms)) | TotalsQuery(at_ms=at_ms) if at_ms >= tip_ms:
+            return NotFound(0, tip, Missing.LATER_EVENT)
+        case ClockQuery():
+            active = (fact for fact in books.facts if not isinstance(fact.event, TimestampClosed))
+            return ClockResponse(tip, tip_ms, max(fact.at_ms for fact in active))
+        case TotalsQuery():
+            return books.totals(query.at_ms, tip=tip)
         case AccountsQuery():
             return books.accounts(query, tip=tip)
         case ChangesQuery():

@@ -29,6 +29,7 @@ from ewallet_client.types import (
     TransferPage,
     UnfinishedTransfers,
     WalletStatus,
+    WalletTotals,
 )
 
 TIMEOUT_S: Final = 30.0
@@ -186,13 +187,18 @@ class AsyncWalletClient:
         self,
         *,
         owner: str | None = None,
+        at: str | None = None,
         limit: int | None = None,
         page_token: str | None = None,
     ) -> AccountPage:
-        """Return a page of the accounts that you may read, ordered by id."""
+        """Return a page of the accounts that you may read, by id, now or at a timestamp."""
         return await self._query(
-            "/wallet/accounts", "accounts", owner=owner, limit=limit, page_token=page_token
+            "/wallet/accounts", "accounts", owner=owner, at=at, limit=limit, page_token=page_token
         )
+
+    async def totals(self, *, at: str | None = None) -> WalletTotals:
+        """Return the totals of all accounts by currency, now or at a timestamp (RFC 3339)."""
+        return await self._query("/wallet/totals", "totals", at=at)
 
     async def entries(
         self,

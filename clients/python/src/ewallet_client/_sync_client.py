@@ -91,6 +91,7 @@ class WalletClient:
     unfinished_transfers = _blocking(AsyncWalletClient.unfinished_transfers)
     account = _blocking(AsyncWalletClient.account)
     accounts = _blocking(AsyncWalletClient.accounts)
+    totals = _blocking(AsyncWalletClient.totals)
     entries = _blocking(AsyncWalletClient.entries)
     status = _blocking(AsyncWalletClient.status)
 

@@ -61,6 +61,22 @@ class AccountPage(TypedDict):
     next_page_token: str | None
 
 
+class CurrencyTotals(TypedDict):
+    """The sums of the positive and negative balances, and the money in transit. They total zero."""
+
+    currency: str
+    positive: str
+    negative: str
+    in_transit: str
+
+
+class WalletTotals(TypedDict):
+    """The totals of all accounts at one timestamp, ordered by currency."""
+
+    at: str
+    totals: list[CurrencyTotals]
+
+
 class StatementEntry(TypedDict):
     """One change of an account's posted balance."""
 
