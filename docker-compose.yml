@@ -59,6 +59,7 @@ x-nats: &nats
     retries: 5
     start_period: 60s
 
+# Each writer and reader serves all partitions. To divide them, see "Add capacity" in docs/operate/cluster.md.
 x-writer: &writer
   <<: *service
   command: [writer]

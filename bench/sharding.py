@@ -1,14 +1,15 @@
 """`python -m bench.sharding`: measure what partitions cost, in CPU time per transfer.
 
-A case is a workload and a number of partitions, such as batches-4:
+A case is a workload and a number of partitions, such as batches-4. In batches-8-in-4, the
+partitions are divided among four groups. The workloads are:
 
   batches  Arrow batches of 100,000 transfers between random accounts of all partitions
   payroll  the same from one payer, with a reference on each transfer
   singles  one transfer per request, over 256 connections
   reads    GET of a random account, over 256 connections
 
-Each round starts a fresh wallet for each number of partitions. Exits with 0 if every transfer
-completed and the books were right after every load.
+Each round starts a fresh wallet for each number of partitions and groups. Exits with 0 if every
+transfer completed and the books were right after every load.
 """
 
 import argparse
@@ -40,6 +41,7 @@ CASES: Final = (
     "singles-4",
     "batches-4",
     "batches-8",
+    "batches-8-in-4",
 )
 _OPTIONS: Final = ("seconds", "warmup_seconds", "rounds", "accounts", "transfers")
 
@@ -50,14 +52,15 @@ class Case(NamedTuple):
     name: str
     workload: Workload
     partitions: int
+    groups: int
 
 
 def parse_case(name: str) -> Case:
     """Parse a name such as batches-4."""
-    found = re.fullmatch(rf"({'|'.join(Workload)})-([1-9]\d*)", name)
+    found = re.fullmatch(rf"({'|'.join(Workload)})-([1-9]\d*)(?:-in-([1-9]\d*))?", name)
     if found is None:
         raise BenchError(f"{name!r} is not a case: name one like {', '.join(CASES)}")
-    return Case(name, Workload(found[1]), int(found[2]))
+    return Case(name, Workload(found[1]), int(found[2]), int(found[3] or 1))
 
 
 def main() -> int:
@@ -85,9 +88,9 @@ def _run(cases: Sequence[Case], settings: Settings) -> None:
     if any(case.workload.items == 1 for case in cases):
         require_wrk()
     description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
-    wallets: dict[int, list[Case]] = {}
+    wallets: dict[tuple[int, int], list[Case]] = {}
     for case in cases:
-        wallets.setdefault(case.partitions, []).append(case)
+        wallets.setdefault((case.partitions, case.groups), []).append(case)
     versions: dict[str, str] = {}
     costs: list[Cost] = []
     for _ in range(settings.rounds):
@@ -114,7 +117,7 @@ def _measure(cases: Sequence[Case], settings: Settings, versions: dict[str, str]
     costs = []
     with (
         tempfile.TemporaryDirectory(prefix="bench-", dir=settings.folder) as folder,
-        wallet(Path(folder), cases[0].partitions) as running,
+        wallet(Path(folder), cases[0].partitions, EWALLET_GROUPS=str(cases[0].groups)) as running,
     ):
         versions.update(running.versions)
         meter = Meter(running, Path(folder), settings)

@@ -32,7 +32,7 @@ twice that during a flush. Four transfers of a batch take as much as one event.
 async def serve(stop: asyncio.Event) -> None:
     """Run a reader, configured from the environment, until `stop` is set."""
     settings = read_settings(JournalSettings, os.environ)
-    raise_open_file_limit(FILES_MAX * settings.partition_count)
+    raise_open_file_limit(FILES_MAX * len(settings.served))
     broker = await unless_stopped(stop, connect(settings, name=_process_name(), role=ROLE))
     try:
         await serve_on(broker, settings, stop, signal_ready)
@@ -47,13 +47,13 @@ async def serve_on(
     ready: Callable[[], None],
     quarantine: Quarantine | None = None,
 ) -> None:
-    """Consume the journals, push results and serve queries until `stop` is set.
+    """Consume the served journals, push results and serve queries until `stop` is set.
 
     `ready` is called once, on catching up with the journals as they were at startup. A partition
     whose journal can't be trusted is quarantined while the others go on. If no needed partition
     remains, raise the last error, which a restart will not fix.
     """
-    numbers = range(settings.partition_count)
+    numbers = settings.served
     quarantine = quarantine or Quarantine(numbers)
     shared = Shared(
         broker,
@@ -61,7 +61,7 @@ async def serve_on(
         Outbox(),
         asyncio.Lock(),
         Lookups(ThreadPoolExecutor(1, "past")),
-        min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // settings.partition_count),
+        min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
     )
     with ExitStack() as files:
         factories: dict[int, Callable[[], Partition]] = {}

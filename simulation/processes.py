@@ -49,6 +49,7 @@ class Process(ABC):
         *,
         archive: Archive | None,
         snapshot_events: int = SNAPSHOT_EVENTS_DEFAULT,
+        serves: frozenset[int] | None = None,
     ) -> None:
         self.name = name
         self.starts = 0
@@ -59,6 +60,7 @@ class Process(ABC):
         self.on_end: Callable[[Process, Exception | None], None] = lambda _process, _error: None
         self.settings = JournalSettings(
             partition_count=PARTITION_COUNT,
+            serves=serves,
             data_dir=folder / name,
             snapshot_events=snapshot_events,
             archive=archive,
@@ -188,7 +190,7 @@ class WriterProcess(Process):
 
 
 class ReaderProcess(Process):
-    """One reader of all partitions."""
+    """A reader of some or all partitions."""
 
     role = "reader"
 

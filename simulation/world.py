@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import COORDINATOR, all_partitions, with_coordinator
 from contracts.subjects import LEASES_STREAM, journal_stream, journal_subject, queue_stream
 from infra.broker.archive import Archive
 from infra.broker.memory.broker import MemoryServer
@@ -41,6 +41,9 @@ _LAYOUTS: Final = (
     ((0,), (1,), (2,), (3,), (COORDINATOR,)),
 )
 """Groups of partitions that share a writer process."""
+_GROUPS: Final = (((0, 1), (2, 3)), ((0, 1, 2), (2, 3)))
+"""What the groups serve in runs whose readers are divided too. They overlap during a move."""
+_GROUPS_SHARE: Final = 0.3
 
 _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
@@ -97,32 +100,35 @@ class World:
         self.on_violation: Callable[[InvariantError], None] = lambda _violation: None
         self._archive = self._make_archive(folder, Random(f"{seed} archive"))
         rng = Random(f"{seed} processes")
-        self._pairs = [
-            self._pair(number, group, folder, rng)
-            for number, group in enumerate(self._rng.choice(_LAYOUTS))
-        ]
+        layout: Sequence[Sequence[int]] = self._rng.choice(_LAYOUTS)
+        groups: Sequence[Sequence[int]] = [range(PARTITION_COUNT)]
+        if (dice := Random(f"{seed} groups")).random() < _GROUPS_SHARE:
+            groups = dice.choice(_GROUPS)
+            layout = [with_coordinator(group) for group in groups]
+        self._pairs = [self._pair(number, led, folder, rng) for number, led in enumerate(layout)]
         self.writers = [writer for pair in self._pairs for writer in pair]
         self.readers = [
             ReaderProcess(
-                name,
+                f"r{number}",
                 self.server,
                 folder,
                 rng,
                 archive=self._archive,
                 snapshot_events=reader_events,
+                serves=frozenset(groups[number // 2]),
             )
-            for name in ("r0", "r1")
+            for number in range(2 * len(groups))
         ]
         self.proxies = [
             ProxyProcess(name, self.server, folder, rng, archive=None) for name in ("p0", "p1")
         ]
         self._wanted: list[Process] = [
             *(present for present, _ in self._pairs),
-            self.readers[0],
+            *self.readers[::2],
             *self.proxies,
         ]
         if self._rng.random() < 0.5:
-            self._wanted.append(self.readers[1])
+            self._wanted += self.readers[1::2]
         if self._rng.random() < 0.5:
             self._wanted += [standby for _, standby in self._pairs]
         for process in self.processes:
@@ -301,7 +307,7 @@ class World:
             self._start_later(process)
 
     def _pair(
-        self, number: int, group: tuple[int, ...], folder: Path, rng: Random
+        self, number: int, group: Sequence[int], folder: Path, rng: Random
     ) -> tuple[WriterProcess, WriterProcess]:
         """Return two processes that can lead the same partitions."""
         first, second = (

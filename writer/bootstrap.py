@@ -16,7 +16,7 @@ from contracts.messages.status import (
     WriterStatus,
     encode_status,
 )
-from contracts.partitions import COORDINATOR, all_partitions, partition_name
+from contracts.partitions import COORDINATOR, partition_name, with_coordinator
 from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
 from infra.broker.archive import Archive
@@ -91,7 +91,7 @@ class Writers(Struct, frozen=True):
 async def serve(stop: asyncio.Event) -> None:
     """Run a writer, configured from the environment, until `stop` is set."""
     settings = read_writer_settings(os.environ)
-    led = all_partitions(settings.partition_count)
+    led = with_coordinator(settings.served)
     raise_open_file_limit(FILES_MAX * len(led))
     writer_id = f"writer-{secrets.token_hex(6)}"
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
@@ -128,7 +128,7 @@ async def _connect(settings: WriterSettings, writer_id: str) -> tuple[NatsBroker
     """
     silent = await check_sync_always(settings.nats_monitor_url, settings.replicas)
     broker = await connect(settings, name=writer_id, role="writer", replicas=settings.replicas)
-    await serve_reader_consumers(broker)
+    await serve_reader_consumers(broker, settings.served)
     return broker, silent
 
 
@@ -206,6 +206,7 @@ def writer_status(writers: Writers) -> WriterStatus:
         coordinators=[
             _coordinator_status(each) for each in leaders if each.partition == COORDINATOR
         ],
+        serves=sorted(writers.election.leaderships.keys() - {COORDINATOR}),
         standing_by=sorted(writers.election.present.ready),
         quarantined=sorted(writers.quarantine.reasons),
         nats_errors=sorted(writers.nats_errors.values()),
@@ -245,7 +246,7 @@ async def _leave(stop: asyncio.Event, election: Election) -> None:
 
 
 async def _signal_ready(writers: Writers) -> None:
-    """Signal readiness once every partition has a leader, here or elsewhere. Never returns."""
+    """Signal readiness once its partitions have leaders, here or elsewhere. Never returns."""
     for leadership in writers.election.leaderships.values():
         await leadership.settled.wait()
     signal_ready()

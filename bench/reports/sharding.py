@@ -26,6 +26,20 @@ TARGETS: Final = (
     Target("CPU of batches, 8 partitions to 1", "batches-8", "batches-1", 2.5),
     Target("CPU of single requests, 4 partitions to 1", "singles-4", "singles-1", 1.7),
     Target("CPU of a payroll to a plain batch", "payroll-1", "batches-1", 1.5),
+    Target(
+        "CPU of the busiest writer, 4 groups to 1",
+        "batches-8-in-4",
+        "batches-8",
+        0.4,
+        lambda cost: cost.busiest_us["writer"],
+    ),
+    Target(
+        "CPU of the busiest reader, 4 groups to 1",
+        "batches-8-in-4",
+        "batches-8",
+        0.4,
+        lambda cost: cost.busiest_us["reader"],
+    ),
 )
 
 

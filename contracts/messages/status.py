@@ -44,6 +44,8 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     id: str
     partitions: list[WriterPartition]
     coordinators: list[WriterCoordinator]
+    serves: list[int] = []
+    """The account partitions that it is configured to serve."""
     standing_by: list[int] = []
     """Partitions whose journals the writer has read to the end."""
     quarantined: list[int] = []
@@ -80,6 +82,8 @@ class ReaderStatus(Struct, frozen=True, tag="reader"):
     partitions: list[ReaderPartition]
     memory_percent: int = 0
     """Memory in use, as a percentage of the process's limit."""
+    serves: list[int] = []
+    """The partitions that it is configured to serve, including those it has not caught up with."""
 
 
 class ProxyStatus(Struct, frozen=True, tag="proxy"):

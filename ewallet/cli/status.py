@@ -5,6 +5,7 @@ from typing import Final
 
 import click
 
+from contracts.partitions import format_ranges
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import render_table
 from ewallet_client.types import CoordinatorStatus, PartitionStatus, WalletStatus
@@ -15,12 +16,13 @@ STATUS_HEADER: Final = (
     *("reader", "projected", "stored", "lag (frames)"),
 )
 COORDINATOR_HEADER: Final = ("coordinator", *_LEADER_COLUMNS)
+GROUP_HEADER: Final = ("group serves", "writers", "readers")
 
 
 @click.command()
 @wallet_options
 def status(wallet: Wallet) -> None:
-    """Show the writer and the readers of each partition.
+    """Show the writer and the readers of each partition, and which group serves it.
 
     "unfinished" counts cross-partition transfers that have no outcome yet. "oldest" is the age of
     the oldest one, by this machine's clock.
@@ -29,11 +31,21 @@ def status(wallet: Wallet) -> None:
 
 
 def status_text(seen: WalletStatus, now: datetime) -> str:
-    """Return a table of the partitions, one of the coordinators, and what is missing."""
+    """Return tables of the partitions, the coordinators and the groups, and what is missing."""
     rows = [row for part in seen["partitions"] for row in status_rows(part, now)]
     coordinators = coordinator_rows(seen["coordinators"], now)
+    groups = [
+        (each["serves"], " ".join(each["writers"]) or "none", " ".join(each["readers"]) or "none")
+        for each in seen["groups"]
+    ]
     missing = [f"{each['field']}: {each['detail']}" for each in seen["missing"]]
-    tables = [render_table(STATUS_HEADER, rows), render_table(COORDINATOR_HEADER, coordinators)]
+    if seen["without_standby"]:
+        missing.insert(0, f"partitions without a standby: {format_ranges(seen['without_standby'])}")
+    tables = [
+        render_table(STATUS_HEADER, rows),
+        render_table(COORDINATOR_HEADER, coordinators),
+        render_table(GROUP_HEADER, groups),
+    ]
     return "\n".join(["\n\n".join(tables), *missing])
 
 

@@ -3,7 +3,7 @@
 - lock: held by the `ewallet up` that runs on this folder, and by its nats-server
 - nats/: nats-server's store with the journals and the slot map
 - nats-server.conf: written at every start, with new passwords
-- history/: files of the writers and readers, rebuilt from the journals if missing
+- history/: files of the writers and readers, by partition; rebuilt from the journals if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
 - sql.duckdb: the copy of all events that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process

@@ -18,6 +18,7 @@ from typing import Final
 import click
 import uvloop
 
+from contracts.partitions import format_ranges, split_into_groups
 from ewallet.embedded.child import Child, Program
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.embedded.ports import http_url, reserve_http_port
@@ -47,7 +48,9 @@ class UpSettings:
     data_dir: Path
     http_port: int
     partitions: int | None
+    groups: int
     writers: int
+    """Number of writers in each group."""
     proxies: int
     nats_server: str | None
     services: Mapping[str, str]
@@ -95,7 +98,7 @@ async def _run(settings: UpSettings) -> bool:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
         plan = await _preflight(settings)
-        group = _group(plan)
+        group = _processes(plan)
     except OSError as error:
         raise FatalError(
             f"The data folder {settings.data_dir.absolute()} can't be used: {error}. Free up disk "
@@ -110,12 +113,13 @@ async def _preflight(settings: UpSettings) -> Plan:
     if proxy.is_insecure and not proxy.has_authentication:
         _LOG.warning("WARNING: every client that reaches %s can move all money", proxy.host)
     read_certificate(proxy.tls_cert, proxy.tls_key)
+    partitions = settings.partitions or DataFolder(settings.data_dir.expanduser()).partitions or 1
+    _check_groups(settings, partitions)
     binary = find_nats_server(settings.nats_server)
     version = check_version(binary)
     folder = open_data_folder(settings.data_dir)
     lock = await lock_folder(folder)  # held until this process ends
     http_port = reserve_http_port(proxy.host, settings.http_port)
-    partitions = settings.partitions or folder.partitions or 1
     may_truncate = bool(proxy.archive)
     server, nats = nats_program(binary, folder, lock, partitions, may_truncate=may_truncate)
     return Plan(
@@ -131,26 +135,47 @@ async def _preflight(settings: UpSettings) -> Plan:
     )
 
 
-def _group(plan: Plan) -> ProcessGroup:
+def _check_groups(settings: UpSettings, partitions: int) -> None:
+    if settings.services.get("EWALLET_SERVES"):
+        raise FatalError(
+            "`ewallet up` serves all partitions, so unset EWALLET_SERVES. Use --groups to divide"
+            " them among several writers and readers."
+        )
+    if settings.groups > partitions:
+        raise FatalError(
+            f"Each group needs a partition, so --groups must be at most {partitions}, not"
+            f" {settings.groups}. A new wallet gets more partitions with --partitions."
+        )
+
+
+def _processes(plan: Plan) -> ProcessGroup:
     server = Child(plan.server)
     settings = plan.settings
     names = ["writer", *(f"writer-{number}" for number in range(2, settings.writers + 1))]
-    writers = [Child(_service(plan, Role.WRITER, name)) for name in names]
-    reader = Child(_service(plan, Role.READER, "reader"))
+    groups = [format_ranges(each) for each in split_into_groups(plan.partitions, settings.groups)]
+    if settings.groups == 1:
+        groups = [""]
+    writers = [Child(_service(plan, Role.WRITER, name, each)) for each in groups for name in names]
+    readers = [Child(_service(plan, Role.READER, "reader", each)) for each in groups]
     proxies = [
         Child(_service(plan, Role.PROXY, f"proxy-{number}"))
         for number in range(1, settings.proxies + 1)
     ]
     return ProcessGroup(
-        start_order=[[server], [*writers, reader, *proxies]],
+        start_order=[[server], [*writers, *readers, *proxies]],
         # Senders stop before receivers, so that in-flight requests drain.
-        stop_order=[proxies, writers, [reader], [server]],
+        stop_order=[proxies, writers, readers, [server]],
     )
 
 
-def _service(plan: Plan, role: Role, name: str) -> Program:
+def _service(plan: Plan, role: Role, name: str, serves: str = "") -> Program:
+    """Return a service that serves some partitions, or all if `serves` is empty.
+
+    Its files are named by partition and `name`, not by group, so --groups may change at any start.
+    """
+    title = f"{name}.{serves}" if serves else name
     return Program(
-        name=name,
+        name=title,
         # -P: ignore files in the working directory that have a service's name.
         arguments=(sys.executable, "-P", "-m", role.value),
         environment={
@@ -159,11 +184,12 @@ def _service(plan: Plan, role: Role, name: str) -> Program:
             "EWALLET_NATS_PASSWORD_FILE": "",
             "EWALLET_NATS_MONITOR_URL": plan.nats.monitor_url,
             "EWALLET_PARTITIONS": str(plan.partitions),
+            "EWALLET_SERVES": serves,
             "EWALLET_DATA_DIR": str(plan.folder.root),
             "EWALLET_HTTP_PORT": str(plan.http_port),
             "EWALLET_WRITER_NAME": name,
         },
-        log=plan.folder.log(name),
+        log=plan.folder.log(title),
         await_ready=await_ready_line,
     )
 

@@ -78,7 +78,8 @@ class HighWaterMarkFile:
         except BlockingIOError as error:
             os.close(self._fd)
             raise HighWaterMarkInUseError(
-                f"{path} is used by another process: run one writer and one reader on a data folder"
+                f"{path} is used by another process that serves this partition: give this one its"
+                " own EWALLET_DATA_DIR"
             ) from error
         self.newest = read_high_water_mark(path)
 

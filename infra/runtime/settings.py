@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from contracts.limits import PARTITION_COUNT_MAX
+from contracts.partitions import format_ranges, parse_ranges
 from infra.broker.archive import Archive
 from infra.runtime.process import FatalError
 
@@ -210,6 +211,12 @@ class JournalSettings(ServiceSettings):
     partition_count: int = setting(
         "EWALLET_PARTITIONS", "Number of partitions of the wallet.", number(1, PARTITION_COUNT_MAX)
     )
+    serves: frozenset[int] | None = setting(
+        "EWALLET_SERVES",
+        "Partitions that this process serves, such as 0-3 or 0,2,5-7. All if unset.",
+        parse_ranges,
+        default=None,
+    )
     data_dir: Path = setting(
         "EWALLET_DATA_DIR",
         "Folder for the history and the high-water marks.",
@@ -222,6 +229,21 @@ class JournalSettings(ServiceSettings):
         number(1, 10**9),
         default=SNAPSHOT_EVENTS_DEFAULT,
     )
+
+    def __post_init__(self) -> None:
+        """Raise FatalError if a served partition does not exist."""
+        existing = range(self.partition_count)
+        if unknown := set(self.served) - set(existing):
+            raise FatalError(
+                f"EWALLET_SERVES must name partitions of the wallet ({format_ranges(existing)},"
+                f" because EWALLET_PARTITIONS is {self.partition_count}), not"
+                f" {format_ranges(unknown)}."
+            )
+
+    @property
+    def served(self) -> list[int]:
+        """The account partitions that this process serves, in ascending order."""
+        return sorted(range(self.partition_count) if self.serves is None else self.serves)
 
 
 # --- hosts ---

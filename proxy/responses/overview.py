@@ -12,7 +12,7 @@ from contracts.messages.status import (
     WriterPartition,
     WriterStatus,
 )
-from contracts.partitions import COORDINATOR
+from contracts.partitions import COORDINATOR, format_ranges
 from infra.runtime.memory import MEMORY_PERCENT_MAX
 from proxy.problems import FieldProblem
 from proxy.requests.timestamps import format_timestamp
@@ -91,6 +91,20 @@ class CoordinatorOverview(TypedDict):
     oldest_unfinished_at: OldestUnfinished
 
 
+class GroupOverview(TypedDict):
+    """The writers and readers that serve the same partitions."""
+
+    serves: Annotated[str, Meta(description="The partitions, as in `EWALLET_SERVES`: `0,2,5-7`.")]
+    writers: list[str]
+    readers: list[str]
+
+
+WithoutStandby = Annotated[
+    list[int],
+    Meta(description="Partitions that no other writer could take over if their leader died."),
+]
+
+
 class Overview(TypedDict):
     """The status of the wallet as one proxy process sees it."""
 
@@ -108,6 +122,8 @@ class Overview(TypedDict):
             )
         ),
     ]
+    groups: list[GroupOverview]
+    without_standby: WithoutStandby
     partitions: list[PartitionOverview]
     coordinators: list[CoordinatorOverview]
 
@@ -133,6 +149,7 @@ class Ready(TypedDict):
 
     status: Annotated[str, Meta(description="`ready`, or `degraded` if anything is missing.")]
     missing: list[FieldProblem]
+    without_standby: WithoutStandby
 
 
 class GatewayStatus(Struct, frozen=True):
@@ -219,6 +236,21 @@ def coordinator_overviews(writers: Sequence[WriterStatus]) -> list[CoordinatorOv
     return [found[name] for name in sorted(found)]
 
 
+def group_overviews(
+    writers: Sequence[WriterStatus], readers: Sequence[ReaderStatus]
+) -> list[GroupOverview]:
+    """Return the groups, by their first partition. They overlap while a partition is moved."""
+    served = {tuple(each.serves) for each in writers} | {tuple(each.serves) for each in readers}
+    return [
+        {
+            "serves": format_ranges(serves),
+            "writers": sorted(each.id for each in writers if tuple(each.serves) == serves),
+            "readers": sorted(each.id for each in readers if tuple(each.serves) == serves),
+        }
+        for serves in sorted(served)
+    ]
+
+
 def _standbys(partition: int, writers: Sequence[WriterStatus]) -> list[str]:
     return sorted(writer.id for writer in writers if partition in writer.standing_by)
 
@@ -237,6 +269,8 @@ def wallet_overview(partition_count: int, status: GatewayStatus) -> Overview:
         else [_missing("broker", "not_connected")],
         "is_connected": status.is_connected,
         "memory_percent": status.memory_percent,
+        "groups": group_overviews(status.writers, status.readers),
+        "without_standby": [each["partition"] for each in partitions if not each["standbys"]],
         "partitions": partitions,
         "coordinators": coordinators,
     }
@@ -262,8 +296,8 @@ _STOPPING: Final = frozenset({"not_connected", "no_writer", "no_reader", "jwks_u
 
 _DETAILS: Final = {
     "not_connected": "This proxy has no connection to NATS. Check that NATS runs.",
-    "no_writer": "It has no writer. Check that a writer runs.",
-    "no_reader": "It has no reader. Check that a reader runs.",
+    "no_writer": "It has no writer. Check that a writer runs, and that it serves this partition.",
+    "no_reader": "It has no reader. Check that a reader runs, and that it serves this partition.",
     "quarantined": "Its journal is damaged, or a bug stopped it. The writers' logs say what to do.",
 }
 

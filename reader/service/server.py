@@ -90,7 +90,8 @@ class ReaderServer:
 
     async def _respond_status(self, _request: bytes) -> bytes:
         partitions = [each.status() for _, each in sorted(self._serving.items())]
-        return encode_status(ReaderStatus(self._name, partitions, memory_percent()))
+        serves = sorted(self._factories)
+        return encode_status(ReaderStatus(self._name, partitions, memory_percent(), serves))
 
 
 def _is_transient(error: Exception) -> bool:

@@ -178,6 +178,8 @@ def test_partitions_have_leaders_and_intact_chains(visit: Visit, wallet: Browsed
     assert "none" not in {leader, reader}
     assert int(epoch.replace(",", "")) >= 1
     assert tip == read_to
+    groups = page.get_by_role("region", name="Groups", exact=True).locator("tbody tr")
+    expect(groups.first.locator("td")).to_have_text(["0-1", re.compile(leader), re.compile(reader)])
 
 
 def test_unfinished_transfers_are_not_called_none_without_a_reader(

@@ -9,9 +9,11 @@ from ewallet.cli.status import (
     age_text,
     coordinator_rows,
     status_rows,
+    status_text,
 )
 from ewallet.cli.tables import page_text, render_table
 from ewallet.cli.transfers import transfer_text, unfinished_text
+from ewallet_client.types import WalletStatus
 from proxy.live.messages import ChangeMessage
 from proxy.responses.overview import (
     CoordinatorOverview,
@@ -106,6 +108,23 @@ def test_status_shows_the_coordinator_or_that_there_is_none() -> None:
     missing = coordinator_rows([], NOW)
     assert missing == [(None, "none", None, None, None, None, None)]
     assert all(len(row) == len(COORDINATOR_HEADER) for row in shown + missing)
+
+
+def test_the_status_shows_the_groups_and_names_partitions_without_a_standby() -> None:
+    seen: WalletStatus = {
+        "missing": [],
+        "is_connected": True,
+        "memory_percent": {},
+        "groups": [{"serves": "0-3", "writers": ["w1", "w2"], "readers": []}],
+        "without_standby": [1, 2],
+        "partitions": [],
+        "coordinators": [],
+    }
+    assert status_text(seen, NOW).splitlines()[-3:] == [
+        "group serves  writers  readers",
+        "0-3           w1 w2    none",
+        "partitions without a standby: 1-2",
+    ]
 
 
 def test_age_is_never_negative_whatever_the_clocks_say() -> None:

@@ -81,3 +81,9 @@ def test_up_refuses_to_start_if_the_folder_cannot_be_created(data: Path) -> None
     data.parent.chmod(0o700)
     data.write_text("a file")
     check(data / "below", "cannot be made")
+
+
+def test_up_refuses_to_start_with_an_empty_group_or_an_unserved_partition(data: Path) -> None:
+    check(data, "--groups must be at most 2, not 3", EWALLET_PARTITIONS="2", EWALLET_GROUPS="3")
+    check(data, "unset EWALLET_SERVES. Use --groups", EWALLET_SERVES="0")
+    assert not data.exists()

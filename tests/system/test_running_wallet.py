@@ -88,7 +88,8 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
         pass  # the status may be slightly stale
     while re.search(r"\bnone\b", status := output_of(wallet, "status")):
         pass  # each partition has a writer and a reader, and one of them responded late
-    assert len(status.splitlines()) == 6
+    assert len(status.splitlines()) == 10
+    assert re.search(r"^0-1 +writer-\w+ +reader-", status, re.MULTILINE)
     assert re.search(r"^c0 +writer-", status, re.MULTILINE)
     transfer = f"transfer bank {far} 1.00 USD --transaction-id t9 --coordination tcc"
     assert "coordination tcc)" in output_of(wallet, transfer)

@@ -52,3 +52,23 @@ def test_what_nats_keeps_of_a_journal_can_be_chosen_by_size_or_by_days() -> None
     for size in ("10", "0GB", "10 GB", "-1GB"):
         with pytest.raises(FatalError, match="a size such as 10GB, or days"):
             read_writer_settings(chosen | {"EWALLET_JOURNAL_KEEP": size})
+
+
+def test_a_writer_serves_all_partitions_unless_some_are_named() -> None:
+    four = {"EWALLET_PARTITIONS": "4"}
+    assert read_writer_settings(four).served == [0, 1, 2, 3]
+    assert read_writer_settings(four | {"EWALLET_SERVES": "3,0-1"}).served == [0, 1, 3]
+
+
+@pytest.mark.parametrize(
+    ("value", "message"),
+    [
+        *((text, "such as 0-3") for text in ("all", "-1", "0-", "0,,1", "0 1", "c0", " ", "²")),
+        ("3-1", "ascending ranges"),
+        ("0-999999999", "ascending ranges from 0 to"),
+        ("2-5", r"\(0-3, because EWALLET_PARTITIONS is 4\), not 4-5"),
+    ],
+)
+def test_invalid_served_partitions_are_rejected_with_advice(value: str, message: str) -> None:
+    with pytest.raises(FatalError, match=f"EWALLET_SERVES must .*{message}"):
+        read_writer_settings({"EWALLET_PARTITIONS": "4", "EWALLET_SERVES": value})

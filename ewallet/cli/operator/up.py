@@ -36,10 +36,16 @@ WRITERS_MAX = 16
     help="Number of partitions (1 if unset). It is fixed when the data folder is created.",
 )
 @setting(
+    "--groups",
+    type=click.IntRange(1, PARTITION_COUNT_MAX),
+    default=1,
+    help="Number of groups of writers and readers that share the partitions, to use more cores.",
+)
+@setting(
     "--writers",
     type=click.IntRange(1, WRITERS_MAX),
     default=1,
-    help="Number of writer processes; with two or more, one takes over when another dies.",
+    help="Number of writers per group; with two or more, one takes over when another dies.",
 )
 @setting(
     "--proxies", type=click.IntRange(1, PROXIES_MAX), default=2, help="Number of proxy processes."

@@ -6,6 +6,7 @@ slot map. So readers request consumers from writers, which create only those tha
 reader's inbox.
 """
 
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from contracts.subjects import (
     READERS_INBOX,
     WRITER_QUEUE,
     consumer_subject,
+    journal_stream,
 )
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.nats.push_consumer import REQUEST_S, consumer_request
@@ -42,8 +44,11 @@ class _Request(msgspec.Struct):
 _DECODER: Final = msgspec.json.Decoder(_Request)
 
 
-async def serve_reader_consumers(broker: NatsMessages) -> None:
-    """Serve readers' requests for consumers until the connection is closed."""
+async def serve_reader_consumers(broker: NatsMessages, partitions: Iterable[int]) -> None:
+    """Serve readers' requests for consumers of these partitions until the connection is closed.
+
+    Requests for other partitions go to their own writers, so no group depends on another.
+    """
 
     async def make(data: bytes) -> bytes | None:
         try:
@@ -59,4 +64,5 @@ async def serve_reader_consumers(broker: NatsMessages) -> None:
         except NoResponseError:
             return None  # the reader retries
 
-    await broker.serve(consumer_subject("*"), make, queue=WRITER_QUEUE)
+    for partition in partitions:
+        await broker.serve(consumer_subject(journal_stream(partition)), make, queue=WRITER_QUEUE)

@@ -35,7 +35,7 @@ function health({ report, state, problems }) {
   }
   if (report === null) return { tone: "wait", title: "Checking the wallet …", detail: "" };
   return stopped(report, problems) ?? impaired(report) ?? {
-    tone: "good", title: "Working normally", detail: strength(report.partitions),
+    tone: "good", title: "Working normally", detail: strength(report),
   };
 }
 
@@ -75,10 +75,10 @@ function impaired(report) {
   return { tone: "warn", title: "Working, but some transfers are delayed", detail };
 }
 
-function strength(partitions) {
+function strength({ partitions, without_standby: alone }) {
   const all = partitions.length === 1 ? "1 partition" : `${count(partitions.length)} partitions`;
-  const alone = partitions.filter((each) => each.standbys.length === 0).length;
-  const guard = alone === 0 ? `${partitions.length > 1 ? "each " : ""}with a leader and a standby`
-    : alone === partitions.length ? "no standby" : `${count(alone)} without a standby`;
+  const guard = alone.length === 0 ? `${partitions.length > 1 ? "each " : ""}with a leader and a standby`
+    : alone.length === partitions.length ? "no standby"
+    : `no standby for partition${alone.length > 1 ? "s" : ""} ${alone.join(", ")}`;
   return `${all}, ${guard}.`;
 }

@@ -1,4 +1,4 @@
-// The operator's view: partitions with their hash chains, coordinators, and unfinished transfers.
+// The operator's view: partitions with their hash chains, coordinators, groups and unfinished transfers.
 
 import { count, duration, money, timestamp } from "../parts/format.js";
 import { healthLine, unfinishedIn } from "../parts/health.js";
@@ -45,6 +45,9 @@ export class SystemView {
         "Standbys", "#Epoch", "#Event", "#In progress"], report.coordinators.map((each) => [
         each.name, each.writer, each.standbys.join(", ") || "none", count(each.epoch),
         count(each.sequence), count(each.unfinished)]))}
+      ${card("Groups", "each serves some of the partitions", ["Serves", "Writers", "Readers"],
+        report.groups.map((each) => [each.serves, each.writers.join(", ") || bad("none"),
+          each.readers.join(", ") || bad("none")]))}
       ${unfinishedCard(report, this.#unfinished)}`;
   }
 }

@@ -37,7 +37,7 @@ async def unfinished_transfers(app: App, request: Request) -> WholeResponse:
 
 
 async def status(app: App, _: Request) -> WholeResponse:
-    """Retrieve the writer and readers of each partition, and their progress."""
+    """Retrieve the groups, the writer and readers of each partition, and their progress."""
     found = await app.gateway.status()
     now_ms = app.now_ms()
     body: StatusResponse = {
@@ -62,7 +62,11 @@ async def readiness(app: App, _: Request) -> WholeResponse:
         missing = without_addresses(missing)
     if not is_ready(overview):
         raise Problem(NOT_READY, errors=missing)
-    ready: Ready = {"status": "degraded" if missing else "ready", "missing": missing}
+    ready: Ready = {
+        "status": "degraded" if missing else "ready",
+        "missing": missing,
+        "without_standby": overview["without_standby"],
+    }
     return json_response(200, ready)
 
 

@@ -420,7 +420,7 @@ async def test_a_reader_cannot_make_the_server_write_for_it(
     """NATS checks neither the reply subject of a request nor the deliver subject of a consumer."""
     reader = await connect_as(settings, Role.READER)
     async with connected(settings, Role.WRITER) as writer, asyncio.timeout(60):
-        await serve_reader_consumers(writer)
+        await serve_reader_consumers(writer, [0])
         await writer.ensure_streams(PARTITIONS)
         await ensure_slot_map(writer, SlotMap(PARTITIONS))
         await (await writer.append("wallet.evt.0", b"a frame", expected_last_sequence=0))
@@ -447,8 +447,8 @@ async def test_a_reader_cannot_make_the_server_write_for_it(
     await reader.client.close()
 
 
-async def test_a_reader_consumes_a_journal_once_a_writer_runs(settings: NatsSettings) -> None:
-    """Without a writer it is rejected at once, and may retry."""
+async def test_a_reader_consumes_a_journal_once_its_writer_runs(settings: NatsSettings) -> None:
+    """Without a writer of that partition it is rejected at once, and may retry."""
     async with (
         connected(settings, Role.WRITER) as writer,
         connected(settings, Role.READER) as reader,
@@ -457,10 +457,12 @@ async def test_a_reader_consumes_a_journal_once_a_writer_runs(settings: NatsSett
         for at in range(200):  # so many bytes that the server waits for the reader
             frame = bytes([at]) * 100_000
             await (await writer.append("wallet.evt.1", frame, expected_last_sequence=at))
+        await serve_reader_consumers(writer, [0])
+        await writer.last_sequence("EVT_1")
         for _ in range(2):  # in the same words, so that they are logged once
             with pytest.raises(BrokerError, match=r"^EVT_1 can't be consumed: NoRespondersError"):
                 await reader.consume("EVT_1", after=None)
-        await serve_reader_consumers(writer)
+        await serve_reader_consumers(writer, [1])
         await writer.last_sequence("EVT_1")  # the server knows of the subscription now
         consumer, read = await reader.consume("EVT_1", after=None), list[int]()
         async with asyncio.timeout(60):

@@ -281,7 +281,11 @@ async def test_an_entry_shows_counterparty_amount_and_resulting_balance(wallet: 
 
 async def test_the_wallet_is_ready_only_with_all_its_components(open_wallet: Any) -> None:
     async with open_wallet() as wallet:
-        assert (await wallet.get("/readyz"))["body"] == {"status": "ready", "missing": []}
+        assert (await wallet.get("/readyz"))["body"] == {
+            "status": "ready",
+            "missing": [],
+            "without_standby": [0],
+        }
         wallet.world.proxy_connection.cut()
         response = await wallet.get("/readyz")
         assert [error["code"] for error in response["body"]["errors"]] == ["not_connected"]

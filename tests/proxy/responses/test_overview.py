@@ -169,3 +169,17 @@ def test_a_process_without_memory_is_reported_and_stops_no_transfers() -> None:
     assert named(found) == [("memory", "low_memory")]
     assert "r uses 93 %" in found["missing"][0]["detail"]
     assert is_ready(found)
+
+
+def test_the_status_shows_who_serves_what_and_names_partitions_without_standby_or_reader() -> None:
+    writers = [
+        WriterStatus("a", [led(0, 1), led(1, 1)], [run()], serves=[0, 1]),
+        WriterStatus("b", [], [], serves=[1], standing_by=[1]),
+    ]
+    found = overview(writers, [ReaderStatus("r", [followed(0)], serves=[0, 1])])
+    assert found["groups"] == [
+        {"serves": "0-1", "writers": ["a"], "readers": ["r"]},
+        {"serves": "1", "writers": ["b"], "readers": []},
+    ]
+    assert found["without_standby"] == [0]
+    assert named(found) == [("partition.1", "no_reader")]

@@ -58,3 +58,22 @@ def test_a_new_writer_gets_no_partition_that_others_can_lead(
             assert leaders.get(partition) == writer_id or (
                 living <= new and leaders.get(partition) not in living
             )
+
+
+@given(st.dictionaries(st.sampled_from("abcde"), st.sets(st.sampled_from(ALL))))
+def test_writers_that_serve_the_same_partition_are_balanced_even_if_groups_overlap(
+    serves: dict[str, set[int]],
+) -> None:
+    started_first = {each: name for name, partitions in serves.items() for each in partitions}
+    assigned = assign(serves, started_first)
+    load = Counter(assigned.values())
+    assert assigned.keys() == started_first.keys()
+    for name, partitions in serves.items():
+        assert all(load[assigned[each]] <= load[name] + 1 for each in partitions)
+    assert assign(serves, assigned) == assigned
+
+
+def test_a_busy_group_is_balanced_within_itself_and_gets_no_help_from_an_idle_one() -> None:
+    serves = {"a": range(6), "b": range(6), "c": [6], "d": [6]}
+    assigned = assign(serves, dict.fromkeys(range(6), "a") | {6: "c"})
+    assert Counter(assigned.values()) == {"a": 3, "b": 3, "c": 1}

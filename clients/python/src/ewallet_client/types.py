@@ -289,11 +289,21 @@ class CoordinatorStatus(TypedDict):
     oldest_unfinished_at: str | None
 
 
+class GroupStatus(TypedDict):
+    """The writers and readers that serve the same partitions, such as "0-3"."""
+
+    serves: str
+    writers: list[str]
+    readers: list[str]
+
+
 class WalletStatus(TypedDict):
     """The health of the wallet, as one proxy sees it."""
 
     missing: list[FieldProblem]
     is_connected: bool
     memory_percent: dict[str, int]
+    groups: list[GroupStatus]
+    without_standby: list[int]
     partitions: list[PartitionStatus]
     coordinators: list[CoordinatorStatus]
