@@ -353,7 +353,10 @@ UNAVAILABLE: Final = ProblemKind(
     "The wallet can't accept writes right now, and nothing was done. Retry in a few seconds.",
 )
 QUERY_TIMEOUT: Final = ProblemKind(
-    "query_timeout", 503, "No reader responded in time. Retry in a few seconds."
+    "query_timeout",
+    503,
+    "No up-to-date reader responded in time. Retry in a few seconds, or accept a stale read with"
+    " consistency=stale.",
 )
 TOO_MANY_REQUESTS: Final = ProblemKind(
     "too_many_requests",
@@ -392,4 +395,5 @@ BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.SEQUENCE: SEQUENCE_NOT_REACHED,
     Missing.LATER_EVENT: TIMESTAMP_IN_FUTURE,
     Missing.HISTORY: HISTORY_REPLACED,
+    Missing.JOURNAL_END: QUERY_TIMEOUT,
 }

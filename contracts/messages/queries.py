@@ -1,7 +1,7 @@
 """Queries to a reader, and their responses. Responses state the sequence they reflect."""
 
 from enum import IntEnum
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -11,6 +11,11 @@ from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_KEYS_MAX
 from contracts.messages.changes import Change
 from contracts.messages.commands import AccountStatus
 from contracts.rejections import Rejection
+
+Consistency = Literal["linearizable", "stale"]
+"""A linearizable query reflects every event that was committed before it was sent. A stale one
+reflects what its reader has applied, which is at least its `min_sequence`, and needs no quorum.
+"""
 
 
 class AccountQuery(Struct, frozen=True, array_like=True, tag=1):
@@ -29,6 +34,7 @@ class AccountQuery(Struct, frozen=True, array_like=True, tag=1):
     """Required owner: accounts of other owners are reported as missing. None for clients that may
     read every account.
     """
+    consistency: Consistency = "linearizable"
 
 
 class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
@@ -47,6 +53,7 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     """Exclude entries after this time, Unix ms. The response is repeatable: see AccountQuery."""
     before_ms: int | None = None
     """The client's timestamp for the event `before_sequence`, which the reader verifies."""
+    consistency: Consistency = "linearizable"
 
 
 class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
@@ -62,6 +69,7 @@ class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
     """
     owner: str | None = None
     """Required owner of the payer's account, either now or when the transfer was made."""
+    consistency: Consistency = "linearizable"
 
 
 class CreditStepsQuery(Struct, frozen=True, array_like=True, tag=4):
@@ -72,7 +80,8 @@ class CreditStepsQuery(Struct, frozen=True, array_like=True, tag=4):
     from_account_id: str
     transaction_id: str
     is_paid: bool = False
-    """The payee is known to have been paid, so wait for the paying step before responding."""
+    """The payee is known to have been paid, so a reader that has the paying step is up to date."""
+    consistency: Consistency = "linearizable"
 
 
 class UnfinishedQuery(Struct, frozen=True, array_like=True, tag=5):
@@ -93,7 +102,10 @@ class Gap(Struct, frozen=True, array_like=True):
 
 
 class ChangesQuery(Struct, frozen=True, array_like=True, tag=6):
-    """Get the current state of several accounts, and the changes to each since a sequence."""
+    """Get the current state of several accounts, and the changes to each since a sequence.
+
+    It is always linearizable.
+    """
 
     gaps: Annotated[list[Gap], Meta(max_length=CHANGES_QUERY_ACCOUNTS_MAX)]
     limit: int
@@ -112,6 +124,7 @@ class AccountsQuery(Struct, frozen=True, array_like=True, tag=7):
     at_ms: int | None = None
     """A closed timestamp, Unix ms: list the accounts that were open then, as they were then."""
     min_sequence: int = 0
+    consistency: Consistency = "linearizable"
 
 
 class Rank(Struct, frozen=True, array_like=True, order=True):
@@ -128,6 +141,7 @@ class TransfersQuery(Struct, frozen=True, array_like=True, tag=8):
     limit: int
     before: Rank | None = None
     """Begin before this rank; None begins with the newest transfer."""
+    consistency: Consistency = "linearizable"
 
 
 class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
@@ -140,6 +154,8 @@ class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
 
 class ClockQuery(Struct, frozen=True, array_like=True, tag=20):
     """Get the newest timestamps in a partition's journal."""
+
+    consistency: Consistency = "linearizable"
 
 
 class TotalsQuery(Struct, frozen=True, array_like=True, tag=21):
@@ -179,6 +195,8 @@ class Missing(IntEnum):
     """The caller does not own the payer's account, and made no such transfer while it did."""
     HISTORY = 7
     """The cursor's event is not in this history, for example after a restore from backup."""
+    JOURNAL_END = 8
+    """The reader did not learn the journal's end, or did not reach it, in time."""
 
 
 class NotFound(Struct, frozen=True, array_like=True, tag=1):
@@ -342,9 +360,6 @@ class ChangesResponse(Struct, frozen=True, array_like=True, tag=7):
     """Time of that sequence's event."""
     accounts: list[AccountChanges | None]
     """None for an unknown account. Shorter than the query's gaps if the rest did not fit."""
-    is_up_to_date: bool = True
-    """Whether this reader had read the whole journal. Otherwise an account that is unknown here may
-    be open, and another reader may know it."""
 
 
 class AccountsResponse(Struct, frozen=True, array_like=True, tag=9):

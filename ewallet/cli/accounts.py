@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from ewallet.cli.escaping import escape_line, json_line
-from ewallet.cli.options import IDENTIFIER
+from ewallet.cli.options import CONSISTENCY, IDENTIFIER
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
 from ewallet_client import AsyncWalletClient
@@ -46,6 +46,7 @@ def opened_text(opened: AccountOpened) -> str:
 @click.option("--at", help="List the accounts at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(min=1), help="Accounts per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
 @wallet_options
 def list_accounts(wallet: Wallet, **page: Any) -> None:
     """List the accounts that you may read, ordered by id."""

@@ -1,13 +1,14 @@
 """Options that are also settings, and parameter types for ids and commit protocols."""
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.identifiers import is_identifier
 from contracts.limits import ID_LENGTH_MAX
+from contracts.messages.queries import Consistency
 
 Function = Callable[..., Any]
 
@@ -35,6 +36,12 @@ COORDINATION: Final = click.Choice(
     case_sensitive=False,
 )
 """The commit protocol for cross-partition transfers. Case-insensitive, as in the API."""
+
+CONSISTENCY: Final = click.option(
+    "--consistency",
+    type=click.Choice(get_args(Consistency)),
+    help="Reads are linearizable by default. A stale read also works while NATS has no quorum.",
+)
 
 
 def setting(flag: str, **attributes: Any) -> Callable[[Function], Function]:

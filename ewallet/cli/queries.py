@@ -4,7 +4,7 @@ from typing import Any, Final
 
 import click
 
-from ewallet.cli.options import IDENTIFIER
+from ewallet.cli.options import CONSISTENCY, IDENTIFIER
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
 from ewallet_client.types import Statement, WalletTotals
@@ -19,13 +19,14 @@ ENTRY_FIELDS: Final = (
 @click.argument("account_id", metavar="ID", type=IDENTIFIER)
 @click.option("--at", help="Show the balance at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--sequence", type=click.IntRange(min=0), help="Show the balance at this sequence.")
+@CONSISTENCY
 @wallet_options
-def balance(wallet: Wallet, *, account_id: str, at: str | None, sequence: int | None) -> None:
+def balance(wallet: Wallet, **query: Any) -> None:
     """Show an account's balance, now or at a point in time."""
-    if at is not None and sequence is not None:
+    if query["at"] is not None and query["sequence"] is not None:
         raise click.UsageError("Give --at or --sequence, not both.")
     wallet.show(
-        lambda client: client.account(account_id, at=at, sequence=sequence),
+        lambda client: client.account(**query),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),
     )
 
@@ -36,6 +37,7 @@ def balance(wallet: Wallet, *, account_id: str, at: str | None, sequence: int | 
 @click.option("--until", help="Omit entries after this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(min=1), help="Lines per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
 @wallet_options
 def entries(wallet: Wallet, **page: Any) -> None:
     """Show an account's statement, newest first."""

@@ -6,7 +6,7 @@ from typing import IO, Any, Final
 import click
 
 from ewallet.cli.escaping import escape_line
-from ewallet.cli.options import COORDINATION, IDENTIFIER, setting
+from ewallet.cli.options import CONSISTENCY, COORDINATION, IDENTIFIER, setting
 from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import page_text, render_documents
@@ -134,6 +134,7 @@ def transfers() -> None:
 @transfers.command("list")
 @click.option("--limit", type=click.IntRange(min=1), help="Transfers per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
 @wallet_options
 def list_transfers(wallet: Wallet, **page: Any) -> None:
     """List the transfers of all accounts, newest first."""
@@ -146,12 +147,11 @@ def list_transfers(wallet: Wallet, **page: Any) -> None:
 @transfers.command("show")
 @click.argument("from_account_id", metavar="FROM", type=IDENTIFIER)
 @click.argument("transaction_id", metavar="TRANSACTION_ID", type=IDENTIFIER)
+@CONSISTENCY
 @wallet_options
-def show_transfer(wallet: Wallet, *, from_account_id: str, transaction_id: str) -> None:
+def show_transfer(wallet: Wallet, **query: Any) -> None:
     """Show the outcome and the steps of a transfer. FROM is its payer."""
-    wallet.show(
-        lambda client: client.recorded_transfer(from_account_id, transaction_id), transfer_text
-    )
+    wallet.show(lambda client: client.recorded_transfer(**query), transfer_text)
 
 
 def transfer_text(found: Any) -> str:

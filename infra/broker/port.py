@@ -207,7 +207,8 @@ class Broker(Protocol):
     async def last_sequence(self, stream: str) -> int:
         """Return the sequence of a stream's last message, according to the stream's leader.
 
-        Return 0 if the stream never had a message. Raise JournalLostError.
+        Return 0 if the stream never had a message. Raise JournalLostError, or another BrokerError
+        while the stream has no leader.
         """
         ...
 

@@ -9,6 +9,23 @@ const DEADLINE_MS = 20000;
 /** Statuses that leave the outcome unknown: timeout and too many requests. */
 const UNSETTLED = new Set([408, 429]);
 
+/** Paths of the reads that take a `consistency`. */
+const LEDGER_READ = /^\/wallet\/(accounts|transfers(\?|$))/;
+
+let areReadsStale = false;
+
+/** Choose stale reads, which keep working in an outage, or linearizable ones. */
+export function useStaleReads(isWanted) {
+  areReadsStale = isWanted;
+}
+
+function withConsistency(method, path) {
+  if (!areReadsStale || method !== "GET" || !LEDGER_READ.test(path)) return path;
+  const url = new URL(path, location.href);
+  url.searchParams.set("consistency", "stale");
+  return url;
+}
+
 /** Send a request. `elapsedMs` is the latency that this browser saw. Throw UnreachableError if the
  * outcome is unknown. */
 export async function request(method, path, { body, headers = {}, signal } = {}) {
@@ -16,7 +33,7 @@ export async function request(method, path, { body, headers = {}, signal } = {})
   const deadline = AbortSignal.timeout(DEADLINE_MS);
   let response, read;
   try {
-    response = await fetch(path, {
+    response = await fetch(withConsistency(method, path), {
       method,
       signal: signal ? AbortSignal.any([signal, deadline]) : deadline,
       headers: body ? { "Content-Type": "application/json", ...headers } : headers,

@@ -1,7 +1,7 @@
 // The status of the whole wallet, polled every second. Throughput and latency samples since this tab was
 // opened survive a reload.
 
-import { request } from "./api.js";
+import { request, useStaleReads } from "./api.js";
 import { trackProblems } from "./parts/health.js";
 
 const KEPT = "samples";
@@ -65,6 +65,7 @@ export class Status {
   #apply(report) {
     this.problems = trackProblems(this.problems, report, this.report === null);
     this.report = report;
+    useStaleReads(report.missing.some(({ code }) => code === "no_writer")); // as when NATS has no quorum
     const { at, metrics } = report;
     if (metrics === null) return;
     this.samples = withPoint(this.samples, [Date.parse(at) / 1000,

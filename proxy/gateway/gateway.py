@@ -24,6 +24,7 @@ from contracts.messages.queries import (
     AccountsResponse,
     ClockQuery,
     ClockResponse,
+    Consistency,
     CreditStepsQuery,
     EntriesQuery,
     Missing,
@@ -199,7 +200,10 @@ class Gateway:
             assert isinstance(query, AccountQuery | EntriesQuery | TransferQuery)
             assert query.at_ms is not None
             sequence = await self._closed_timestamps.close(partition, query.at_ms)
-            query = replace(query, min_sequence=max(sequence, query.min_sequence))
+            # That sequence is newer than the first response, so it alone bounds the staleness.
+            query = replace(
+                query, min_sequence=max(sequence, query.min_sequence), consistency="stale"
+            )
             response = await self.query_partition(partition, query)
         return response
 
@@ -211,7 +215,9 @@ class Gateway:
         if query.at_ms is None:
             responses = await self.query_all_partitions(query, AccountsResponse)
         else:
-            responses = await self._query_cut(await self._cut(query.at_ms), query, AccountsResponse)
+            cut = await self._cut(query.at_ms, query.consistency)
+            at_cut = replace(query, consistency="stale")  # the cut's sequences bound the staleness
+            responses = await self._query_cut(cut, at_cut, AccountsResponse)
         found = [account for response in responses for account in response.accounts.items()]
         return dict(sorted(found, key=itemgetter(0))[: query.limit])
 
@@ -220,15 +226,15 @@ class Gateway:
 
         Raise Problem if the timestamp is in the future or can't be closed, or if a query fails.
         """
-        cut = await self._cut(at_ms)
+        cut = await self._cut(at_ms, "linearizable")
         parts: defaultdict[str, list[Totals]] = defaultdict(list)
         for response in await self._query_cut(cut, TotalsQuery(cut.at_ms), TotalsResponse):
             for currency, text in response.totals.items():
                 parts[currency].append(decode_totals(text))
         return cut.at_ms, {currency: sum_totals(parts[currency]) for currency in sorted(parts)}
 
-    async def _cut(self, at_ms: int | None) -> Cut:
-        clocks = await self.query_all_partitions(ClockQuery(), ClockResponse)
+    async def _cut(self, at_ms: int | None, consistency: Consistency) -> Cut:
+        clocks = await self.query_all_partitions(ClockQuery(consistency), ClockResponse)
         return await self._closed_timestamps.cut(clocks, at_ms)
 
     async def _query_cut(

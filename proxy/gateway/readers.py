@@ -1,7 +1,8 @@
 """Query the readers of a partition, with hedged requests (Dean and Barroso, The Tail at Scale).
 
 A query first goes to one reader. If that reader dies, the query is lost silently, so after 0.6 s it
-is sent to all readers. The first response wins, because the query itself limits staleness.
+is sent to all readers. The first response wins, because each reader enforces the query's
+consistency on its own.
 """
 
 import asyncio

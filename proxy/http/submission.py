@@ -126,7 +126,9 @@ async def _success_body(
         case OpenAccount():
             return account_opened(command, result, partition)
         case ChangeAccount():
-            query = AccountQuery(command.account_id, min_sequence=result.sequence)
+            query = AccountQuery(
+                command.account_id, min_sequence=result.sequence, consistency="stale"
+            )
             return account_state(
                 command.account_id, await query_reader(app, query, AccountResponse)
             )

@@ -114,11 +114,7 @@ class Feed(Generic[L]):
         return deliveries
 
     def next_gaps(self, limit: int) -> list[list[OpenGap[L]]]:
-        """Return the new gaps in groups of at most `limit`. Call `resolve` for each group.
-
-        A reader blocks on a sequence that it has not reached, so listeners that are ahead of the
-        frames are grouped separately.
-        """
+        """Return the new gaps in groups of at most `limit`. Call `resolve` for each group."""
         if self.seen is None:
             return []
         found: defaultdict[Gap, list[Watch[L]]] = defaultdict(list)
@@ -126,12 +122,8 @@ class Feed(Generic[L]):
             owner = self._owner_of(watch.listener)
             found[Gap(watch.account_id, watch.after, owner, watch.after_ms)].append(watch)
         self._waiting.clear()
-        known, ahead = list[OpenGap[L]](), list[OpenGap[L]]()
-        for gap, watches in found.items():
-            (ahead if (gap.after_sequence or 0) > self.seen else known).append((gap, watches))
-        return [
-            some[at : at + limit] for some in (known, ahead) for at in range(0, len(some), limit)
-        ]
+        gaps = list(found.items())
+        return [gaps[at : at + limit] for at in range(0, len(gaps), limit)]
 
     def resolve(
         self, gaps: Sequence[OpenGap[L]], response: ChangesResponse | NotFound | None
@@ -165,7 +157,7 @@ class Feed(Generic[L]):
             is_unknown = after > max(self.seen or 0, self._responded_sequence)
             return self._reject(watches, Missing.SEQUENCE) if is_unknown else []
         if found is None:
-            is_certain = response.is_up_to_date and changed <= response.sequence
+            is_certain = changed <= response.sequence
             return self._reject(watches, Missing.ACCOUNT) if is_certain else []
         settings = structs.replace(found, changes=[])
         for watch in watches:

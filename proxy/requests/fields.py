@@ -5,7 +5,7 @@ A field has the same meaning in every path, query string and body, so each has a
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Final
+from typing import Annotated, Final, get_args
 
 from msgspec import Meta, Struct
 
@@ -21,7 +21,7 @@ from contracts.limits import (
     REFERENCE_LENGTH_MAX,
 )
 from contracts.messages.commands import AccountStatus
-from contracts.messages.queries import Rank
+from contracts.messages.queries import Consistency, Rank
 from contracts.money import AMOUNT_PATTERN, DECIMALS
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
@@ -159,6 +159,7 @@ FIELD_ERRORS: Final = {
     ),
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
+    "unknown_consistency": "must be linearizable or stale",
     "invalid_timestamp": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
     "invalid_number": "must be a non-negative integer",
     "number_out_of_range": "is out of range",
@@ -257,6 +258,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "from_ms": _timestamp,
     "at_sequence": _integer(1, SEQUENCE_MAX),
     "min_sequence": _integer(0, SEQUENCE_MAX),
+    "consistency": _text(get_args(Consistency).__contains__, "unknown_consistency"),
     "limit": _integer(1, PAGE_ENTRIES_MAX),
     "before_entry": _page_token,
     "after_account_id": _account_token,

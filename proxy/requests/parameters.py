@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import PAGE_ENTRIES_DEFAULT
-from contracts.messages.queries import AccountsQuery, EntriesQuery
+from contracts.messages.queries import AccountsQuery, Consistency, EntriesQuery
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     COORDINATION_HEADER,
@@ -35,8 +35,17 @@ _MinSequence = Annotated[
     MinSequence,
     Meta(
         description=(
-            "Wait until the response reflects this sequence. Pass your transfer's sequence to read"
-            " your own writes."
+            "Wait until the response reflects this sequence. With `consistency=stale`, pass your"
+            " transfer's sequence to read your own writes."
+        )
+    ),
+]
+_Consistency = Annotated[
+    Consistency,
+    Meta(
+        description=(
+            "A `linearizable` read reflects every write that completed before it. A `stale` read"
+            " may miss recent writes, but is available while NATS has no quorum."
         )
     ),
 ]
@@ -66,6 +75,7 @@ class AccountParameters(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[Sequence, Meta(description="Return the state after this sequence.")] | UnsetType
     ) = field(default=UNSET, name="sequence")
     min_sequence: _MinSequence = 0
+    consistency: _Consistency = "linearizable"
 
 
 class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
@@ -85,6 +95,7 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
     limit: Annotated[PageLimit, Meta(description="Entries per page.")] = PAGE_ENTRIES_DEFAULT
     before_entry: _PageToken | UnsetType = field(default=UNSET, name="page_token")
     min_sequence: _MinSequence = 0
+    consistency: _Consistency = "linearizable"
 
 
 class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
@@ -119,6 +130,7 @@ class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):
     ) = field(default=UNSET, name="at")
     limit: Annotated[PageLimit, Meta(description="Accounts per page.")] = PAGE_ENTRIES_DEFAULT
     after_account_id: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    consistency: _Consistency = "linearizable"
 
 
 class TotalsParameters(Struct, frozen=True, forbid_unknown_fields=True):
@@ -135,6 +147,7 @@ class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
 
     limit: Annotated[PageLimit, Meta(description="Transfers per page.")] = PAGE_ENTRIES_DEFAULT
     before: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    consistency: _Consistency = "linearizable"
 
 
 class TransferParameters(Struct, frozen=True, forbid_unknown_fields=True):
@@ -145,6 +158,7 @@ class TransferParameters(Struct, frozen=True, forbid_unknown_fields=True):
     at_ms: (
         Annotated[Timestamp, Meta(description="`final_at` of the transfer's `202`.")] | UnsetType
     ) = field(default=UNSET, name="final_at")
+    consistency: _Consistency = "linearizable"
 
 
 class UnfinishedParameters(Struct, frozen=True, forbid_unknown_fields=True):
@@ -200,4 +214,4 @@ def accounts_query(values: Values, owner: str | None) -> AccountsQuery:
     if not after and (prefix := values["prefix"]):
         # DEL sorts after every id character, so this key sorts just before the first match.
         after = prefix[:-1] + chr(ord(prefix[-1]) - 1) + "\x7f"
-    return AccountsQuery(values["limit"], after, owner, at_ms)
+    return AccountsQuery(values["limit"], after, owner, at_ms, consistency=values["consistency"])

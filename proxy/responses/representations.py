@@ -113,7 +113,7 @@ class TransferCompleted(TransferFields):
         Meta(
             description=(
                 "A sequence at which `to_partition` includes the credit. Pass it as"
-                " `min_sequence` to read the payee's account. null if it was not known in time;"
+                " `min_sequence` in a stale read of the payee. null if it was not known in time;"
                 " fetch it from the URL in `Location`."
             )
         ),

@@ -1,8 +1,8 @@
 """Dispatches one partition's queries. Every response reflects all results pushed before it.
 
-A query first waits until the reader has reached the sequence that it requires. Current state then
-comes from the in-memory projection, with no await while the response is built. Historical lookups
-run in a thread.
+A query first waits until the reader has reached the journal's end, unless it may be stale, and the
+sequence that it requires. Current state then comes from the in-memory projection, with no await
+while the response is built. Historical lookups run in a thread.
 """
 
 import asyncio
@@ -39,7 +39,6 @@ from contracts.messages.queries import (
     encode_response,
 )
 from contracts.postings import PAYING_STEPS
-from infra.broker.port import BrokerError
 from infra.runtime.waits import Progress
 from infra.storage.checked_file import CorruptFileError
 from reader.core.projection import Projection
@@ -52,14 +51,6 @@ from reader.queries.transfers import TransferQueryHandler
 QUERY_WAIT_S: Final = SEQUENCE_WAIT_MS / 1_000
 """Longest time that a query waits for events which this reader has not projected yet."""
 
-_JOURNAL_END_S: Final = 0.5
-"""Longest time that a query waits for NATS to report the journal's end. It is short because the
-same query may also cover known accounts.
-"""
-
-_CLAIM_WAIT_S: Final = 1.0
-"""Longest time that a changes query waits for client-supplied sequences, which may not exist."""
-
 
 class QueryDispatcher:
     """The query side of one partition."""
@@ -69,22 +60,20 @@ class QueryDispatcher:
         partition: int,
         projection: Projection,
         projected: Progress,
-        position: Progress,
-        journal_end: Callable[[], Awaitable[int]],
+        catch_up: Callable[[], Awaitable[None]],
         *,
         history: History,
         lookups: Lookups,
         on_damage: Callable[[CorruptFileError], None],
     ) -> None:
-        """`projected` counts sequences. `position` and `journal_end` count stream sequences."""
+        """`projected` counts sequences. `catch_up` is that of the partition's ReadIndex."""
         self._partition = partition
         self._projection = projection
         self._directory = projection.directory
         self._account_handler = AccountQueryHandler(partition, projection, history, lookups)
         self.transfers = TransferQueryHandler(partition, projection, history, lookups)
         self._projected = projected
-        self._position = position
-        self._journal_end = journal_end
+        self._catch_up = catch_up
         self._history = history
         self._lookups = lookups
         self._on_damage = on_damage
@@ -100,17 +89,21 @@ class QueryDispatcher:
             return None
 
     async def respond(self, query: Query) -> Response:
-        """Respond to a query once the sequence that it requires has been reached."""
+        """Respond to a query once the events that it must reflect have been projected."""
+        missing = Missing.JOURNAL_END
+        try:
+            async with asyncio.timeout(QUERY_WAIT_S):
+                if self._needs_journal_end(query):
+                    await self._catch_up()
+                missing = Missing.SEQUENCE
+                await self._projected.reach(_required_sequence(query))
+        except TimeoutError:
+            return self._missing(missing)
         if cursor := self._page_cursor(query):
             owner = query.owner if isinstance(query, EntriesQuery) else None
-            if missing := await self._verify(cursor, owner):
-                return self._missing(missing)
-        is_up_to_date = await _in_time(self._get_ready(query))
-        if self._projected.reached < _required_sequence(query):
-            return self._missing(Missing.SEQUENCE)
-        if not (is_up_to_date or isinstance(query, ChangesQuery)) and self._is_unknown(query):
-            return self._missing(Missing.SEQUENCE)
-        return await self._respond_now(query, is_up_to_date=is_up_to_date)
+            if invalid := await self._verify(cursor, owner):
+                return self._missing(invalid)
+        return await self._respond_now(query)
 
     def _page_cursor(self, query: Query) -> EventCursor | None:
         """Return the event of this partition with which the client's previous page ended."""
@@ -144,53 +137,22 @@ class QueryDispatcher:
             return cursor.at_ms != tip.at_ms
         return cursor.sequence < 1 or cursor.at_ms != self._history.time_of(cursor.sequence)
 
-    async def _get_ready(self, query: Query) -> bool:
-        """Wait for the sequence that a query requires and, if necessary, for the journal's end.
-
-        Another reader may be ahead and may have exposed something that this one has not seen, so
-        this one catches up before reporting that something does not exist. Return whether it may
-        report that. If the journal's end is unknown, it may for accounts but not for payments.
-        """
-        await self._projected.reach(_required_sequence(query))
-        if isinstance(query, ChangesQuery):
-            await self._reach_claims(query)
-        if not self._is_unknown(query):
-            return True
-        end = await self._end_now()
-        if end is None:
-            return isinstance(query, ChangesQuery)
-        await self._position.reach(end)
-        return True
-
-    async def _end_now(self) -> int | None:
-        """Return the journal's last stream sequence; None if NATS does not respond in time."""
-        with suppress(TimeoutError, BrokerError):
-            async with asyncio.timeout(_JOURNAL_END_S):
-                return await self._journal_end()
-        return None
-
-    async def _reach_claims(self, query: ChangesQuery) -> None:
-        """Wait briefly for the highest sequence that clients claim to have seen."""
-        claimed = max((gap.after_sequence or 0 for gap in query.gaps), default=0)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_CLAIM_WAIT_S):
-                await self._projected.reach(claimed)
-
-    def _is_unknown(self, query: Query) -> bool:
-        """Return whether a query refers to something that may be in the journal's unread tail."""
+    def _needs_journal_end(self, query: Query) -> bool:
+        """Return whether a query must reflect events that this reader may not have read yet."""
         match query:
+            case OutcomesQuery() | TotalsQuery():
+                return False  # the response is immutable from the query's sequence on
+            case UnfinishedQuery():
+                return False  # operators need it most in an outage
             case ChangesQuery():
-                found = (self._directory.account(gap.account_id, gap.owner) for gap in query.gaps)
-                return None in found
-            case CreditStepsQuery(is_paid=True):
+                return True
+            case CreditStepsQuery(is_paid=True, consistency="linearizable"):
                 steps = self.transfers.credit_steps(query).steps
                 return not any(step.step in PAYING_STEPS for step in steps)
             case _:
-                return False
+                return query.consistency == "linearizable"
 
-    async def _respond_now(  # noqa: PLR0911  # a case per kind
-        self, query: Query, *, is_up_to_date: bool
-    ) -> Response:
+    async def _respond_now(self, query: Query) -> Response:  # noqa: PLR0911  # a case per kind
         match query:
             case AccountQuery() | EntriesQuery() | AccountsQuery() | TotalsQuery():
                 return await self._account_handler.respond(query)
@@ -207,11 +169,11 @@ class QueryDispatcher:
             case UnfinishedQuery():
                 return self.transfers.unfinished(query)
             case ChangesQuery():
-                return await self._respond_changes(query, is_up_to_date=is_up_to_date)
+                return await self._respond_changes(query)
             case _:
                 assert_never(query)
 
-    async def _respond_changes(self, query: ChangesQuery, *, is_up_to_date: bool) -> Response:
+    async def _respond_changes(self, query: ChangesQuery) -> Response:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
         tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
 
@@ -229,19 +191,10 @@ class QueryDispatcher:
             accounts = lookup(None)
         else:
             accounts = await self._lookups.run(lambda: lookup(self._history))
-        return ChangesResponse(self._partition, *tip, accounts, is_up_to_date)
+        return ChangesResponse(self._partition, *tip, accounts)
 
     def _missing(self, missing: Missing) -> NotFound:
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
-
-
-async def _in_time(progress: Awaitable[bool]) -> bool:
-    """Return the result, or False after QUERY_WAIT_S."""
-    try:
-        async with asyncio.timeout(QUERY_WAIT_S):
-            return await progress
-    except TimeoutError:
-        return False
 
 
 def _required_sequence(query: Query) -> int:

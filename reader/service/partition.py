@@ -24,6 +24,7 @@ from reader.core.rows import Cursor
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
+from reader.queries.read_index import ReadIndex
 from reader.service.changes import Changes
 from reader.service.flusher import Flusher, opened
 from reader.service.results import ResultSender
@@ -66,6 +67,9 @@ class Partition:
         """The latest projected sequence."""
         self._position = Progress(state.cursor.stream_sequence)
         """Stream sequence of the last frame read, whether or not it was chained."""
+        self._read_index = ReadIndex(
+            partial(shared.broker.last_sequence, journal_stream(number)), self._position
+        )
         self._unchained = 0
         """Number of frames that were dropped because they do not continue the chain."""
         self._consumer: Consumer | None = None
@@ -87,6 +91,7 @@ class Partition:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.flusher.run())
+                tasks.create_task(self._read_index.run())
                 tasks.create_task(self._consume(chain, after, quiet_until))
                 await self._reach(end)
                 await self._serve_queries()
@@ -186,8 +191,7 @@ class Partition:
             self.number,
             self._projection,
             self._projected,
-            self._position,
-            lambda: broker.last_sequence(journal_stream(self.number)),
+            self._read_index.catch_up,
             history=self._history,
             lookups=self._shared.lookups,
             on_damage=self.flusher.give_up,

@@ -170,7 +170,7 @@ class FinalChecks:
         rng, books = self._rng, self._books
         for account_id in books.accounts:
             tip = self._auditor.journals[self._auditor.partition_of(account_id)].sequence
-            now = AccountQuery(account_id, min_sequence=tip)
+            now = AccountQuery(account_id)
             await self._queries.account(gateway, now)
             then = AccountQuery(account_id, at_sequence=rng.randint(1, tip))
             await self._queries.account(gateway, then)

@@ -1,10 +1,12 @@
 """Queries the readers and checks their responses against the books.
 
 Every response states the sequence at which it holds. The books know the state at that sequence,
-because every event is audited before a reader sees it.
+because every event is audited before a reader sees it. A current balance must be linearizable: it
+reflects every event that was in the journal when the query was sent.
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from contracts.messages.queries import (
@@ -15,6 +17,7 @@ from contracts.messages.queries import (
     EntriesQuery,
     EntriesResponse,
     Entry,
+    Missing,
     NotFound,
     Response,
     StepRecord,
@@ -52,19 +55,23 @@ class Queries:
 
     async def account(self, gateway: Gateway, query: AccountQuery) -> None:
         """Check one balance, current or historical."""
-        self._check_account(query, await self._query(gateway, query))
+        committed = self._committed(query)
+        self._check_account(query, await self._query(gateway, query), committed)
 
     async def try_account(self, gateway: Gateway, query: AccountQuery) -> None:
         """Check one balance if a reader can be reached."""
+        committed = self._committed(query)
         try:
             response = await gateway.query(query)
         except Problem:
             return
+        if _is_unavailable(response):
+            return
         self.count += 1
         if query.at_ms is None:
-            self._check_account(query, response)
+            self._check_account(query, response, committed)
         elif isinstance(response, AccountResponse):
-            self._check_account(query, response)
+            self._check_account(query, response, committed)
             self._past.append((query, response))
 
     async def past(self, gateway: Gateway) -> None:
@@ -73,17 +80,23 @@ class Queries:
             now = await self._query(gateway, query)
             check(now == then, f"{query} first returned {then}, and now {now}")
 
-    def _check_account(self, query: AccountQuery, response: Response) -> None:
+    def _committed(self, query: AccountQuery) -> int:
+        """Return the sequence that the response must reflect if the query is sent now."""
+        if query.at_ms is not None or query.at_sequence is not None:
+            return 0
+        return self._auditor.journals[self._auditor.partition_of(query.account_id)].sequence
+
+    def _check_account(self, query: AccountQuery, response: Response, committed: int) -> None:
         account_id = query.account_id
         account = self._books.accounts.get(account_id)
         context = f"the balance of {account_id} returned {response}"
+        assert isinstance(response, AccountResponse | NotFound)
+        check(response.sequence >= committed, f"{context}, stale: {committed} was committed before")
         if isinstance(response, NotFound):
             opened = None if account is None else account.history[0].sequence
             check(opened is None or response.sequence < opened, f"{context}, opened at {opened}")
             return
-        assert isinstance(response, AccountResponse)
         assert account is not None
-        check(response.sequence >= query.min_sequence, f"{context} to {query}")
         check(query.at_sequence in (None, response.sequence), f"{context} to {query}")
         expected = (account.posted_at(response.sequence), account.held_at(response.sequence))
         check(
@@ -167,10 +180,10 @@ class Queries:
         """Retry until a reader responds. None may be available while processes restart."""
         self.count += 1
         for _ in range(_TRIES_MAX):
-            try:
-                return await gateway.query(query)
-            except Problem:
-                await asyncio.sleep(_PAUSE_S)
+            with suppress(Problem):
+                if not _is_unavailable(response := await gateway.query(query)):
+                    return response
+            await asyncio.sleep(_PAUSE_S)
         raise InvariantError(f"no reader responded to {query}")
 
     async def nothing_unfinished(self, gateway: Gateway) -> None:
@@ -178,6 +191,10 @@ class Queries:
         for response in await gateway.query_all_partitions(UnfinishedQuery(10), UnfinishedResponse):
             self.count += 1
             check(response.count == 0, f"a reader knows of unfinished transfers: {response}")
+
+
+def _is_unavailable(response: Response) -> bool:
+    return isinstance(response, NotFound) and response.missing is Missing.JOURNAL_END
 
 
 def _records(steps: list[AuditedStep]) -> list[StepRecord]:

@@ -65,6 +65,20 @@ def test_a_paused_proxy_is_shown_as_a_lost_connection(visit: Visit, wallet: Brow
     expect_account(page, "3.00 USD", is_live=True)
 
 
+def test_an_account_without_a_live_state_is_shown_as_last_known(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    """A subscription gets no first state while NATS has no quorum."""
+    payer, payee = wallet.open("stale-payer", "1000"), wallet.open("stale-payee")
+    wallet.pay(payer, payee, "3.00", "stale-1")
+    page = visit.go()
+    Silenced(page).is_silent = True
+    page.goto(f"/console#/accounts/{payee}")
+    page.reload()
+    expect_account(page, "3.00 USD", is_live=False)
+    expect(statement(page)).to_contain_text(["stale-1"])
+
+
 def test_a_lost_connection_reconnects_with_what_was_missed(
     browser: Browser, wallet: BrowsedWallet
 ) -> None:

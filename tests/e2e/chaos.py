@@ -144,8 +144,8 @@ def _tell(run: Run, arguments: argparse.Namespace) -> None:
     print("\n".join(terminal(run.books.costs)))
     history = run.books.history
     print(f"{len(history.transfers)} transfers, {len(history.reads)} reads, seed {arguments.seed}")
-    plain = sum(read.demanded is None for read in history.reads)
-    print(f"{len(stale_reads(history))} of {plain} plain reads were older than an earlier response")
+    stale = sum(read.demanded is None for read in history.reads)
+    print(f"{len(stale_reads(history))} of {stale} stale reads were older than an earlier response")
     arguments.report.write_text(markdown(run.books.costs) + "\n")
     print(f"The table is in {arguments.report}.")
 

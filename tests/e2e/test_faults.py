@@ -20,8 +20,10 @@ SOON: Final = {"Prefer": "wait=2"}
 """Requests a 202 after two seconds if the outcome is not known."""
 HANG_S: Final = 300.0
 """Hang guard. The time that clients waited is printed at the end."""
+SLOW_ELECTION: Final = LATENCY | {"GET 503"}
+"""A linearizable read waits for 10 s, and the slowest elections take about as long."""
 DEATHS: Final = {
-    "NATS server": LATENCY,
+    "NATS server": SLOW_ELECTION,
     "writer": LATENCY,
     "reader": LATENCY,
     "proxy-1": BROKEN,
@@ -61,7 +63,9 @@ async def test_a_machine_may_die_with_all_that_is_on_it(
         away(cluster, *machine),
     ):
         await load.settle()
-        assert books.cost.seen <= BROKEN, "latency, except for connections to its proxy"
+        assert books.cost.seen <= BROKEN | SLOW_ELECTION, (
+            "latency, except for connections to its proxy"
+        )
         await named(cluster, session, machine[0])
     await asyncio.to_thread(cluster.await_ready)
     await check(session, books)
@@ -78,7 +82,7 @@ async def test_nothing_is_lost_when_everything_dies_at_once_and_gets_new_contain
     await check(session, books)
 
 
-async def test_without_a_quorum_writes_are_rejected_and_reads_continue(
+async def test_without_a_quorum_writes_are_rejected_and_stale_reads_continue(
     cluster: Cluster, session: aiohttp.ClientSession, books: PacedBank
 ) -> None:
     fault = "without two NATS servers"
@@ -90,10 +94,9 @@ async def test_without_a_quorum_writes_are_rejected_and_reads_continue(
             await named(cluster, session, *NATS[:2])
             await closed(cluster, session)
             for account in ACCOUNTS:
-                await get(session, f"{cluster.url}/wallet/accounts/{account}")
+                await get(session, f"{cluster.url}/wallet/accounts/{account}?consistency=stale")
         await load.settle()
-    # A reader that lags behind the other one cannot catch up now.
-    assert set(books.errors) <= {"202", "503", "GET 409", *UNDONE}
+    assert set(books.errors) <= {"202", "503", "GET 503", *UNDONE}
     cluster.await_ready()
     await check(session, books)
     for payer, transaction_id in zip(ACCOUNTS, rejected, strict=True):

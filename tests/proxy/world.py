@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
@@ -86,10 +87,12 @@ class World:
             yield
 
     @asynccontextmanager
-    async def reader(self) -> AsyncIterator[None]:
+    async def reader(self, folder: Path | None = None) -> AsyncIterator[None]:
+        """Run a reader. A second one needs a `folder` of its own."""
+        settings = replace(self.settings, data_dir=folder or self.settings.data_dir)
         stop, ready = asyncio.Event(), asyncio.Event()
         connection = self.server.connect()
-        task = asyncio.create_task(serve_on(connection, self.settings, stop, ready.set))
+        task = asyncio.create_task(serve_on(connection, settings, stop, ready.set))
         await ready.wait()
         yield
         stop.set()

@@ -21,12 +21,12 @@ from contracts.messages.queries import (
     AccountQuery,
     ChangesQuery,
     ChangesResponse,
+    CreditStepsQuery,
     Gap,
     Missing,
     NotFound,
 )
 from contracts.subjects import change_subject, journal_stream, listen_subject
-from infra.broker.port import NoResponseError
 from tests.reader.changed_books import all_changes, changes
 from tests.reader.desk import Desk
 from tests.reader.histories import (
@@ -172,19 +172,17 @@ async def test_a_reader_that_lags_denies_no_account_that_its_journal_holds(tmp_p
         with held_back(journals):
             await journals.append([writer.write([("p1", 1, OPENED)])])
             querying = asyncio.create_task(reader.query(ChangesQuery([Gap("anna", None)], 1)))
-            assert await reader.query(AccountQuery("anna")) == NotFound(0, 1, Missing.ACCOUNT)
+            stale = AccountQuery("anna", consistency="stale")
+            assert await reader.query(stale) == NotFound(0, 1, Missing.ACCOUNT)
         response = await querying
     assert isinstance(response, ChangesResponse)
     assert response.sequence == writer.tip.sequence
     assert response.accounts != [None]
-    assert response.is_up_to_date
 
 
-@pytest.mark.parametrize("account_ids", [["anna", "nobody"], ["nobody", "anna"], ["nobody"]])
-async def test_a_reader_that_does_not_catch_up_denies_nothing_and_reports_what_it_knows(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, account_ids: list[str]
+async def test_a_reader_that_does_not_catch_up_serves_only_stale_reads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise one unknown account would delay the known ones in the same query."""
     monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
     journals, writer = Journals(), opened_writer()
     await journals.append(writer.frames)
@@ -192,29 +190,11 @@ async def test_a_reader_that_does_not_catch_up_denies_nothing_and_reports_what_i
     async with Running(journals, tmp_path) as reader:
         with held_back(journals):
             await journals.append([writer.write([("p1", 9, [transfer("issuer", "anna", 7, "n")])])])
-            response = await reader.query(
-                ChangesQuery([Gap(each, None) for each in account_ids], 1)
-            )
-    assert isinstance(response, ChangesResponse)
-    assert (response.sequence, response.is_up_to_date) == (tip, False)
-    assert [each is None for each in response.accounts] == [
-        each == "nobody" for each in account_ids
-    ]
-
-
-async def test_known_accounts_are_served_while_the_end_of_the_journal_is_unknown(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Otherwise one unknown account would delay the known ones in the same query."""
-    journals, writer = Journals(), opened_writer()
-    await journals.append(writer.frames)
-
-    async def silent(stream: str) -> int:
-        raise NoResponseError(f"no leader of {stream}")
-
-    async with Running(journals, tmp_path) as reader:
-        monkeypatch.setattr(reader.connection, "last_sequence", silent)
-        response = await reader.query(ChangesQuery([Gap("nobody", None), Gap("anna", None)], 1))
-    assert isinstance(response, ChangesResponse)
-    assert [each is None for each in response.accounts] == [True, False]
-    assert response.is_up_to_date
+            for query in (
+                ChangesQuery([Gap("anna", None)], 1),
+                AccountQuery("anna"),
+                CreditStepsQuery("anna", "far-1", "t1", is_paid=True),
+            ):
+                assert await reader.query(query) == NotFound(0, tip, Missing.JOURNAL_END)
+            stale = await reader.query(AccountQuery("anna", consistency="stale"))
+    assert stale == writer.books.account("anna", tip, tip=tip)

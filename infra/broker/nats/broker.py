@@ -200,12 +200,25 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._consumers.add(consumer)
         return consumer
 
-    async def extent(self, stream: str) -> Extent:
-        """See the port."""
+    async def last_sequence(self, stream: str) -> int:
+        """See the port. While a stream has no leader, each replica reports its own state."""
+        response = await self._stream_info(stream)
+        cluster = response.get("cluster", {})
+        if cluster.get("replicas") and not cluster.get("leader"):
+            raise NoResponseError(f"{stream} has no leader")
+        last: int = response["state"]["last_seq"]
+        return last
+
+    async def _stream_info(self, stream: str) -> dict[str, Any]:
         response = await self.api(f"STREAM.INFO.{stream}")
         await self._reject_lost_journal(stream, response)
         if "error" in response:
             raise BrokerError(f"{stream}: {response['error'].get('description')}")
+        return response
+
+    async def extent(self, stream: str) -> Extent:
+        """See the port."""
+        response = await self._stream_info(stream)
         state, config = response["state"], response["config"]
         return Extent(
             state["first_seq"],

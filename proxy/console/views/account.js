@@ -1,7 +1,7 @@
 // One account: its balance as it changes, its balance over time, and its statement.
 
 import { AccountSubscription } from "../account_subscription.js";
-import { accountPath, request, problemText, UnreachableError, retryUntilSettled } from "../api.js";
+import { accountPath, request, problemText, UnreachableError, retryUntilResponse, retryUntilSettled } from "../api.js";
 import { BalanceHistory, RANGES, rangeSince } from "../parts/balance_history.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField } from "../parts/fields.js";
@@ -13,6 +13,7 @@ import { wholeScale } from "../parts/time_chart.js";
 import { reason } from "../parts/labels.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
+const FALLBACK_MS = 2000;
 const PAGE = 20;
 
 export class AccountView {
@@ -26,6 +27,7 @@ export class AccountView {
   #statement;
   #balances;
   #refunds;
+  #fallback; // a timer; null once the view is closed
   #past = "Any time, to the millisecond."; // or the result of a lookup
   #changeFeedback = "";
 
@@ -37,8 +39,20 @@ export class AccountView {
     this.#balances = new BalanceHistory(accountId, app.update);
     this.#refunds = new Refunds(accountId, app.update);
     this.#statement = new PagedList(
-      (sequence) => `${accountPath(accountId)}/entries?limit=${PAGE}&min_sequence=${sequence}`,
+      (sequence) => `${accountPath(accountId)}/entries?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`,
       "entries", () => this.#onStatementLoaded());
+    this.#fallback = setTimeout(() => this.#showLastKnown(), FALLBACK_MS);
+  }
+
+  /** Show a stale state if the subscription has sent none, as when NATS has no quorum. */
+  async #showLastKnown() {
+    const isWanted = () => this.#account === null && this.#fallback !== null;
+    const response = await retryUntilResponse(
+      () => request("GET", `${accountPath(this.#id)}?consistency=stale`), undefined, isWanted);
+    if (!response?.ok || !isWanted()) return;
+    this.#account = response.body;
+    this.#statement.refresh(response.body.sequence);
+    this.#app.update();
   }
 
   setVisible(isVisible) {
@@ -46,6 +60,8 @@ export class AccountView {
   }
 
   close() {
+    clearTimeout(this.#fallback);
+    this.#fallback = null;
     this.#subscription.want(false);
     this.#app.reportState("account", null);
     this.#statement.close();

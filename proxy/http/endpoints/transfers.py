@@ -107,7 +107,8 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
     if response.coordination is not Coordination.NONE and response.debit is None:
         is_paid = response.is_finished and response.rejection is None
         names = (response.to_account_id, query.account_id, query.transaction_id)
-        steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=is_paid))
+        credit = CreditStepsQuery(*names, is_paid=is_paid, consistency=query.consistency)
+        steps = await credit_steps(app, credit)
     to_partition = app.gateway.slots.partition_of(response.to_account_id)
     return json_response(200, transfer_record(response, steps, to_partition))
 

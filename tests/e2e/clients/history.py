@@ -64,7 +64,7 @@ class Read:
     sequence: int
     balance_minor: int
     demanded: int | None = None
-    """The requested `min_sequence`. If None, the read may be as stale as its reader."""
+    """The highest sequence that clients had seen before. None for a stale read."""
 
 
 @dataclass(frozen=True)

@@ -212,7 +212,7 @@ class PacedBank(Bank):
     # --- reading ---
 
     async def run_reader(self, session: aiohttp.ClientSession, number: int) -> None:
-        """Read accounts. Every second read requires the highest sequence seen by any client."""
+        """Read accounts. Every second read is stale. The others must show all that clients saw."""
         rng, is_demanding = random.Random(f"{self.prefix}-reader-{number}"), False
         while not self.is_over:
             await asyncio.sleep(self.pause_s)
@@ -228,8 +228,9 @@ class PacedBank(Bank):
         self.cost.requests += 1
         requested_s = _now_s()
         url = f"{self.url}/wallet/accounts/{account}"
+        params = {"consistency": "stale"} if demanded is None else {}
         try:
-            async with session.get(url, params={"min_sequence": demanded or 0}) as response:
+            async with session.get(url, params=params) as response:
                 shown = await response.json(content_type=None)
                 status = str(response.status)
         except (aiohttp.ClientError, ConnectionError, TimeoutError) as error:

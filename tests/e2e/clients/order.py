@@ -9,10 +9,8 @@ there is no need to search for one. This module verifies that the claimed order:
 
 Checking a partition takes O(n log n) time.
 
-A read shows the state at the sequence that it reports. A plain read may be stale, because each
-reader consumes the journal at its own speed. A read with `min_sequence` must be at least that
-recent. The clients request the highest sequence that any of them has seen, which makes their reads
-linearizable.
+A read shows the state at the sequence that it reports. Unless it asked for a stale read, that must
+be at least the highest sequence that any client had seen before.
 """
 
 from bisect import bisect_right
@@ -176,7 +174,7 @@ def _real_time(events: list[_Event]) -> Iterator[str]:
 
 
 def _fresh_reads(history: History) -> Iterator[str]:
-    """Check that a read with `min_sequence` reflects every earlier response of its partition."""
+    """Check that a linearizable read reflects every earlier response of its partition."""
     newest = _latest_seen(history)
     for read in history.reads:
         known = _up_to(newest[read.partition], read.at.requested_s)

@@ -153,7 +153,7 @@ class Stage:
     """A feed, two readers, and everything that can happen between them."""
 
     def __init__(self, seed: int, *, lags: bool = False) -> None:
-        """With `lags`, readers deny accounts before they have caught up with the journal."""
+        """With `lags`, readers may fail to catch up with the journal in time."""
         self.rng = Random(seed)
         self.lags = lags
         self.ledger = Ledger()
@@ -236,17 +236,13 @@ class Stage:
         reader = self.rng.choice(self.readers)
         if self.rng.random() < 0.8:
             self.frames += reader.advance(least)
-        is_known = all(self.ledger.holds(gap.account_id, reader.tip) for gap, _ in gaps)
-        if not is_known and not self.lags:
+        if not self.lags:
             self.frames += reader.advance(asked_at)
         response: ChangesResponse | NotFound | None = None
         if self.rng.random() >= lost:
             response = NotFound(0, reader.tip, Missing.SEQUENCE)
-            if reader.tip >= least:
-                is_up_to_date = reader.tip >= asked_at
-                response = structs.replace(
-                    self.ledger.respond(gaps, reader.tip), is_up_to_date=is_up_to_date
-                )
+            if reader.tip >= max(least, asked_at):
+                response = self.ledger.respond(gaps, reader.tip)
                 if self.rng.random() < lost:
                     response = structs.replace(response, accounts=response.accounts[:1])
         self.dispatch(self.feed.resolve(gaps, response))

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.messages.changes import Change, ChangeFrame, Direction
-from contracts.messages.queries import AccountChanges, ChangesResponse, Gap
+from contracts.messages.queries import AccountChanges, ChangesResponse, Gap, Missing, NotFound
 from proxy.live.feed import Delivery, Feed, OpenGap
 from tests.proxy.live.feed_stage import Stage
 from tests.strategies import examples
@@ -141,21 +141,17 @@ def test_a_client_that_missed_too_much_is_told_so(live: Feed[str]) -> None:
 
 
 def test_a_client_that_claims_a_future_sequence_is_rejected(live: Feed[str]) -> None:
-    """Its gap is in a query of its own, because a reader waits for its sequence."""
     live.subscribe("far", "ann", 99)
-    live.subscribe("two", "ann", 10)
-    near, far = live.next_gaps(9)
-    assert list(delivered(live.resolve(far, respond(10)))) == [
+    assert list(delivered(live.resolve(queried(live), respond(10)))) == [
         (["far"], "rejected", "sequence_not_reached")
     ]
-    assert list(delivered(live.resolve(near, respond(10, after=10)))) == [(["two"], "state", 10)]
 
 
 def test_an_unknown_account_is_rejected_by_a_reader_that_has_read_the_whole_journal(
     live: Feed[str],
 ) -> None:
     live.subscribe("two", "nobody", None)
-    lagging = ChangesResponse(0, 10, 1, [None], is_up_to_date=False)
+    lagging = NotFound(0, 10, Missing.JOURNAL_END)
     assert live.resolve(queried(live), lagging) == []
     rejected = live.resolve(queried(live), ChangesResponse(0, 10, 1, [None]))
     assert list(delivered(rejected)) == [(["two"], "rejected", "account_not_found")]

@@ -46,7 +46,8 @@ def errors_of(schema: type[Struct], pairs: Pairs) -> list[tuple[str, str]]:
         ("", AccountQuery("ann")),
         ("sequence=1", AccountQuery("ann", at_sequence=1)),
         ("sequence=9223372036854775807", AccountQuery("ann", at_sequence=2**63 - 1)),
-        ("min_sequence=0", AccountQuery("ann")),
+        ("min_sequence=0&consistency=linearizable", AccountQuery("ann")),
+        ("consistency=stale", AccountQuery("ann", consistency="stale")),
         ("min_sequence=7&sequence=9", AccountQuery("ann", at_sequence=9, min_sequence=7)),
         ("at=1970-01-01T00:00:01Z", AccountQuery("ann", at_ms=1_000)),
         ("at=1970-01-01T01:00:01+01:00", AccountQuery("ann", at_ms=1_000)),
@@ -157,6 +158,7 @@ def test_transfers_are_paginated() -> None:
     assert valid(TransfersParameters, query) == {
         "limit": 1,
         "before": Rank(1_700_000_000, 3, 77),
+        "consistency": "linearizable",
     }
 
 

@@ -54,16 +54,15 @@ async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> Non
         if number == stored_frames:
             desk.store_pending()
 
-    async def end() -> int:
-        return 0
+    async def catch_up() -> None:
+        """The desk has the whole journal."""
 
     with ThreadPoolExecutor(1) as thread:
         dispatcher = QueryDispatcher(
             0,
             desk.projection,
             Progress(writer.tip.sequence),
-            Progress(0),
-            end,
+            catch_up,
             history=desk.history,
             lookups=Lookups(thread),
             on_damage=lambda _: None,

@@ -243,8 +243,7 @@ async def _check(desk: Desk, books: Books, requests: list[Query]) -> None:
             0,
             desk.projection,
             Progress(tip),
-            Progress(0),
-            _no_further,
+            _catch_up,
             history=desk.history,
             lookups=Lookups(threads),
             on_damage=_no_damage,
@@ -266,8 +265,8 @@ def _claimed(query: Query) -> int:
             return 0
 
 
-async def _no_further() -> int:
-    return 0
+async def _catch_up() -> None:
+    """The desk has the whole journal."""
 
 
 def _no_damage(damage: CorruptFileError) -> None:

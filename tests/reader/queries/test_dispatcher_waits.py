@@ -51,7 +51,6 @@ async def test_a_sequence_that_never_arrives_is_reported_as_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
-    monkeypatch.setattr("reader.queries.dispatcher._CLAIM_WAIT_S", 0.01)
     journals, writer = Journals(), issuer_and_anna()
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:

@@ -20,6 +20,7 @@ from ewallet_client.types import (
     AccountOpened,
     AccountPage,
     AccountState,
+    Consistency,
     RecordedCompleted,
     RecordedPending,
     RecordedRejected,
@@ -159,18 +160,26 @@ class AsyncWalletClient:
         return iterator
 
     async def recorded_transfer(
-        self, from_account_id: str, transaction_id: str
+        self, from_account_id: str, transaction_id: str, *, consistency: Consistency | None = None
     ) -> RecordedCompleted | RecordedRejected | RecordedPending:
         """Return the record of a transfer, with its outcome and its steps."""
         path = f"{_account_path(from_account_id)}/transfers/{_segment(transaction_id)}"
-        return await self._query(path, "transaction_id")
+        return await self._query(path, "transaction_id", consistency=consistency)
 
     async def transfers(
-        self, *, limit: int | None = None, page_token: str | None = None
+        self,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        consistency: Consistency | None = None,
     ) -> TransferPage:
         """Return a page of the transfers of all accounts, newest first."""
         return await self._query(
-            "/wallet/transfers", "transfers", limit=limit, page_token=page_token
+            "/wallet/transfers",
+            "transfers",
+            limit=limit,
+            page_token=page_token,
+            consistency=consistency,
         )
 
     async def unfinished_transfers(self, *, limit: int | None = None) -> UnfinishedTransfers:
@@ -178,10 +187,25 @@ class AsyncWalletClient:
         return await self._query("/wallet/transfers/unfinished", "transfers", limit=limit)
 
     async def account(
-        self, account_id: str, *, at: str | None = None, sequence: int | None = None
+        self,
+        account_id: str,
+        *,
+        at: str | None = None,
+        sequence: int | None = None,
+        consistency: Consistency | None = None,
     ) -> AccountState:
-        """Return an account now, at a timestamp (RFC 3339), or at a sequence of its partition."""
-        return await self._query(_account_path(account_id), "account_id", at=at, sequence=sequence)
+        """Return an account now, at a timestamp (RFC 3339), or at a sequence of its partition.
+
+        Like all reads, this is linearizable. With `consistency="stale"` it may miss recent writes,
+        but also works while the wallet has no quorum.
+        """
+        return await self._query(
+            _account_path(account_id),
+            "account_id",
+            at=at,
+            sequence=sequence,
+            consistency=consistency,
+        )
 
     async def accounts(
         self,
@@ -190,10 +214,17 @@ class AsyncWalletClient:
         at: str | None = None,
         limit: int | None = None,
         page_token: str | None = None,
+        consistency: Consistency | None = None,
     ) -> AccountPage:
         """Return a page of the accounts that you may read, by id, now or at a timestamp."""
         return await self._query(
-            "/wallet/accounts", "accounts", owner=owner, at=at, limit=limit, page_token=page_token
+            "/wallet/accounts",
+            "accounts",
+            owner=owner,
+            at=at,
+            limit=limit,
+            page_token=page_token,
+            consistency=consistency,
         )
 
     async def totals(self, *, at: str | None = None) -> WalletTotals:
@@ -208,11 +239,14 @@ class AsyncWalletClient:
         until: str | None = None,
         limit: int | None = None,
         page_token: str | None = None,
+        consistency: Consistency | None = None,
     ) -> Statement:
         """Return a page of an account's statement, newest first, optionally for a time range."""
         path = f"{_account_path(account_id)}/entries"
         span = {"from": since, "until": until}
-        return await self._query(path, "entries", **span, limit=limit, page_token=page_token)
+        return await self._query(
+            path, "entries", **span, limit=limit, page_token=page_token, consistency=consistency
+        )
 
     def subscribe(
         self,

@@ -6,6 +6,9 @@ RFC 3339 strings in UTC. A `sequence` numbers the events of one partition.
 
 from typing import Literal, NotRequired, TypedDict
 
+Consistency = Literal["linearizable", "stale"]
+"""Whether a read reflects every write that completed before it (the default), or may be stale."""
+
 
 class FieldProblem(TypedDict):
     """An invalid field of a request, or a missing part of the wallet."""

@@ -1,0 +1,88 @@
+"""A query waits for a journal end that was requested after the query arrived."""
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from infra.broker.port import BrokerError, NoResponseError
+from infra.runtime.waits import Progress
+from reader.queries.read_index import ReadIndex
+from tests.proxy.world import running, turns
+
+READ = 7
+"""The stream sequence up to which the reader has read."""
+
+
+class Scene:
+    """A read index whose requests for the journal's end the test responds to."""
+
+    def __init__(self) -> None:
+        self.position = Progress(READ)
+        self.requests: asyncio.Queue[asyncio.Future[int]] = asyncio.Queue()
+        self.index = ReadIndex(self._request, self.position)
+
+    async def _request(self) -> int:
+        response: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self.requests.put_nowait(response)
+        return await response
+
+    def query(self) -> asyncio.Task[None]:
+        return asyncio.create_task(self.index.catch_up())
+
+    async def respond(self, response: int | BrokerError) -> None:
+        request = await self.requests.get()
+        if isinstance(response, int):
+            request.set_result(response)
+        else:
+            request.set_exception(response)
+        await turns()
+
+
+@pytest.fixture
+async def scene() -> AsyncIterator[Scene]:
+    scene = Scene()
+    async with running(scene.index.run()):
+        yield scene
+
+
+async def test_queries_that_arrive_together_share_one_request(scene: Scene) -> None:
+    queries = [scene.query() for _ in range(100)]
+    await scene.respond(READ)
+    await asyncio.gather(*queries)
+    await turns()
+    assert scene.requests.empty()
+
+
+async def test_a_query_does_not_join_a_request_in_flight(scene: Scene) -> None:
+    early = scene.query()
+    request = await scene.requests.get()
+    late = scene.query()
+    await turns()
+    request.set_result(READ)
+    await early
+    await scene.respond(READ + 1)
+    assert not late.done()
+    scene.position.advance(READ + 1)
+    await late
+
+
+@pytest.mark.parametrize("response", [NoResponseError("no leader"), READ - 1])
+async def test_without_a_credible_end_a_query_waits_for_the_next_request(
+    scene: Scene, response: int | BrokerError
+) -> None:
+    """An end before the reader's own position comes from a server that lags."""
+    query = scene.query()
+    await scene.respond(response)
+    assert not query.done()
+    await scene.respond(READ)
+    await query
+
+
+async def test_a_query_that_gives_up_does_not_affect_the_others(scene: Scene) -> None:
+    impatient, patient = scene.query(), scene.query()
+    request = await scene.requests.get()
+    impatient.cancel()
+    await turns()
+    request.set_result(READ)
+    await patient
