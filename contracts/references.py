@@ -5,6 +5,7 @@ version of the interpreter, so a reference would be valid on one server and inva
 """
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from contracts.limits import REFERENCE_LENGTH_MAX
@@ -25,6 +26,13 @@ _FORBIDDEN: Final = re.compile(rf"[{UNSAFE_CHARACTERS}\ud800-\udfff]")
 def is_reference(text: str) -> bool:
     """Return whether a text is a valid reference."""
     return not text or (len(text) <= REFERENCE_LENGTH_MAX and _FORBIDDEN.search(text) is None)
+
+
+def are_references(texts: Sequence[str]) -> bool:
+    """Return whether all texts are valid references, much faster than checking each."""
+    joined = "".join(texts)
+    is_safe = joined.isprintable() if joined.isascii() else _FORBIDDEN.search(joined) is None
+    return is_safe and max(map(len, texts), default=0) <= REFERENCE_LENGTH_MAX
 
 
 def reference_problem(text: str) -> str | None:

@@ -46,7 +46,7 @@ DUPLICATE: Final = 255
 
 Numbers = NDArray[np.int64]
 Texts = NDArray[np.bytes_]
-"""Fixed-width ASCII strings. The width is the longest length, rounded up to a multiple of 4."""
+"""Fixed-width byte strings. The width is the longest length, rounded up to a multiple of 4."""
 
 
 class TransferBatch(StrictStruct, frozen=True):
@@ -263,6 +263,20 @@ def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
         padded[np.arange(size) < lengths[:, None]] = np.frombuffer(data, np.uint8)
         data = padded.tobytes()
     return np.frombuffer(data, f"S{size}")
+
+
+def references_of(transfers: TransferBatch) -> tuple[Texts, Numbers]:
+    """Return each transfer's reference in UTF-8, and its length in bytes."""
+    references, count = transfers.references, transfers.count
+    if not references:
+        return np.zeros(count, "S4"), np.zeros(count, np.int64)
+    text = "".join(references)
+    data, lengths = text.encode(), np.fromiter(map(len, references), np.int64, count)
+    if len(data) > len(text):
+        # Every byte but a continuation byte (10xxxxxx) starts a character.
+        starts = np.flatnonzero(np.frombuffer(data, np.uint8) & 0xC0 != 0x80)  # noqa: PLR2004
+        lengths = np.diff(np.append(starts, len(data))[np.cumsum(lengths)], prepend=0)
+    return texts_in(data, lengths), lengths
 
 
 def numbers_of(transfers: TransferBatch, known: Mapping[str, int], outcomes: Outcomes) -> Numbers:

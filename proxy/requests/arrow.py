@@ -21,7 +21,7 @@ from contracts.limits import ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller
 from contracts.money import DECIMALS
-from contracts.references import is_reference
+from contracts.references import are_references, is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.arrow_messages import InvalidArrowError, check_messages
 from proxy.requests.columns import Strings, Transfers
@@ -120,9 +120,11 @@ def _references(texts: Any) -> tuple[Strings, NDArray[np.bool_]]:
     of the body and stand for 560.
     """
     encoded = texts.dictionary_encode()
-    distinct = [*(text or "" for text in encoded.dictionary.to_pylist()), ""]
+    distinct = np.append(_strings(encoded.dictionary.fill_null("")), np.array([""], object))
     indices = encoded.indices.cast(pa.int64()).fill_null(len(distinct) - 1).to_numpy()
-    return np.array(distinct, object)[indices], np.array([*map(is_reference, distinct)])[indices]
+    if are_references(distinct.tolist()):
+        return distinct[indices], np.ones(len(indices), np.bool_)
+    return distinct[indices], np.array([*map(is_reference, distinct)])[indices]
 
 
 def _checked(is_valid: Callable[[Any], Any]) -> Callable[[Any], Any]:

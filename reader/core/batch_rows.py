@@ -19,6 +19,7 @@ from contracts.messages.batches import (
     Texts,
     TransferBatch,
     accounts_of,
+    references_of,
     texts_in,
 )
 from contracts.messages.frames import DecidedBatch, ReceivedBatch
@@ -40,6 +41,10 @@ Mask = NDArray[np.bool_]
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
+_STR_BYTES: Final = 64
+"""Memory that a reference takes in addition to its characters."""
+_SPARE_BYTES: Final = 200
+"""So many bytes of references make one transfer count as an ordinary event, not as a slim one."""
 
 
 class ColumnarRows(ABC):
@@ -55,7 +60,7 @@ class ColumnarRows(ABC):
     @property
     @abstractmethod
     def slim_count(self) -> int:
-        """Number of transfers that take little memory, because they have no references."""
+        """Number of transfers that take little memory: all, less an allowance for references."""
 
     # --- lookups ---
 
@@ -160,7 +165,7 @@ class DecidedRows(ColumnarRows):
 
     @property
     def slim_count(self) -> int:
-        """Number of transfers that take little memory, because they have no references."""
+        """Number of transfers that take little memory: all, less an allowance for references."""
         return _slim_count(self._batch)
 
     # --- balances ---
@@ -265,7 +270,7 @@ class DecidedRows(ColumnarRows):
             self._numbers[self._payers],
             self._numbers[self._payees],
             self._transaction_ids,
-            _references(self._batch),
+            references_of(self._batch)[0],
             self._amounts,
             *self._balances(),
         )
@@ -307,7 +312,7 @@ class ReceivedRows(ColumnarRows):
 
     @property
     def slim_count(self) -> int:
-        """Number of transfers that take little memory, because they have no references."""
+        """Number of transfers that take little memory: all, less an allowance for references."""
         return sum(_slim_count(each.transfers) for each in self._ranges)
 
     def credits(self) -> Iterator[tuple[Numbers, Numbers]]:
@@ -356,7 +361,7 @@ class ReceivedRows(ColumnarRows):
             np.full(count, NO_ACCOUNT, np.int8),
             self._payees,
             np.concatenate([*map(_transaction_ids, batches)]),
-            np.concatenate([*map(_references, batches)]),
+            np.concatenate([references_of(each)[0] for each in batches]),
             self._amounts,
             np.zeros(count, np.int8),
             self._balances(),
@@ -373,7 +378,8 @@ def balances_of(numbers: Numbers, posted_minor: Numbers) -> Numbers:
 
 
 def _slim_count(batch: TransferBatch) -> int:
-    return 0 if batch.references else batch.count
+    reference_bytes = len("".join(batch.references)) + _STR_BYTES * len(batch.references)
+    return max(batch.count - reference_bytes // _SPARE_BYTES, 0)
 
 
 def _payers(batch: TransferBatch) -> NDArray[np.uint32]:
@@ -387,10 +393,3 @@ def _payees(batch: TransferBatch) -> NDArray[np.uint32]:
 def _transaction_ids(batch: TransferBatch) -> Texts:
     lengths = np.diff(np.frombuffer(batch.id_ends, "<i4"), prepend=np.int32(0))
     return texts_in(batch.transaction_ids.encode(), lengths)
-
-
-def _references(batch: TransferBatch) -> Texts:
-    """Return the references as UTF-8."""
-    if not batch.references:
-        return np.zeros(batch.count, "S1")
-    return np.array([text.encode() for text in batch.references])

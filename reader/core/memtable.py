@@ -103,7 +103,7 @@ class Memtable:
         self._closed: Sequence[AnyRows] = ()
         """Immutable parts, oldest first, starting with those that are being flushed."""
         self.slim_count = 0
-        """Number of transfers in batches without references, excluding those being flushed."""
+        """Number of transfers in batches that take little memory, excluding those being flushed."""
 
     @property
     def parts(self) -> Iterator[AnyRows]:

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from contracts import legacy_formats
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch
+from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch, references_of
 
 _KEY_BYTES: Final = 16
 FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES
@@ -50,10 +50,9 @@ class Fingerprints:
         aes = algorithms.AES128(key)
         self._empty = CMAC(aes)
         self._encrypt = Cipher(aes, modes.ECB()).encryptor().update  # noqa: S305  # a part of CMAC
-        subkey = int.from_bytes(self._encrypt(bytes(_FINGERPRINT_BYTES)), "big") << 1
-        if subkey >> 128:
-            subkey ^= 1 << 128 | 0x87
-        self._subkey = subkey.to_bytes(_FINGERPRINT_BYTES, "big")
+        self._subkey = _doubled(self._encrypt(bytes(_FINGERPRINT_BYTES)))
+        self._padding_subkey = _doubled(self._subkey)
+        """Takes the place of `_subkey` for a message whose last block is padded."""
 
     def of(self, text: bytes) -> bytes:
         """Return the fingerprint of one message."""
@@ -71,6 +70,24 @@ class Fingerprints:
         chosen = prefix_states.view(_TWO_WORDS)[indexes].view(np.uint64)
         subkeys = np.frombuffer(self._subkey * len(last), np.uint64).reshape(last.shape)
         return self._after(chosen, (*others, last ^ subkeys))
+
+    def of_texts(self, texts: Texts, lengths: Numbers) -> Words:
+        """Return the fingerprints of messages of any lengths, and zeros for an empty one."""
+        size = _FINGERPRINT_BYTES
+        block_counts = -(-lengths // size)
+        found = np.zeros((len(texts), 2), np.uint64)
+        subkeys = np.frombuffer(self._subkey + self._padding_subkey, np.uint64).reshape(2, 2)
+        for count in (np.flatnonzero(np.bincount(block_counts)[1:]) + 1).tolist():
+            rows = np.flatnonzero(block_counts == count)
+            padded, ends = texts.take(rows).astype(f"S{count * size}"), lengths.take(rows)
+            is_short = ends < count * size
+            short = np.flatnonzero(is_short)
+            padded.view(np.uint8)[short * count * size + ends.take(short)] = 0x80
+            *others, last = _blocks(padded)
+            last = last ^ subkeys.take(is_short.view(np.int8), axis=0)
+            states = self._after(np.zeros_like(last), (*others, last))
+            found.view(_TWO_WORDS)[rows] = states.view(_TWO_WORDS)
+        return found
 
     def _after(self, states: Words, words: Iterable[Words]) -> Words:
         for block in words:
@@ -113,8 +130,9 @@ class TransferFingerprints:
         amounts = np.empty((2, len(columns.payees), 2), np.uint64)
         amounts[0, :, 0] = int.from_bytes(transfers.currency.encode(), "little")
         amounts[0, :, 1] = columns.amounts_minor
-        references = b"".join(map(self._reference, transfers.references or [""]))
-        amounts[1] = np.frombuffer(references, np.uint64).reshape(-1, 2)
+        amounts[1] = (
+            self._contents.of_texts(*references_of(transfers)) if transfers.references else 0
+        )
         return (
             accounts,
             self._keys.of_all(accounts, columns.payers, _words(columns.transaction_ids)),
@@ -127,11 +145,23 @@ class TransferFingerprints:
         )
 
     def _reference_of(self, reference: str) -> bytes:
-        return self._contents.of(reference.encode()) if reference else bytes(_FINGERPRINT_BYTES)
+        return self._contents.of(reference.encode())
+
+
+def _doubled(block: bytes) -> bytes:
+    """Multiply by x in GF(2^128), which is how CMAC derives its subkeys."""
+    number = int.from_bytes(block, "big") << 1
+    if number >> 128:
+        number ^= 1 << 128 | 0x87
+    return number.to_bytes(_FINGERPRINT_BYTES, "big")
 
 
 def _words(ids: Texts) -> Words:
     """Return ids as blocks, each id zero-padded to ID_LENGTH_MAX."""
-    texts = ids.astype(f"S{ID_LENGTH_MAX}").view(_TWO_WORDS)
-    pairs = np.ascontiguousarray(texts.reshape(len(ids), -1).T)
+    return _blocks(ids.astype(f"S{ID_LENGTH_MAX}"))
+
+
+def _blocks(texts: Texts) -> Words:
+    """Return texts as blocks. Their width is a multiple of the block size."""
+    pairs = np.ascontiguousarray(texts.view(_TWO_WORDS).reshape(len(texts), -1).T)
     return pairs.view(np.uint64).reshape(*pairs.shape, 2)

@@ -32,7 +32,8 @@ IDS = st.text(ascii_letters + "-", min_size=1, max_size=ID_LENGTH_MAX)
             st.integers(1, AMOUNT_MINOR_MAX),
             st.just("USD"),
             IDS,
-            reference=st.sampled_from(["", "rent"]),
+            reference=st.sampled_from(["", "rent", "x" * 16, "ü" * 16, "\0"])
+            | st.text(max_size=140),
         ),
         min_size=1,
         max_size=5,
