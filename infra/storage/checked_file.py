@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 _log = logging.getLogger(__name__)
 
@@ -63,12 +64,12 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
 
 def write_file(path: Path, content: Iterable[bytes]) -> None:
     """Write a new file with checksums and parity."""
-    salt = 0
+    salt, buffer = 0, np.empty((_STRIPE_BLOCKS, _BLOCK_BYTES), np.uint8)
     with new_file(path) as file:
         for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * _CONTENT_BYTES)):
             if number == 0:
-                salt = zlib.crc32(part[:_CONTENT_BYTES].ljust(_CONTENT_BYTES, b"\0"))
-            file.write(_stripe(part, number * _CONTENT_BLOCKS, salt))
+                salt = zlib.crc32(bytes(part[:_CONTENT_BYTES]).ljust(_CONTENT_BYTES, b"\0"))
+            file.write(_stripe(part, number * _CONTENT_BLOCKS, salt, buffer))
             file.flush()
             os.fsync(file.fileno())  # per stripe, because NATS may be waiting for the same disk
 
@@ -114,11 +115,11 @@ class CheckedFile:
             size += _BLOCK_BYTES  # it may begin at the end of a block
             os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
 
-    def _contents(self, first: int, end: int) -> Iterator[bytes]:
+    def _contents(self, first: int, end: int) -> Iterator[bytes | memoryview]:
         """Yield the verified content of the blocks in [first, end)."""
         while first < end:
             count = min(end - first, _CONTENT_BLOCKS - first % _CONTENT_BLOCKS)
-            blocks = self._raw(first, count)
+            blocks = memoryview(self._raw(first, count))
             for number in range(count):
                 at = number * _BLOCK_BYTES
                 content = blocks[at : at + _CONTENT_BYTES]
@@ -178,30 +179,38 @@ def _open(path: Path) -> int:
         return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
 
-def _parts(content: Iterable[bytes], size: int) -> Iterator[bytearray]:
+def _parts(content: Iterable[bytes], size: int) -> Iterator[memoryview]:
     """Regroup the content into parts of `size` bytes. The last one may be shorter."""
-    pending = bytearray()
+    pending: list[bytes | memoryview] = []
+    pending_size = 0
     for chunk in content:
-        pending += chunk
-        while len(pending) >= size:
-            yield pending[:size]
-            del pending[:size]
-    if pending:
-        yield pending
+        pending.append(chunk)
+        pending_size += len(chunk)
+        if pending_size >= size:
+            rest = memoryview(b"".join(pending))
+            while len(rest) >= size:
+                yield rest[:size]
+                rest = rest[size:]
+            pending, pending_size = [rest], len(rest)
+    if pending_size:
+        yield memoryview(b"".join(pending))
 
 
-def _stripe(content: bytearray, first: int, salt: int) -> memoryview:
-    """Return the blocks of a stripe with their parity. `first` is the number of its first block."""
+def _stripe(content: memoryview, first: int, salt: int, buffer: NDArray[np.uint8]) -> memoryview:
+    """Build a stripe's blocks and parity in `buffer`. `first` is the number of its first block."""
     count = -(-len(content) // _CONTENT_BYTES)
-    stripe = np.zeros((count + _PARITY_BLOCKS, _BLOCK_BYTES), np.uint8)
+    stripe = buffer[: count + _PARITY_BLOCKS]
     blocks, parity = stripe[:count], stripe[count:]
-    padded = np.frombuffer(content.ljust(count * _CONTENT_BYTES, b"\0"), np.uint8)
-    blocks[:, :_CONTENT_BYTES] = padded.reshape(count, _CONTENT_BYTES)
-    sums = (_checksum(row[:_CONTENT_BYTES].data, n, salt) for n, row in enumerate(blocks, first))
+    full, last = np.split(np.frombuffer(content, np.uint8), [(count - 1) * _CONTENT_BYTES])
+    blocks[:-1, :_CONTENT_BYTES] = full.reshape(-1, _CONTENT_BYTES)
+    blocks[-1, : len(last)], blocks[-1, len(last) :] = last, 0
+    data = stripe.data.cast("B")
+    starts = enumerate(range(0, count * _BLOCK_BYTES, _BLOCK_BYTES), first)
+    sums = [_checksum(data[at : at + _CONTENT_BYTES], number, salt) for number, at in starts]
     blocks[:, _CONTENT_BYTES:] = np.frombuffer(b"".join(sums), np.uint8).reshape(count, -1)
     for n, block in enumerate(parity):
         np.bitwise_xor.reduce(blocks[n::_PARITY_BLOCKS], axis=0, out=block)
-    return stripe.data
+    return data
 
 
 def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
