@@ -283,6 +283,12 @@ class Accounts:
             is_usable[index] &= self.status(int(numbers[index])) is AccountStatus.OPEN
         return self._within_limits(numbers, paid_minor, received_minor) & is_usable
 
+    def funds_and_headroom(self, numbers: Numbers) -> tuple[Numbers, Numbers]:
+        """Return `available_minor` and `headroom_minor` of many accounts, capped at 2^63 - 1."""
+        posted, held, incoming, limit = self._limit_columns(numbers)
+        available = np.minimum(posted - held, AMOUNT_MINOR_MAX - limit) + limit
+        return available, AMOUNT_MINOR_MAX - np.maximum(posted + incoming, 0)
+
     def post_net(self, numbers: Numbers, changes_minor: Numbers) -> None:
         """Apply the net changes of a batch. An account that was never opened has the number -1."""
         is_known = numbers >= 0
@@ -325,6 +331,14 @@ class Accounts:
         self, numbers: Numbers, paid_minor: Numbers | int, received_minor: Numbers | int
     ) -> NDArray[np.bool_]:
         """Return which accounts have the funds to pay and the headroom to receive these totals."""
+        posted, held, incoming, limit = self._limit_columns(numbers)
+        # Both sides of each comparison fit in 64 bits; available funds and headroom may not.
+        has_funds = paid_minor - limit <= posted - held
+        has_capacity = received_minor - (AMOUNT_MINOR_MAX - incoming) <= -posted
+        return has_funds & has_capacity
+
+    def _limit_columns(self, numbers: Numbers) -> tuple[Numbers, Numbers, Numbers, Numbers]:
+        """Return the posted, held and incoming amounts, and the current overdraft limits."""
         posted, held, incoming, limit = (
             np.frombuffer(column, np.int64)[numbers]
             for column in (
@@ -336,10 +350,7 @@ class Accounts:
         )
         for index in self._changed_indexes(numbers):
             limit[index] = self.changed[int(numbers[index])].overdraft_limit_minor
-        # Both sides of each comparison fit in 64 bits; available funds and headroom may not.
-        has_funds = paid_minor - limit <= posted - held
-        has_capacity = received_minor - (AMOUNT_MINOR_MAX - incoming) <= -posted
-        return has_funds & has_capacity
+        return posted, held, incoming, limit
 
     def _changed_indexes(self, numbers: Numbers) -> Iterable[int]:
         """Return the indexes into `numbers` of accounts whose settings have been changed."""

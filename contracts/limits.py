@@ -166,6 +166,10 @@ CHANGES_RESPONSE_CHANGES_MAX: Final = 1_024
 OUTCOMES_QUERY_KEYS_MAX: Final = 64
 """Idempotency keys in one `OutcomesQuery`. A reader looks them all up without yielding."""
 
+FUNDS_QUERY_ACCOUNTS_MAX: Final = 14_000
+"""Accounts in one `FundsQuery`. A reader looks them up in about 2 ms, without yielding."""
+
+assert FUNDS_QUERY_ACCOUNTS_MAX * (ID_LENGTH_MAX + 1) + CALLER_LENGTH_MAX + 64 <= FRAME_BYTES_MAX
 assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= GROUP_COMMANDS_MAX
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX

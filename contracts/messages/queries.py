@@ -165,6 +165,15 @@ class TotalsQuery(Struct, frozen=True, array_like=True, tag=21):
     min_sequence: int = 0
 
 
+class FundsQuery(Struct, frozen=True, array_like=True, tag=10):
+    """Get the funds and headroom of many accounts, to plan a batch. It is always linearizable."""
+
+    account_ids: str
+    """At most FUNDS_QUERY_ACCOUNTS_MAX ids, separated by spaces."""
+    owner: str | None = None
+    """See AccountQuery."""
+
+
 Query = (
     AccountQuery
     | EntriesQuery
@@ -177,6 +186,7 @@ Query = (
     | OutcomesQuery
     | ClockQuery
     | TotalsQuery
+    | FundsQuery
 )
 
 
@@ -393,6 +403,17 @@ class TotalsResponse(Struct, frozen=True, array_like=True, tag=21):
     """Currency → `contracts.totals.encode_totals`, for each currency that had an account."""
 
 
+class FundsResponse(Struct, frozen=True, array_like=True, tag=11):
+    """One little-endian 64-bit number per account of a `FundsQuery`, capped at 2^63 - 1.
+
+    A missing account has the funds -1 and the headroom 2^62, so that not even the timing of a batch
+    depends on balances that its caller may not read.
+    """
+
+    available_minor: bytes
+    headroom_minor: bytes
+
+
 class Overloaded(Struct, frozen=True, array_like=True, tag=8):
     """Load shedding: the query is rejected because too many others wait for the reader's disk."""
 
@@ -409,6 +430,7 @@ Response = (
     | TransfersResponse
     | ClockResponse
     | TotalsResponse
+    | FundsResponse
     | Overloaded
 )
 

@@ -1,8 +1,8 @@
 """`ewallet transfer --file`: validate a payment file, check its control totals, and pay it."""
 
 import sys
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
 from typing import IO, Any
 
@@ -172,18 +172,23 @@ def _reason(outcome: Mapping[str, Any]) -> str:
 
 def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
     report = Report(file.unit, file.count)
+    numbers = deque[int]()
+
+    def transfers() -> Iterator[dict[str, str] | ArrowTable]:
+        for batch in file.batches():
+            numbers.extend(batch.numbers)
+            report.sending(len(batch.numbers))
+            yield from _payload(batch)
+            bar.update(len(batch.numbers))
 
     async def send(client: AsyncWalletClient) -> None:
-        for batch in file.batches():
-            numbers, transfers = iter(batch.numbers), _payload(batch)
-            report.sending(len(batch.numbers))
-            try:
-                async for outcome in client.transfer_batch(transfers, coordination=coordination):
-                    report.add(next(numbers), outcome)
-            except RejectedError:
-                report.request_rejected()
-                raise
-            bar.update(len(batch.numbers))
+        # One call for the whole file, so that no line overtakes an earlier one that is pending.
+        try:
+            async for outcome in client.transfer_batch(transfers(), coordination=coordination):
+                report.add(numbers.popleft(), outcome)
+        except RejectedError:
+            report.request_rejected()
+            raise
 
     try:
         with click.progressbar(length=file.count, label="transfers", file=sys.stderr) as bar:
@@ -195,7 +200,7 @@ def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
     sys.exit(report.exit_code)
 
 
-def _payload(batch: Batch) -> list[dict[str, str]] | ArrowTable:
+def _payload(batch: Batch) -> Sequence[dict[str, str] | ArrowTable]:
     """Return a full batch as an Arrow table, which takes the wallet half as long as JSON.
 
     For fewer transfers, importing pyarrow would cost more than it saves.
@@ -204,7 +209,7 @@ def _payload(batch: Batch) -> list[dict[str, str]] | ArrowTable:
         import pyarrow as pa  # noqa: PLC0415 - optional
 
         table: ArrowTable = pa.table({**batch.texts, "amount_minor": batch.amounts_minor})
-        return table
+        return [table]
     amounts = map(format_amount, batch.amounts_minor, batch.texts["currency"])
     fields = [*batch.texts, "amount"]
     # An explicit empty reference would take the request off the wallet's fast path.

@@ -1,113 +1,76 @@
-"""Send batches to the writers, with backpressure so that single requests are not starved.
-
-Transfers within a partition are sent as columnar batch frames. Cross-partition transfers, and
-groups too small for a batch frame, are sent as frames of individual commands. Concurrent batches
-share the in-flight capacity in FIFO order.
-"""
+"""Send batches wave by wave: the I/O shell around the `Planner`."""
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
-from msgspec.structs import replace
+import numpy as np
 
-from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, RESEND_AFTER_MS
-from contracts.messages.batches import Numbers, TransferBatch
-from contracts.messages.commands import Transfer
-from contracts.messages.frames import CommandFrame
-from contracts.messages.results import BatchResult, Result
-from contracts.rejections import PROVISIONAL
-from contracts.slot_map import SlotMap
-from proxy.gateway.batch_split import (
-    FRAME_TRANSFERS_MAX,
-    BatchOutcomes,
-    Part,
-    batch_frames_of,
-    encoded,
-    frames_of,
-    groups_of,
+from contracts.limits import (
+    BATCH_FRAME_TRANSFERS_MAX,
+    FUNDS_QUERY_ACCOUNTS_MAX,
+    OUTCOMES_QUERY_KEYS_MAX,
 )
-from proxy.gateway.commands import Commands
-from proxy.gateway.held import route_of
+from contracts.messages.batches import Numbers
+from contracts.messages.queries import (
+    FundsQuery,
+    FundsResponse,
+    OutcomesQuery,
+    Query,
+    Response,
+    TransfersResponse,
+)
+from contracts.slot_map import SlotMap
+from proxy.gateway.batch_delivery import Delivery
+from proxy.gateway.batch_order import Planner, Wave
+from proxy.gateway.batch_split import BatchOutcomes, Lanes, group_by
+from proxy.problems import Problem
 from proxy.requests.columns import Transfers
+from proxy.responses.outcomes import PENDING
 
-_BATCHED_IN_FLIGHT_MAX: Final = 2 * BATCH_FRAME_TRANSFERS_MAX
-"""Transfers per partition that may be in flight in batch frames. A full frame takes the writer 20
-ms, during which single requests wait.
-"""
+QueryPartition = Callable[[int, Query], Awaitable[Response]]
 
-_INDIVIDUAL_IN_FLIGHT_MAX: Final = 4 * FRAME_TRANSFERS_MAX
-"""Transfers that may be in flight as individual commands."""
-_INDIVIDUAL: Final = -1
-"""Key of the semaphore for individual commands, which all partitions share."""
+_READ_WAIT_S: Final = 0.5
+"""How long a wave waits for reads. Planning without them is correct, but releases less."""
 
+_WAVE_WAIT_S: Final = 0.1
+"""How long the next wave waits for all of the previous one, which may need a failed partition."""
 
-class _WeightedSemaphore:
-    """A FIFO weighted semaphore that limits the transfers in flight."""
+_HORIZON_MIN: Final = 2 * BATCH_FRAME_TRANSFERS_MAX
+"""Pending transfers that a plan considers at least. That costs about as much as a round trip."""
 
-    def __init__(self, size: int) -> None:
-        self._size = size
-        self._in_use = 0
-        self._fifo = asyncio.Lock()
-        self._has_changed = asyncio.Event()
-
-    async def acquire(self, count: int) -> None:
-        """Wait for capacity for `count` transfers. An oversized request is admitted alone."""
-        async with self._fifo:
-            while self._in_use and self._in_use + count > self._size:
-                self._has_changed.clear()
-                await self._has_changed.wait()
-            self._in_use += count
-
-    def release(self, count: int, _sent: asyncio.Task[None]) -> None:
-        """Release capacity when the task that sends a part has finished."""
-        self._in_use -= count
-        self._has_changed.set()
-
-
-class _SentPart(NamedTuple):
-    indexes: Numbers
-    """Indexes of the part's transfers in the request."""
-    outcomes: BatchOutcomes
-    """Outcomes of the whole request."""
-    is_resolved: asyncio.Event
-    numbers: list[int]
-    """The first request number of each copy that was sent."""
+_PROBE_TRANSFERS: Final = 16 * OUTCOMES_QUERY_KEYS_MAX
+"""Keys that are looked up at a time to skip the decided part of a retry."""
+_CHEAP_REPLAYS_MIN: Final = 256
+"""A wave with this many replays is cheaper than looking up their keys."""
 
 
 class BatchSender:
     """Sends the batches of one proxy process."""
 
-    def __init__(self, commands: Commands, slots: SlotMap) -> None:
-        self._commands = commands
+    def __init__(self, delivery: Delivery, slots: SlotMap, query: QueryPartition) -> None:
+        self._delivery = delivery
         self._slots = slots
-        self._semaphores = defaultdict[int, _WeightedSemaphore](
-            lambda: _WeightedSemaphore(_BATCHED_IN_FLIGHT_MAX)
-        )
-        """One semaphore per partition for batch frames, and one for individual commands."""
-        self._semaphores[_INDIVIDUAL] = _WeightedSemaphore(_INDIVIDUAL_IN_FLIGHT_MAX)
-        self._sent: dict[int, _SentPart] = {}
-        """Parts that await results, keyed by their first request number."""
+        self._query = query
         self._timeouts: set[asyncio.Timeout] = set()
         """Timeouts of the requests in progress."""
         self._is_stopping = False
 
     async def submit(self, transfers: Transfers, wait_ms: int) -> BatchOutcomes:
-        """Send transfers in order, and return the outcomes that are known within `wait_ms`."""
-        outcomes = BatchOutcomes(len(transfers))
+        """Send transfers as if one by one, and return the outcomes known within `wait_ms`."""
         if self._is_stopping or not transfers:
-            return outcomes
+            return BatchOutcomes(len(transfers))
+        lanes = Lanes(transfers, self._slots, self._delivery.sender_id)
+        submission = _Submission(transfers, lanes, self._delivery, self._query)
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_ms / 1_000) as limit:
                 self._timeouts.add(limit)
                 try:
-                    await self._send_all(transfers, outcomes)
+                    await submission.run()
                 finally:
                     self._timeouts.discard(limit)
-        return outcomes
+        return submission.outcomes
 
     def stop_waiting(self) -> None:
         """Time out all requests in progress, and send no new ones."""
@@ -116,83 +79,145 @@ class BatchSender:
             if not limit.expired():
                 limit.reschedule(0)
 
-    def receive(self, results: Iterable[Result | BatchResult]) -> None:
-        """Record results: one per batch frame, or one per transfer for a command frame.
 
-        A writer splits a batch frame that has a provisional rejection, which then also yields one
-        result per transfer.
+class _Submission:
+    """The progress of one batch request."""
+
+    def __init__(
+        self, transfers: Transfers, lanes: Lanes, delivery: Delivery, query: QueryPartition
+    ) -> None:
+        self._transfers = transfers
+        self._lanes = lanes
+        self._delivery = delivery
+        self._query = query
+        caller = transfers.caller
+        self._owner = None if caller is None or caller.may_debit_any else caller.name
+        self._changed = asyncio.Event()
+        """Set when an outcome arrives or a task ends."""
+        self.outcomes: Final = BatchOutcomes(len(transfers), self._changed.set)
+        self._tasks = asyncio.TaskGroup()
+        self._running = 0
+        self._reads: dict[int, asyncio.Task[None]] = {}
+        """The latest read of each partition."""
+        self._is_visible = np.full(len(transfers.account_ids), self._owner is None)
+        """Accounts that the caller is known to be allowed to read."""
+        self._is_probed = np.zeros(len(transfers), np.bool_)
+
+    async def run(self) -> None:
+        """Send all transfers. Return when each has an outcome, or cannot be sent for now."""
+        count, sent = len(self._transfers), np.empty(0, np.int64)
+        async with self._tasks:
+            if self._lanes.fit_one_frame and not self._delivery.admission:
+                sent, _ = self._send(Wave(np.arange(count), np.ones(count, np.bool_)))
+            if len(sent) < count:
+                planner = Planner(self._transfers, self._lanes)
+                planner.is_sent[sent] = True
+                await self._send_waves(planner)
+                for read in self._reads.values():
+                    read.cancel()
+
+    async def _send_waves(self, planner: Planner) -> None:
+        count = horizon = len(self._transfers)
+        await self._read(planner, may_probe=False)
+        while not planner.is_sent.all():
+            if replays := self._record(planner):  # they make the bounds of the funds too low
+                await self._read(planner, may_probe=replays < _CHEAP_REPLAYS_MIN)
+                self._record(planner)
+            self._changed.clear()
+            if admission := self._delivery.admission:
+                # These stay pending and keep their locks, so their dependants stay pending too.
+                planner.is_sent[self._lanes.not_admitted(admission)] = True
+            wave = planner.next_wave(horizon)
+            if not len(wave.rows) and horizon < count:
+                wave = planner.next_wave(count)
+            sent, sending = self._send(wave)
+            planner.is_sent[sent] = True
+            horizon = max(_HORIZON_MIN, 2 * len(sent))
+            if sending:
+                await asyncio.wait(sending, timeout=_WAVE_WAIT_S)
+            elif self._running:
+                await self._changed.wait()
+            else:
+                return
+
+    def _record(self, planner: Planner) -> int:
+        """Pass new outcomes to the planner, and return how many of them are replays."""
+        rows = np.flatnonzero(planner.is_pending & (self.outcomes.codes != PENDING))
+        planner.record(rows, self.outcomes)
+        return int(np.count_nonzero(self.outcomes.replayed[rows]))
+
+    def _send(self, wave: Wave) -> tuple[Numbers, list[asyncio.Task[None]]]:
+        """Start to send a wave. Return the transfers that fit, and the tasks that send them."""
+        lanes = [*self._lanes.split(wave.rows, wave.is_chained)]
+        tasks = [self._start(self._delivery.send(lane, self.outcomes)) for lane in lanes]
+        return np.concatenate([wave.rows[:0], *(lane.rows for lane in lanes)]), tasks
+
+    def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = self._tasks.create_task(work)
+        self._running += 1
+        task.add_done_callback(self._on_done)
+        return task
+
+    def _on_done(self, _task: asyncio.Task[None]) -> None:
+        self._running -= 1
+        self._changed.set()
+
+    # --- reads ---
+
+    async def _read(self, planner: Planner, *, may_probe: bool) -> None:
+        """Read the funds that unsent transfers depend on, in each partition independently."""
+        transfers, is_unsent = self._transfers, ~planner.is_sent
+        is_wanted = np.zeros(len(transfers.account_ids), np.bool_)
+        is_wanted[transfers.payers[is_unsent]] = True
+        is_wanted[transfers.payees[is_unsent]] = True
+        accounts = np.flatnonzero(is_wanted & planner.is_contended)
+        reads = []
+        for partition, chosen in group_by(self._lanes.partitions[accounts], accounts):
+            if partition not in self._reads or self._reads[partition].done():
+                read = self._read_partition(planner, partition, chosen, may_probe=may_probe)
+                self._reads[partition] = self._start(read)
+                reads.append(self._reads[partition])
+        if reads:
+            await asyncio.wait(reads, timeout=_READ_WAIT_S)
+
+    async def _read_partition(
+        self, planner: Planner, partition: int, accounts: Numbers, *, may_probe: bool
+    ) -> None:
+        with suppress(Problem):
+            while may_probe and await self._probe(planner, partition):
+                self._changed.set()
+            for at in range(0, len(accounts), FUNDS_QUERY_ACCOUNTS_MAX):
+                chunk = accounts[at : at + FUNDS_QUERY_ACCOUNTS_MAX]
+                await self._read_funds(planner, partition, chunk)
+
+    async def _read_funds(self, planner: Planner, partition: int, accounts: Numbers) -> None:
+        account_ids = " ".join(self._transfers.account_ids[accounts].tolist())
+        reading = planner.begin_reading(accounts)
+        response = await self._query(partition, FundsQuery(account_ids, self._owner))
+        if isinstance(response, FundsResponse):
+            available_minor = np.frombuffer(response.available_minor, "<i8")
+            headroom_minor = np.frombuffer(response.headroom_minor, "<i8")
+            self._is_visible[accounts] |= available_minor >= 0
+            planner.end_reading(reading, available_minor, headroom_minor)
+
+    async def _probe(self, planner: Planner, partition: int) -> bool:
+        """Look up the keys of a partition's next unsent transfers. Return whether any was used.
+
+        Without this, a retry of a long chain would spend its time on replaying the same waves.
         """
-        changed = set[int]()
-        for result in results:
-            if isinstance(result, BatchResult):
-                if (sent := self._sent.get(result.first_number)) is not None:
-                    sent.outcomes.record_batch(sent.indexes, result)
-                    changed.add(result.first_number)
-                continue
-            for first, sent in self._sent.items():
-                if first <= result.request_number < first + len(sent.indexes):
-                    if result.rejection in PROVISIONAL and first != sent.numbers[-1]:
-                        continue  # the newer copy may succeed
-                    sent.outcomes.record(int(sent.indexes[result.request_number - first]), result)
-                    changed.add(first)
-        for first in changed:
-            sent = self._sent[first]
-            if sent.outcomes.are_known(sent.indexes):
-                sent.is_resolved.set()
-
-    async def _send_all(self, transfers: Transfers, outcomes: BatchOutcomes) -> None:
-        sender_id = self._commands.proxy_id
-        async with asyncio.TaskGroup() as groups:
-            for partition, indexes, is_batch in groups_of(transfers, self._slots):
-                parts: Iterator[Part] = frames_of(transfers, indexes, sender_id, self._is_admitted)
-                semaphore = self._semaphores[_INDIVIDUAL]
-                if is_batch:
-                    if not self._is_admitted(transfers.command(indexes[0])):
-                        continue
-                    parts, semaphore = (
-                        batch_frames_of(transfers, indexes, sender_id),
-                        self._semaphores[partition],
-                    )
-                groups.create_task(self._send_parts(partition, parts, outcomes, semaphore))
-
-    def _is_admitted(self, transfer: Transfer) -> bool:
-        """Return whether a transfer passes admission control. If not, it stays pending."""
-        admission = self._commands.admission
-        return not admission or admission.reason(route_of(transfer, self._slots)) is None
-
-    async def _send_parts(
-        self,
-        partition: int,
-        parts: Iterator[Part],
-        outcomes: BatchOutcomes,
-        semaphore: _WeightedSemaphore,
-    ) -> None:
-        """Send the parts in order, each as soon as there is capacity."""
-        async with asyncio.TaskGroup() as tasks:
-            for indexes, frame in parts:
-                await semaphore.acquire(len(indexes))
-                sent = _SentPart(indexes, outcomes, asyncio.Event(), [])
-                sending = tasks.create_task(self._send(partition, frame, sent))
-                sending.add_done_callback(partial(semaphore.release, len(indexes)))
-
-    async def _send(
-        self, partition: int, frame: TransferBatch | CommandFrame, sent: _SentPart
-    ) -> None:
-        """Send a frame, and resend it until all of its outcomes are known."""
-        commands, numbers = self._commands, sent.numbers
-        try:
-            while not sent.is_resolved.is_set():
-                if numbers:
-                    sent.outcomes.forget_provisional(sent.indexes)
-                numbers.append(commands.reserve_numbers(len(sent.indexes)))
-                self._sent[numbers[-1]] = sent
-                data = encoded(replace(frame, first_number=numbers[-1]))
-                await commands.send_batch(partition, data, is_resend=len(numbers) > 1)
-                # Linear backoff: resends would slow down a writer that is already busy.
-                resend_after_ms = len(numbers) * RESEND_AFTER_MS
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(resend_after_ms / 1_000):
-                        await sent.is_resolved.wait()
-        finally:
-            for first in numbers:
-                del self._sent[first]
+        transfers = self._transfers
+        is_here = self._is_visible & (self._lanes.partitions == partition)
+        is_next = is_here[transfers.payers] & ~planner.is_sent & ~self._is_probed
+        rows = np.flatnonzero(is_next)[:_PROBE_TRANSFERS]
+        self._is_probed[rows] = True
+        keys, size = transfers.names(rows), OUTCOMES_QUERY_KEYS_MAX
+        queries = [OutcomesQuery(keys[at : at + size]) for at in range(0, len(keys), size)]
+        responses = await asyncio.gather(*(self._query(partition, query) for query in queries))
+        used = {
+            (transfer.from_account_id, transfer.transaction_id)
+            for response in responses
+            if isinstance(response, TransfersResponse)
+            for transfer in response.transfers
+        }
+        planner.record_decided(rows[np.array([key in used for key in keys], np.bool_)])
+        return bool(used)

@@ -1,34 +1,37 @@
-"""Split a batch into frames for the writers, and collect its outcomes. Pure.
+"""Split a batch into lanes and frames for the writers, and collect its outcomes. Pure.
 
-A batch frame stores its transfers as columns. They share one partition and one currency.
+A lane holds the transfers that can share a frame. A batch frame stores its transfers as columns.
+They have one currency, and their payers are in one partition.
 """
 
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain
+from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec.msgpack import Encoder
+from numpy.typing import NDArray
 
+from contracts.coordination import COORDINATED, Coordination
 from contracts.limits import (
     BATCH_FRAME_BYTES_MAX,
     BATCH_FRAME_TRANSFERS_MAX,
     COMMAND_FRAME_COMMANDS_MAX,
 )
-from contracts.messages.batches import COMPLETED, DUPLICATE, Numbers, TransferBatch
-from contracts.messages.commands import Transfer
+from contracts.messages.batches import COMPLETED, DEFERRED, DUPLICATE, SENT, Numbers, TransferBatch
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.messages.results import BatchResult, Result
-from contracts.rejections import PROVISIONAL
 from contracts.slot_map import SlotMap
+from proxy.gateway.admission import Admission
 from proxy.problems import BY_REJECTION
 from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import PENDING, Codes, code_of
 
-Part = tuple[Numbers, TransferBatch | CommandFrame]
+Mask = NDArray[np.bool_]
+Frame = TransferBatch | CommandFrame
+Part = tuple[Numbers, Frame]
 """The request indexes of some transfers, and the frame that carries them."""
-
-_CROSS_PARTITION: Final = -1
-"""Grouping key of cross-partition transfers."""
 
 BATCH_FRAME_TRANSFERS_MIN: Final = 32
 """Smaller groups are cheaper to send as individual commands."""
@@ -40,45 +43,121 @@ _FRAME_BYTES_MAX: Final = BATCH_FRAME_BYTES_MAX - 9
 """Leaves 1 byte for the message prefix, and up to 8 for the first request number."""
 _ENCODER: Final = Encoder()
 
-_CODES: Final = bytes((COMPLETED, *BY_REJECTION))
+_CODES: Final = bytes((COMPLETED, SENT, DEFERRED, *BY_REJECTION))
 
 
-def groups_of(transfers: Transfers, slots: SlotMap) -> Iterator[tuple[int, Numbers, bool]]:
-    """Group transfers, and yield (payer's partition, indexes, whether to use batch frames).
+class Lane(NamedTuple):
+    """Transfers of one lane that are sent together."""
 
-    Cross-partition transfers cannot go in batch frames, and small groups are cheaper to send as
-    individual commands.
-    """
-    partitions = np.zeros(len(transfers.account_ids), np.int64)
-    if slots.partition_count > 1:
-        partitions[:] = [slots.partition_of(account_id) for account_id in transfers.account_ids]
-    payers, payees = partitions[transfers.payers], partitions[transfers.payees]
-    keys = payers * len(transfers.currency_codes) + transfers.currencies
-    keys[payers != payees] = _CROSS_PARTITION
-    order, individual = np.argsort(keys, kind="stable"), []
-    for indexes in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
-        if len(indexes) < BATCH_FRAME_TRANSFERS_MIN or keys[indexes[0]] == _CROSS_PARTITION:
-            individual.append(indexes)
-        else:
-            yield int(payers[indexes[0]]), indexes, True
-    rest = np.sort(np.concatenate(individual)) if individual else order[:0]
-    for partition in np.unique(payers[rest]).tolist():
-        yield partition, rest[payers[rest] == partition], False
+    partition: int
+    """The payers' partition."""
+    remote_partition: int | None
+    """The payees' partition, if these are cross-partition transfers as individual commands."""
+    rows: Numbers
+    parts: Iterable[Part]
+    """The frames for `rows`, built on demand."""
+    frame_of: Callable[[Numbers], Frame]
+    """Builds the frame for some of the transfers of one part."""
 
 
-def frames_of(
-    transfers: Transfers, indexes: Numbers, sender_id: str, is_admitted: Callable[[Transfer], bool]
-) -> Iterator[Part]:
-    """Yield frames of individual commands, skipping transfers that are not admitted."""
+class Lanes:
+    """The lanes of one batch. Cross-partition transfers have a lane per route, as commands."""
+
+    def __init__(self, transfers: Transfers, slots: SlotMap, sender_id: str) -> None:
+        self._transfers = transfers
+        self._sender_id = sender_id
+        self._partition_count = slots.partition_count
+        self.partitions = np.zeros(len(transfers.account_ids), np.int64)
+        """The partition of each account."""
+        if slots.partition_count > 1:
+            self.partitions[:] = [*map(slots.partition_of, transfers.account_ids)]
+        self._payers = self.partitions[transfers.payers]
+        self._payees = self.partitions[transfers.payees]
+        self.is_local: Final[Mask] = self._payers == self._payees
+        """For each transfer, whether its payer and payee are in one partition."""
+        self._is_individual = ~self.is_local
+        self.is_ordered: Final[Mask] = ~self._is_individual
+        """For each transfer, whether a writer keeps its order within a frame."""
+        if transfers.coordination is Coordination.TWO_PHASE_COMMIT and not self.is_local.all():
+            self.is_ordered[:] = False  # transfers that wait for a lock are overtaken
+        width = slots.partition_count + len(transfers.currency_codes)
+        within = np.where(
+            self._is_individual, self._payees, slots.partition_count + transfers.currencies
+        )
+        self.keys: Final[Numbers] = self._payers * width + within
+        """For each transfer, a number that identifies its lane."""
+
+    @property
+    def fit_one_frame(self) -> bool:
+        """Whether one frame keeps the order of the whole batch, unless it has too many bytes."""
+        keys = self.keys
+        is_short = len(keys) <= BATCH_FRAME_TRANSFERS_MAX
+        return is_short and bool(self.is_ordered.all() and (keys == keys[0]).all())
+
+    def not_admitted(self, admission: Admission) -> Mask:
+        """Return the transfers that admission control rejects."""
+        routes = self._payers * self._partition_count + self._payees
+        is_coordinated = self._transfers.coordination in COORDINATED
+        rejected = []
+        for route in np.flatnonzero(np.bincount(routes)).tolist():
+            payer, payee = divmod(route, self._partition_count)
+            if admission.reason((payer, payee, is_coordinated and payer != payee)):
+                rejected.append(route)
+        return np.isin(routes, rejected)
+
+    def split(self, rows: Numbers, is_chained: Mask) -> Iterator[Lane]:
+        """Split a wave into lanes. Omit chained transfers that don't fit their first frame."""
+        for _, places in group_by(self.keys[rows], np.arange(len(rows))):
+            yield self._lane(rows[places], is_chained[places])
+
+    def _lane(self, rows: Numbers, is_chained: Mask) -> Lane:
+        is_individual = self._is_individual[rows[0]]
+        is_batch = not is_individual and len(rows) >= BATCH_FRAME_TRANSFERS_MIN
+        parts_of = batch_frames_of if is_batch else command_frames_of
+        frame_of = batch_frame_of if is_batch else command_frame_of
+        transfers, sender_id = self._transfers, self._sender_id
+        parts: Iterator[Part] = parts_of(transfers, rows, sender_id)
+        if is_chained.any():
+            first = next(parts)
+            count = len(first[0])
+            rest = rows[count:][~is_chained[count:]]
+            rows = np.concatenate([first[0], rest])
+            parts = chain([first], parts_of(transfers, rest, sender_id))
+        return Lane(
+            partition=int(self._payers[rows[0]]),
+            remote_partition=int(self._payees[rows[0]]) if is_individual else None,
+            rows=rows,
+            parts=parts,
+            frame_of=partial(frame_of, transfers, sender_id=sender_id),
+        )
+
+
+def group_by(keys: Numbers, values: Numbers) -> Iterator[tuple[int, Numbers]]:
+    """Yield each distinct key with its values, in their original order. Keys are not negative."""
+    if not len(keys):
+        return
+    if keys.min() == (largest := int(keys.max())):
+        yield largest, values
+        return
+    # NumPy uses a radix sort for types of up to 16 bits.
+    order = np.argsort(keys.astype(np.min_scalar_type(largest)), kind="stable")
+    for places in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
+        yield int(keys[places[0]]), values[places]
+
+
+def command_frames_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Iterator[Part]:
+    """Yield frames of individual commands, each with the indexes of its transfers."""
     for start in range(0, len(indexes), FRAME_TRANSFERS_MAX):
-        chunk = indexes[start : start + FRAME_TRANSFERS_MAX].tolist()
-        commands = {index: transfers.command(index) for index in chunk}
-        commands = {index: command for index, command in commands.items() if is_admitted(command)}
-        if commands:
-            yield np.array([*commands]), CommandFrame(sender_id, 0, [*commands.values()])
+        chunk = indexes[start : start + FRAME_TRANSFERS_MAX]
+        yield chunk, command_frame_of(transfers, chunk, sender_id)
 
 
-def encoded(frame: TransferBatch | CommandFrame) -> bytes:
+def command_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> CommandFrame:
+    """Build a frame of individual commands. Its first number is assigned when sent."""
+    return CommandFrame(sender_id, 0, [*map(transfers.command, indexes.tolist())])
+
+
+def encoded(frame: Frame) -> bytes:
     """Encode a frame for the writer."""
     if isinstance(frame, TransferBatch):
         return TRANSFER_BATCH.encode(frame)
@@ -93,6 +172,8 @@ def batch_frames_of(
     Transfers are spread evenly over as few frames as possible, because single requests wait for the
     longest one. If a frame exceeds the byte limit, the length is halved from then on.
     """
+    if not len(indexes):
+        return
     length = -(-len(indexes) // -(-len(indexes) // BATCH_FRAME_TRANSFERS_MAX))
     while len(indexes):
         frame = batch_frame_of(transfers, indexes[:length], sender_id)
@@ -129,7 +210,8 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
 class BatchOutcomes:
     """The outcomes of a batch that are known so far."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, on_change: Callable[[], None] = lambda: None) -> None:
+        self._on_change = on_change
         self.codes: Codes = np.full(count, PENDING, np.uint8)
         """DUPLICATE marks a transfer whose original outcome must be fetched from a reader."""
         self.sequences: Numbers = np.zeros(count, np.int64)
@@ -137,33 +219,35 @@ class BatchOutcomes:
         self.replayed = np.zeros(count, np.bool_)
         """Whether each transfer had already been decided."""
 
-    def are_known(self, indexes: Numbers) -> bool:
-        """Return whether all transfers at these indexes have an outcome."""
-        return not np.any(self.codes[indexes] == PENDING)
+    def pending(self, indexes: Numbers) -> Numbers:
+        """Return those of the indexes whose transfers have no outcome."""
+        found: Numbers = indexes[self.codes[indexes] == PENDING]
+        return found
 
-    def forget_provisional(self, indexes: Numbers) -> None:
-        """Reset provisional rejections to pending, because a resend may overturn them."""
-        self.codes[indexes[np.isin(self.codes[indexes], [*PROVISIONAL])]] = PENDING
+    def record_batch(self, indexes: Numbers, result: BatchResult) -> Numbers:
+        """Record a result of a batch frame, and return the transfers that must be resent.
 
-    def record_batch(self, indexes: Numbers, result: BatchResult) -> None:
-        """Record the result of a batch frame, without overwriting known outcomes.
-
+        Known outcomes are not overwritten, and SENT transfers stay pending until a later result.
         A malformed result, such as one forged by another proxy, is ignored.
         """
         found = result.codes or bytes([COMPLETED]) * len(indexes)
-        if len(found) != len(indexes) or found.translate(None, _CODES):
-            return
-        if len(result.replayed) not in {0, len(indexes)}:
-            return
-        codes = np.frombuffer(found, np.uint8)
-        is_new = self.codes[indexes] == PENDING
-        self.codes[indexes[is_new]] = codes[is_new]
-        if result.replayed:
-            self.replayed[indexes[is_new]] = np.frombuffer(result.replayed, np.uint8)[is_new]
+        is_malformed = len(found) != len(indexes) or found.translate(None, _CODES)
+        if is_malformed or len(result.replayed) not in {0, len(indexes)}:
+            return indexes[:0]
+        codes, is_pending = np.frombuffer(found, np.uint8), self.codes[indexes] == PENDING
+        is_new = is_pending & (codes != SENT) & (codes != DEFERRED)
+        if len(new := indexes[is_new]):
+            self.codes[new] = codes[is_new]
+            if result.replayed:
+                self.replayed[new] = np.frombuffer(result.replayed, np.uint8)[is_new]
+            self._on_change()
+        deferred: Numbers = indexes[is_pending & (codes == DEFERRED)]
+        return deferred
 
-    def record(self, index: int, result: Result | None) -> None:
+    def record(self, index: int, result: Result) -> None:
         """Record the outcome of one transfer, unless it is already known."""
-        if result is not None and self.codes[index] == PENDING:
+        if self.codes[index] == PENDING:
             self.codes[index] = DUPLICATE if result.duplicate else code_of(result)
             self.sequences[index] = result.sequence
             self.replayed[index] = result.duplicate
+            self._on_change()

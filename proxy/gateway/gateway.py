@@ -52,6 +52,7 @@ from contracts.subjects import status_subject
 from contracts.totals import Totals, decode_totals, sum_totals
 from infra.broker.port import Broker
 from proxy.gateway.admission import Admission
+from proxy.gateway.batch_delivery import Delivery
 from proxy.gateway.batch_sender import BatchSender
 from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands
@@ -66,6 +67,9 @@ from proxy.responses.timing import Timing
 _log = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
+
+_REPLAY_LOOKUP_S: Final = 0.5
+"""Time to fetch the outcomes of a batch's duplicates, even if other transfers used up its wait."""
 
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
@@ -88,8 +92,9 @@ class Gateway:
         self._loop = asyncio.get_running_loop()
         self._commands = Commands(broker, proxy_id, slots)
         self._readers = Readers(broker)
-        self._batch_sender = BatchSender(self._commands, slots)
-        self._commands.on_batch_results = self._batch_sender.receive
+        delivery = Delivery(self._commands)
+        self._commands.on_batch_results = delivery.receive
+        self._batch_sender = BatchSender(delivery, slots, self.query_partition)
         self._closed_timestamps = ClosedTimestamps(
             lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter, slots
         )
@@ -137,7 +142,7 @@ class Gateway:
         return result
 
     async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
-        """Send a batch of transfers in order, and return their outcomes in the same order.
+        """Send a batch, and return the outcomes of deciding its transfers one after the other.
 
         An outcome is PENDING if it is not known within `wait_ms`, or if the transfer could not be
         sent. The client should retry it.
@@ -149,6 +154,7 @@ class Gateway:
             names = transfers.names(duplicate)
             sequences = outcomes.sequences[duplicate].tolist()
             duplicates = dict(zip(names, sequences, strict=True))
+            until_s = max(until_s, self._loop.time() + _REPLAY_LOOKUP_S)
             found = await self._original_outcomes(duplicates, until_s)
             codes[duplicate] = [
                 (found[name].rejection or COMPLETED) if name in found else PENDING for name in names

@@ -5,7 +5,10 @@ Current state comes straight from the in-memory projection. Historical lookups r
 
 import asyncio
 from bisect import bisect_right
-from itertools import islice
+from itertools import islice, repeat
+from typing import Final
+
+import numpy as np
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
@@ -16,6 +19,8 @@ from contracts.messages.queries import (
     EntriesQuery,
     EntriesResponse,
     Entry,
+    FundsQuery,
+    FundsResponse,
     Missing,
     NotFound,
     Response,
@@ -28,6 +33,8 @@ from reader.core.projection import Projection
 from reader.core.rows import HOLDS, EntryRow, StepRow
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
+
+_MISSING_HEADROOM_MINOR: Final = 2**62
 
 
 class AccountQueryHandler:
@@ -77,6 +84,19 @@ class AccountQueryHandler:
         return await self._lookups.run(
             lambda: self._account_as_of(account, query, tip), query.owner
         )
+
+    def funds(self, query: FundsQuery) -> FundsResponse:
+        """Return the current funds and headroom of many accounts."""
+        accounts, ids = self._accounts, query.account_ids.split(" ")
+        numbers = np.fromiter(map(accounts.numbers.get, ids, repeat(-1)), np.int64, len(ids))
+        found = np.flatnonzero(numbers >= 0)
+        if query.owner is not None:
+            owners = map(accounts.current_owner, numbers[found].tolist())
+            found = found[np.fromiter(map(query.owner.__eq__, owners), np.bool_, len(found))]
+        available = np.full(len(ids), -1, "<i8")
+        headroom = np.full(len(ids), _MISSING_HEADROOM_MINOR, "<i8")
+        available[found], headroom[found] = accounts.funds_and_headroom(numbers[found])
+        return FundsResponse(available.tobytes(), headroom.tobytes())
 
     def _list(self, query: AccountsQuery) -> AccountsResponse:
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)

@@ -24,6 +24,7 @@ from contracts.messages.queries import (
     ClockResponse,
     CreditStepsQuery,
     EntriesQuery,
+    FundsQuery,
     Missing,
     NotFound,
     OutcomesQuery,
@@ -144,7 +145,7 @@ class QueryDispatcher:
                 return False  # the response is immutable from the query's sequence on
             case UnfinishedQuery():
                 return False  # operators need it most in an outage
-            case ChangesQuery():
+            case ChangesQuery() | FundsQuery():
                 return True
             case CreditStepsQuery(is_paid=True, consistency="linearizable"):
                 steps = self.transfers.credit_steps(query).steps
@@ -158,6 +159,8 @@ class QueryDispatcher:
                 return await self._account_handler.respond(query)
             case ClockQuery():
                 return ClockResponse(*self._tip(), self._projection.active_ms)
+            case FundsQuery():
+                return self._account_handler.funds(query)
             case TransferQuery():
                 return self.transfers.transfer(query)
             case TransfersQuery():
@@ -199,7 +202,9 @@ class QueryDispatcher:
 
 def _required_sequence(query: Query) -> int:
     """Return the sequence that must be reached before a query is served."""
-    if isinstance(query, CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery):
+    if isinstance(
+        query, CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery | FundsQuery
+    ):
         return 0
     if isinstance(query, AccountQuery) and query.at_sequence is not None:
         return max(query.min_sequence, query.at_sequence)

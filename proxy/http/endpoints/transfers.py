@@ -68,8 +68,9 @@ async def transfer_batch(app: App, request: Request) -> WholeResponse:
 
     The body holds up to 10,000 transfers, as a JSON array or one per line (`application/x-ndjson`).
     The response uses the same format and lists the outcomes in request order. A batch is not
-    atomic: each transfer is completed or rejected independently. Retries are safe: a transfer that
-    was already submitted, alone or in a batch, returns its original outcome.
+    atomic: each transfer is completed or rejected independently, as if they were sent one after the
+    other. Retries are safe: a transfer that was already submitted, alone or in a batch, returns its
+    original outcome.
 
     An Arrow stream is faster and holds up to 100,000 transfers. It replaces `amount` with
     `amount_minor` (int64), in minor units such as cents. The response has the columns

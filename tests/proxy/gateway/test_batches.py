@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import BATCH_FRAME_BYTES_MAX, BATCH_FRAME_TRANSFERS_MAX
-from contracts.messages.batches import COMPLETED, TransferBatch, transfers_of
+from contracts.messages.batches import COMPLETED, DEFERRED, SENT, TransferBatch, transfers_of
 from contracts.messages.commands import Caller, Transfer
 from contracts.messages.frames import TRANSFER_BATCH, FrameDecodeError
 from contracts.messages.results import BatchResult, Result
@@ -23,9 +23,8 @@ from contracts.subjects import queue_stream
 from proxy.gateway.batch_split import (
     BATCH_FRAME_TRANSFERS_MIN,
     BatchOutcomes,
-    batch_frame_of,
+    Lanes,
     batch_frames_of,
-    groups_of,
 )
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import Transfers, columns_of
@@ -74,24 +73,22 @@ drawn = st.builds(
 
 
 @given(st.lists(drawn, max_size=8), st.integers(1, BATCH_FRAME_TRANSFERS_MIN))
-def test_each_transfer_is_in_one_group_in_its_order(some: list[Transfer], times: int) -> None:
-    transfers = some * times
-    listed, seen = columns(transfers), []
-    for partition, indexes, is_batch in groups_of(listed, SLOTS):
-        seen += indexes.tolist()
-        assert indexes.tolist() == sorted(indexes)
-        payers = {SLOTS.partition_of(transfers[index].from_account_id) for index in indexes}
-        assert payers == {partition}
-        if is_batch:
-            made = TRANSFER_BATCH.encode(
-                replace(batch_frame_of(listed, indexes, "p"), first_number=1)
-            )
+def test_each_transfer_is_in_one_lane_in_its_order(some: list[Transfer], times: int) -> None:
+    transfers, seen = some * times, []
+    lanes = Lanes(columns(transfers), SLOTS, "p")
+    for lane in lanes.split(np.arange(len(transfers)), np.zeros(len(transfers), np.bool_)):
+        assert lane.rows.tolist() == sorted(lane.rows)
+        for indexes, frame in lane.parts:
+            seen += indexes.tolist()
             chosen = [transfers[index] for index in indexes]
+            assert {SLOTS.partition_of(each.from_account_id) for each in chosen} == {lane.partition}
+            if not isinstance(frame, TransferBatch):
+                assert frame.commands == chosen
+                continue
+            made = TRANSFER_BATCH.encode(replace(frame, first_number=1))
             expected = [replace(each, coordination=Coordination.CHOREOGRAPHY) for each in chosen]
             assert transfers_of(TRANSFER_BATCH.decode(made)) == expected
-            accounts = {each.from_account_id for each in chosen}
-            accounts |= {each.to_account_id for each in chosen}
-            assert set(map(SLOTS.partition_of, accounts)) == {partition}
+            assert {SLOTS.partition_of(each.to_account_id) for each in chosen} == {lane.partition}
             assert len(indexes) >= BATCH_FRAME_TRANSFERS_MIN
     assert sorted(seen) == list(range(len(transfers)))
 
@@ -126,13 +123,24 @@ def test_a_batch_frame_may_reach_the_writers_limit_but_never_exceed_it() -> None
 def test_the_first_outcome_of_a_transfer_is_kept() -> None:
     outcomes, indexes = BatchOutcomes(4), np.array([1, 2, 3])
     outcomes.record(2, Result(8, Rejection.SAME_ACCOUNT, 0, 5, 0, duplicate=False))
-    assert not outcomes.are_known(indexes)
+    assert outcomes.pending(indexes).tolist() == [1, 3]
     rejected = bytes([Rejection.INSUFFICIENT_FUNDS] * 3)
     outcomes.record_batch(indexes, BatchResult(7, rejected))
-    assert outcomes.are_known(indexes)
+    assert outcomes.pending(indexes).tolist() == []
     outcomes.record_batch(indexes, BatchResult(7, b""))
     outcomes.record(3, Result(9, None, 0, 30, 0, duplicate=False))
     assert outcomes.codes.tolist() == [PENDING, rejected[0], Rejection.SAME_ACCOUNT, rejected[0]]
+
+
+def test_sent_transfers_wait_for_a_later_result_and_deferred_ones_are_resent() -> None:
+    outcomes, indexes = BatchOutcomes(4), np.array([1, 2, 3])
+    first = BatchResult(7, bytes([SENT, DEFERRED, COMPLETED]))
+    assert outcomes.record_batch(indexes, first).tolist() == [2]
+    assert outcomes.pending(indexes).tolist() == [1, 2]
+    outcomes.record_batch(indexes[1:2], BatchResult(10, b""))
+    later = BatchResult(7, bytes([Rejection.TO_ACCOUNT_CLOSED, DEFERRED, COMPLETED]))
+    assert outcomes.record_batch(indexes, later).tolist() == []
+    assert outcomes.codes.tolist() == [PENDING, Rejection.TO_ACCOUNT_CLOSED, COMPLETED, COMPLETED]
 
 
 @pytest.mark.parametrize("codes", [bytes(1), bytes(3), bytes([COMPLETED, 99])])

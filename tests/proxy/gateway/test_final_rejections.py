@@ -22,7 +22,7 @@ from contracts.rejections import Rejection
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import columns_of
-from proxy.responses.outcomes import code_of
+from proxy.responses.outcomes import PENDING, code_of
 from tests.proxy.world import WAIT_MS, World, stored, submit
 
 pytestmark = pytest.mark.virtual_time
@@ -113,7 +113,7 @@ async def test_a_change_that_was_made_and_whose_result_was_lost_is_not_reported_
         assert await changing == [None]
 
 
-async def test_a_rejection_is_not_kept_while_its_batch_is_resent(tmp_path: Path) -> None:
+async def test_a_rejection_stays_true_while_the_rest_of_its_batch_is_resent(tmp_path: Path) -> None:
     """The batch is resent for the sake of a transfer to a partition without a leader."""
     world = World(tmp_path, 2)
     mine, hers, far = "baz", "bar", "foo"  # only foo is in partition 1
@@ -127,10 +127,10 @@ async def test_a_rejection_is_not_kept_while_its_batch_is_resent(tmp_path: Path)
             gateway, OpenAccount(hers, "USD", 700, "ann"), OpenAccount(mine, "USD", 1, "ben")
         )
         paying = asyncio.create_task(gateway.submit_all(batch, wait_ms=2 * RESEND_AFTER_MS))
-        await stored(world, 2)
+        await stored(world, 3)
         await submit(gateway, replace(TO_BEN, account_id=hers))
-        assert (await paying).codes[1] == COMPLETED
-        assert (await account(gateway, hers)).posted_minor == -700
+        assert (await paying).codes.tolist() == [PENDING, Rejection.ACCOUNT_NOT_OWNED]
+        assert (await account(gateway, hers)).posted_minor == 0
 
 
 @EVERY_ENCODING

@@ -24,6 +24,7 @@ from contracts.messages.queries import (
     CreditStepsQuery,
     EntriesQuery,
     EntriesResponse,
+    FundsQuery,
     Gap,
     Missing,
     NotFound,
@@ -290,6 +291,7 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  #
             at_ms = books.facts[-1].at_ms
             return changes_response(books, query, tip=tip, tip_ms=at_ms)
         case _:
+            assert not isinstance(query, FundsQuery)
             return _expected_transfers(books, query, tip, tip_ms)
 
 

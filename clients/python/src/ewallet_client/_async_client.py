@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from ewallet_client._batch_sender import transfer_batch
+from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batches import Transfers, split
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
@@ -144,15 +144,18 @@ class AsyncWalletClient:
         pyarrow, pandas or Polars table (or an iterable of tables) has the same columns, and is
         fastest with integer `amount_minor` instead of `amount`.
 
-        A `pending` outcome was not known in time: send that transfer again. A batch that is
-        rejected as a whole raises RejectedError: the outcomes yielded so far stand, and no other
-        transfer was made. After UnknownOutcomeError, send all transfers without an outcome again.
+        The outcomes are those of making the transfers one after the other. A `pending` one was not
+        known in time, or depends on one that wasn't: send all pending transfers again, in order. A
+        batch that is rejected as a whole raises RejectedError: the outcomes yielded so far stand,
+        and no other transfer was made. After UnknownOutcomeError, send all transfers without an
+        outcome again.
         """
 
         async def outcomes() -> AsyncIterator[TransferOutcome]:
             warning.detach()
+            series = BatchSeries(coordination)
             for batch in split(transfers):
-                for outcome in await transfer_batch(self._transport, batch, coordination):
+                for outcome in await series.send(self._transport, batch):
                     yield outcome
 
         iterator = outcomes()

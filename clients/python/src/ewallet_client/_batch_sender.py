@@ -1,7 +1,8 @@
-"""Sending one batch of transfers until each has an outcome."""
+"""Sending batches of transfers in order, each until its transfers have outcomes."""
 
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from ewallet_client._batches import JSON_TRANSFERS_MAX, Batch, json_batches
 from ewallet_client._retries import Backoff
@@ -20,7 +21,56 @@ _AMOUNT_NOT_POSITIVE: Final[FieldProblem] = {
 }
 
 
-async def transfer_batch(
+class BatchSeries:
+    """Sends the batches of one call, one after the other.
+
+    The wallet keeps the order only within a request. So a transfer that could overtake a pending
+    one of an earlier batch is not sent, and is reported as pending.
+    """
+
+    def __init__(self, coordination: str | None) -> None:
+        self._coordination = coordination
+        self._payers = set[str]()
+        """The payers of transfers that stayed pending, and may still be decided at any time."""
+        self._payees = set[str]()
+
+    async def send(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
+        """Return the outcomes of the next batch."""
+        if self._payers:
+            outcomes = await self._send_independent(transport, batch)
+        else:
+            outcomes = await _transfer_batch(transport, batch, self._coordination)
+        if indices := [index for index, each in enumerate(outcomes) if each["status"] == "pending"]:
+            for transfer in batch.take(indices).rows():
+                self._add_pending(transfer)
+        return outcomes
+
+    async def _send_independent(self, transport: Transport, batch: Batch) -> list[TransferOutcome]:
+        outcomes, indices = list[TransferOutcome](), []
+        for index, transfer in enumerate(batch.rows()):
+            outcomes.append({"transaction_id": transfer.get("transaction_id"), "status": "pending"})
+            payer, payee = _accounts_of(transfer)
+            if payer in self._payers or payer in self._payees or payee in self._payers:
+                self._add_pending(transfer)
+            else:
+                indices.append(index)
+        if indices:
+            sent = await _transfer_batch(transport, batch.take(indices), self._coordination)
+            for index, outcome in zip(indices, sent, strict=True):
+                outcomes[index] = outcome
+        return outcomes
+
+    def _add_pending(self, transfer: Mapping[str, Any]) -> None:
+        payer, payee = _accounts_of(transfer)
+        self._payers.add(payer)
+        self._payees.add(payee)
+
+
+def _accounts_of(transfer: Mapping[str, Any]) -> tuple[str, str]:
+    return str(transfer.get("from_account_id")), str(transfer.get("to_account_id"))
+
+
+async def _transfer_batch(
     transport: Transport, batch: Batch, coordination: str | None
 ) -> list[TransferOutcome]:
     """Return the outcomes of a batch, retrying its pending transfers until the deadline.

@@ -1,9 +1,10 @@
 """Transfers split into batches, each of which fits into one request."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
+from functools import cache
 from importlib.util import find_spec
-from itertools import chain, islice
+from itertools import groupby, islice
 from math import isnan
 from numbers import Integral
 from typing import Any, Final, Protocol, Self, runtime_checkable
@@ -26,7 +27,7 @@ class ArrowTable(Protocol):
         """Export the rows."""
 
 
-Transfers = Iterable[Mapping[str, object]] | ArrowTable | Iterable[ArrowTable]
+Transfers = ArrowTable | Iterable[Mapping[str, object] | ArrowTable]
 
 
 class Batch(Protocol):
@@ -73,20 +74,22 @@ class JsonBatch:
 
 
 def split(transfers: Transfers) -> Iterator[Batch]:
-    """Yield the batches for dicts, a table, or a series of tables. Input is consumed lazily."""
-    items: Iterator[Any] = iter([transfers] if isinstance(transfers, ArrowTable) else transfers)
-    head = list(islice(items, 1))
-    items = chain(head, items)
-    if not head or not isinstance(head[0], ArrowTable):
-        yield from json_batches(items)
-        return
+    """Yield the batches for a table, or a series of dicts and tables. Input is consumed lazily."""
+    items: Iterable[Any] = [transfers] if isinstance(transfers, ArrowTable) else transfers
+    # By type, because checking an instance against a protocol is slow.
+    is_table: Callable[[type], bool] = cache(lambda kind: issubclass(kind, ArrowTable))
+    for are_tables, group in groupby(items, lambda item: is_table(type(item))):
+        yield from (_batches_of_tables if are_tables else json_batches)(group)
+
+
+def _batches_of_tables(tables: Iterable[ArrowTable]) -> Iterator[Batch]:
     if find_spec("pyarrow") is None:
         raise ModuleNotFoundError(
             "Tables of transfers need pyarrow. Install it with: pip install pyarrow", name="pyarrow"
         )
     from ewallet_client._tables import table_batches  # noqa: PLC0415 - pyarrow is optional
 
-    for table in items:
+    for table in tables:
         yield from table_batches(table)
 
 

@@ -19,7 +19,7 @@ from ewallet_client._async_client import (
     warn_when_dropped,
 )
 from ewallet_client._background import background_loop, started_loop
-from ewallet_client._batch_sender import transfer_batch
+from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batches import Transfers, split
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import CLOSED
@@ -105,9 +105,10 @@ class WalletClient:
 
         def outcomes() -> Iterator[TransferOutcome]:
             warning.detach()
+            series = BatchSeries(coordination)
             for batch in split(transfers):
                 transport = self._client()._transport  # noqa: SLF001 - two faces of one client
-                yield from background_loop().run(transfer_batch(transport, batch, coordination))
+                yield from background_loop().run(series.send(transport, batch))
 
         iterator = outcomes()
         warning = warn_when_dropped(iterator)

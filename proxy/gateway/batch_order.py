@@ -1,0 +1,230 @@
+"""Plan a batch as waves, so that its outcomes are those of deciding its transfers in order. Pure.
+
+Frames can be lost, delayed and reordered, and partitions run in parallel, so order is guaranteed
+only within one frame. Most transfers don't need it. The planner finds those that do with
+deterministic locking, as in Calvin (Thomson et al., SIGMOD 2012): each transfer requests a lock on
+its payer and its payee, and locks are granted in request order.
+
+- A credit takes a shared lock. So does a covered debit, which the payer can afford together with
+  all of its earlier pending debits (the escrow method; O'Neil, TODS 1986).
+- A debit that is not covered takes an exclusive lock. It waits for the earlier transfers of its
+  payer, and later ones wait for it, so that no later credit can fund it.
+- All locks are exclusive on an account that may reach the balance limit or has not been read, and
+  on an idempotency key that occurs twice.
+
+A transfer is released when no earlier pending transfer holds a conflicting lock, or when all that
+do precede it in the same frame. The planner uses only lower bounds of the funds, so a plan is also
+correct for a retry, in which any of the transfers may already have been decided.
+"""
+
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from contracts.messages.batches import COMPLETED, DUPLICATE, Numbers
+from proxy.gateway.batch_split import BatchOutcomes, Lanes, Mask
+from proxy.requests.columns import Transfers
+
+_TURNOVER_MAX: Final = 2**61
+"""Sums below this cannot overflow. An account that moves more in a batch is locked exclusively."""
+
+_PROPAGATION_ROUNDS_MAX: Final = 6
+"""Rounds in which waiting spreads along dependencies. After them, the rest is assumed to wait."""
+
+_HASH_MULTIPLIER: Final = np.uint64(0x9E37_79B9_7F4A_7C15)
+
+
+class Wave(NamedTuple):
+    """Transfers that may be sent now."""
+
+    rows: Numbers
+    """Their indexes in the request, ascending."""
+    is_chained: Mask
+    """For each, whether it must be in one frame with all earlier transfers of its lane and wave."""
+
+
+class Reading(NamedTuple):
+    """A read of some accounts' funds that is in progress."""
+
+    accounts: Numbers
+    spent_minor: Numbers
+    """What the batch had debited from them when the read began."""
+
+
+class _Locks(NamedTuple):
+    """Lock requests, as columns. A resource is an account or an idempotency key."""
+
+    rows: Numbers
+    resources: Numbers
+    is_exclusive: Mask
+    is_home: Mask
+    """Whether the transfer is in the one lane whose frames keep the order for this resource."""
+
+    def conflicts_with(self, held: Mask) -> Mask:
+        """Return which requests conflict with one of `held` that an earlier transfer made."""
+        rows, resources, is_exclusive, _ = self
+        first = np.full((resources.max() + 1) * 2, np.iinfo(np.int64).max)
+        np.minimum.at(first, (2 * resources + is_exclusive)[held], rows[held])
+        # A shared request conflicts with exclusive ones, and an exclusive request with any.
+        shared, exclusive = first[::2], first[1::2]
+        limits = np.stack([exclusive, np.minimum(shared, exclusive)], axis=1).ravel()
+        found: Mask = limits[2 * resources + is_exclusive] < rows
+        return found
+
+
+class Planner:
+    """Releases the transfers of one batch, given the funds that were read and the outcomes."""
+
+    def __init__(self, transfers: Transfers, lanes: Lanes) -> None:
+        count, account_count = len(transfers), len(transfers.account_ids)
+        self._payers, self._payees = payers, payees = transfers.payers, transfers.payees
+        self._amounts_minor = transfers.amounts_minor
+        self._lanes = lanes
+        legs = np.bincount(payers, minlength=account_count)
+        legs += np.bincount(payees, minlength=account_count)
+        self.is_contended: Final[Mask] = legs > 1
+        """For each account, whether several transfers touch it. Only such accounts are read."""
+        self.is_pending: Final = np.ones(count, np.bool_)
+        self.is_sent: Final = np.zeros(count, np.bool_)
+        """The caller sets this for each transfer that it sends, or that it cannot send."""
+        self._is_exclusive = self.is_contended.copy()
+        self._available_minor = np.zeros(account_count, np.int64)
+        """Lower bound of each account's funds, if no pending transfer took effect."""
+        self._spent_minor = np.zeros(account_count, np.int64)
+        self._received_minor = _totals(payees, self._amounts_minor, account_count)
+        self._is_huge = np.zeros(account_count, np.bool_)
+        if int(self._amounts_minor.max()) * count >= _TURNOVER_MAX // 2:
+            turnover = np.bincount(payers, self._amounts_minor, account_count)
+            turnover += np.bincount(payees, self._amounts_minor, account_count)
+            self._is_huge = turnover >= _TURNOVER_MAX
+        self._is_inert = np.zeros(count, np.bool_)
+        """Transfers whose key is known to be used, so that they move no more money."""
+        self._may_be_in_funds = np.zeros(count, np.bool_)
+        """Transfers whose credit a read may already include."""
+        self._repeated_keys = _repeated_keys(transfers)
+
+    def begin_reading(self, accounts: Numbers) -> Reading:
+        """Note that a linearizable read of these accounts is about to be sent."""
+        return Reading(accounts, self._spent_minor[accounts])
+
+    def end_reading(
+        self, reading: Reading, available_minor: Numbers, headroom_minor: Numbers
+    ) -> None:
+        """Take the response to a read. It may or may not include transfers that overlapped it."""
+        accounts = reading.accounts
+        spent_since = self._spent_minor[accounts] - reading.spent_minor
+        self._available_minor[accounts] = np.minimum(available_minor, _TURNOVER_MAX) - spent_since
+        may_overflow = headroom_minor < self._received_minor[accounts]
+        self._is_exclusive[accounts] = may_overflow | self._is_huge[accounts]
+        if self.is_sent.any():
+            was_read = np.zeros(len(self.is_contended), np.bool_)
+            was_read[accounts] = True
+            self._may_be_in_funds |= self.is_sent & was_read[self._payees]
+
+    def record(self, rows: Numbers, outcomes: BatchOutcomes) -> None:
+        """Release the locks of transfers that have just got their outcomes."""
+        self.is_pending[rows] = False
+        rows = rows[~self._is_inert[rows]]
+        codes = outcomes.codes[rows]
+        # A replay may have moved its money before the read or after it, so assume the worse case.
+        self._spend(rows[(codes == COMPLETED) | (codes == DUPLICATE)])
+        paid = rows[(codes == COMPLETED) & ~outcomes.replayed[rows] & ~self._may_be_in_funds[rows]]
+        np.add.at(self._available_minor, self._payees[paid], self._amounts_minor[paid])
+
+    def record_decided(self, rows: Numbers) -> None:
+        """Release the locks of transfers whose keys are used. They are sent only to be replayed."""
+        rows = rows[self.is_pending[rows] & ~self._is_inert[rows]]
+        self._is_inert[rows] = True
+        self._spend(rows)
+
+    def next_wave(self, horizon: int) -> Wave:
+        """Return the unsent transfers that may be sent now, among the first `horizon` pending."""
+        rows = np.flatnonzero(self.is_pending)[:horizon]
+        must_wait, is_chained = self.is_sent.copy(), np.zeros(len(self.is_sent), np.bool_)
+        locks = self._contended_locks(rows[~self._is_inert[rows]])
+        if locks is not None:
+            has_conflict = locks.conflicts_with(np.ones(len(locks.rows), np.bool_))
+            is_chained[locks.rows[has_conflict]] = True
+            must_wait[locks.rows[has_conflict & ~locks.is_home]] = True
+            _propagate(locks, must_wait, is_chained)
+        rows = rows[~must_wait[rows]]
+        return Wave(rows, is_chained[rows])
+
+    def _spend(self, rows: Numbers) -> None:
+        np.add.at(self._spent_minor, self._payers[rows], self._amounts_minor[rows])
+        np.subtract.at(self._available_minor, self._payers[rows], self._amounts_minor[rows])
+
+    def _contended_locks(self, rows: Numbers) -> _Locks | None:
+        """Return these transfers' requests for resources that anyone wants exclusively, if any."""
+        payers, payees, keys = self._payers[rows], self._payees[rows], self._repeated_keys[rows]
+        is_uncovered = self._is_exclusive[payers] | self._are_uncovered(rows, payers)
+        is_wanted = self._is_exclusive.copy()
+        is_wanted[payers[is_uncovered]] = True
+        debits, credits_ = np.flatnonzero(is_wanted[payers]), np.flatnonzero(is_wanted[payees])
+        repeats = np.flatnonzero(keys >= 0)
+        if not len(debits) + len(credits_) + len(repeats):
+            return None
+        requesters = rows[np.concatenate([debits, credits_, repeats])]
+        resources = np.concatenate(
+            [payers[debits], payees[credits_], len(is_wanted) + keys[repeats]]
+        )
+        is_exclusive = np.concatenate(
+            [is_uncovered[debits], self._is_exclusive[payees[credits_]], keys[repeats] >= 0]
+        )
+        is_ordered = self._lanes.is_ordered[requesters]
+        # Another partition applies the credit of a cross-partition transfer, at some later time.
+        is_ordered[len(debits) : len(debits) + len(credits_)] &= self._lanes.is_local[
+            rows[credits_]
+        ]
+        lanes, homes = self._lanes.keys[requesters], np.full(resources.max() + 1, -1)
+        homes[resources[is_ordered]] = lanes[is_ordered]
+        return _Locks(requesters, resources, is_exclusive, is_ordered & (homes[resources] == lanes))
+
+    def _are_uncovered(self, rows: Numbers, payers: Numbers) -> Mask:
+        """Return which debits exceed their payer's funds, together with its earlier ones."""
+        amounts_minor, available_minor = self._amounts_minor[rows], self._available_minor
+        is_short = _totals(payers, amounts_minor, len(available_minor)) > available_minor
+        chosen = np.flatnonzero((is_short & self.is_contended & ~self._is_exclusive)[payers])
+        # Sorting one packed column is several times as fast as a stable argsort.
+        chosen = np.sort(payers[chosen] << 32 | chosen) & 0xFFFF_FFFF
+        payers, amounts_minor = payers[chosen], amounts_minor[chosen]
+        is_first = np.diff(payers, prepend=-1) != 0
+        sums = np.cumsum(amounts_minor)  # it may wrap around, but differences stay exact
+        before = (sums - amounts_minor)[is_first][np.cumsum(is_first) - 1]
+        is_uncovered = np.zeros(len(rows), np.bool_)
+        is_uncovered[chosen] = sums - before > available_minor[payers]
+        return is_uncovered
+
+
+def _propagate(locks: _Locks, must_wait: Mask, is_chained: Mask) -> None:
+    """Add to `must_wait` each transfer that conflicts with one that can't be in its frame."""
+    for _ in range(_PROPAGATION_ROUNDS_MAX):
+        is_waiting = must_wait[locks.rows]
+        added = locks.rows[locks.conflicts_with(is_waiting | ~locks.is_home) & ~is_waiting]
+        if not len(added):
+            return
+        must_wait[added] = True
+    must_wait[added.min() :] |= is_chained[added.min() :]
+
+
+def _totals(accounts: Numbers, amounts_minor: Numbers, account_count: int) -> Numbers:
+    totals = np.zeros(account_count, np.int64)
+    np.add.at(totals, accounts, amounts_minor)
+    return totals
+
+
+def _repeated_keys(transfers: Transfers) -> Numbers:
+    """Number the idempotency keys that occur more than once. Other transfers get -1.
+
+    Keys are compared by hash. A collision only orders two transfers needlessly.
+    """
+    hashes = transfers.payers.astype(np.uint64)
+    for words in transfers.transaction_ids.view(np.uint32).reshape(len(hashes), -1).T:
+        hashes *= _HASH_MULTIPLIER
+        hashes += words
+    ordered = np.sort(hashes)
+    repeated = np.unique(ordered[1:][ordered[1:] == ordered[:-1]])
+    if not len(repeated):
+        return np.full(len(hashes), -1)
+    numbers = np.searchsorted(repeated, hashes).clip(max=len(repeated) - 1)
+    return np.where(repeated[numbers] == hashes, numbers, -1)

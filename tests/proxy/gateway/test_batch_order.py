@@ -1,0 +1,193 @@
+"""A batch gives the outcomes of sending its transfers one after the other, through real writers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from itertools import count, pairwise
+from pathlib import Path
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
+from contracts.limits import BATCH_FRAME_TRANSFERS_MAX
+from contracts.messages.batches import COMPLETED
+from contracts.messages.commands import Caller, OpenAccount, Transfer
+from contracts.messages.queries import FundsQuery, FundsResponse
+from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
+from contracts.subjects import queue_stream
+from proxy.gateway.gateway import Gateway
+from proxy.requests.columns import columns_of
+from proxy.responses.outcomes import PENDING, code_of
+from tests.proxy.world import WAIT_MS, World, stored, submit
+
+pytestmark = pytest.mark.virtual_time
+
+Line = tuple[str, str, int] | tuple[str, str, int, str]
+"""Payer, payee, amount, and optionally a transaction id."""
+POOR = Rejection.INSUFFICIENT_FUNDS
+PROTOCOLS = [each for each in Coordination if each]
+EVERY_PROTOCOL = pytest.mark.parametrize("protocol", PROTOCOLS, ids=lambda each: each.name)
+
+
+def ids_in(partition: int, slots: SlotMap) -> Iterator[str]:
+    ids = (f"user-{number}" for number in count())
+    return (each for each in ids if slots.partition_of(each) == partition)
+
+
+def transfers_in(lines: list[Line]) -> list[Transfer]:
+    return [
+        Transfer(*line[:3], "USD", line[3] if len(line) == 4 else f"t{index}")
+        for index, line in enumerate(lines)
+    ]
+
+
+async def pay(
+    gateway: Gateway,
+    lines: list[Line],
+    protocol: Coordination = Coordination.CHOREOGRAPHY,
+    wait_ms: int = 60_000,
+    caller: Caller | None = None,
+) -> list[int]:
+    batch = columns_of(transfers_in(lines), [line[2] for line in lines], protocol, caller)
+    return [*map(int, (await gateway.submit_all(batch, wait_ms=wait_ms)).codes)]
+
+
+async def open_with(gateway: Gateway, funds: dict[str, int], owner: str = "") -> None:
+    await submit(gateway, *(OpenAccount(each, "USD", funds[each], owner) for each in funds))
+
+
+@EVERY_PROTOCOL
+async def test_an_earlier_line_gets_the_money_first(tmp_path: Path, protocol: Coordination) -> None:
+    world = World(tmp_path, 4)
+    here = ids_in(0, world.slots)
+    payer, near, far = next(here), next(here), next(ids_in(1, world.slots))
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {payer: 1_000, near: 0, far: 0})
+        lines: list[Line] = [(payer, far, 1_000), *[(payer, near, 1)] * 32]
+        assert await pay(gateway, lines, protocol) == [COMPLETED] + [POOR] * 32
+
+
+@EVERY_PROTOCOL
+async def test_a_line_can_spend_earlier_credits_but_not_later_ones(
+    tmp_path: Path, protocol: Coordination
+) -> None:
+    world = World(tmp_path, 4)
+    a, b, c, d = (next(ids_in(partition, world.slots)) for partition in range(4))
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {a: 10, b: 0, c: 0, d: 0})
+        lines: list[Line] = [(a, b, 5), (b, c, 5), (c, b, 5), (b, d, 10), (a, b, 5), (b, d, 10)]
+        expected = [COMPLETED] * 3 + [POOR] + [COMPLETED] * 2
+        assert await pay(gateway, lines, protocol) == expected
+
+
+@EVERY_PROTOCOL
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_random_batch_has_the_outcomes_of_single_requests(
+    tmp_path: Path, protocol: Coordination, seed: int
+) -> None:
+    """Both run in one wallet, on accounts of their own. Some keys repeat; a payee is missing."""
+    world, random = World(tmp_path, 2 + seed), Random(seed)
+    funds = [random.choice([0, 5, 20, 1_000]) for _ in range(8)]
+    drawn = [
+        (random.randrange(8), random.randrange(9), random.randint(1, 9), random.randrange(300))
+        for _ in range(150)
+    ]
+    singles, batch = (
+        [(f"{name}{a}", f"{name}{b}", amount, f"t{key}") for a, b, amount, key in drawn]
+        for name in ("single", "batch")
+    )
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        for name in ("single", "batch"):
+            await open_with(gateway, {f"{name}{at}": each for at, each in enumerate(funds)})
+        expected = [
+            code_of(await gateway.submit(each, wait_ms=WAIT_MS)) == COMPLETED
+            for each in transfers_in([*singles])
+        ]
+        codes = await pay(gateway, [*batch], protocol)
+    assert PENDING not in codes
+    assert [code == COMPLETED for code in codes] == expected
+
+
+async def test_a_frame_that_is_lost_is_not_overtaken_by_one_that_spends_its_money(
+    world: World,
+) -> None:
+    size = BATCH_FRAME_TRANSFERS_MAX
+    lines: list[Line] = [*[("a", "b", 1)] * size, *[("b", "c", 1)] * size]
+    async with world.gateway() as gateway, world.reader():
+        async with world.writer():
+            await open_with(gateway, {"a": size, "b": 0, "c": 0})
+        queue = world.server.streams[queue_stream(0)]
+        before = len(queue.messages)
+        paying = asyncio.create_task(pay(gateway, lines))
+        await stored(world, before + 2)
+        queue.messages[before] = replace(queue.messages[before], data=b"lost")
+        async with world.writer():
+            assert set(await paying) == {COMPLETED}
+
+
+@EVERY_PROTOCOL
+async def test_a_partition_without_a_leader_delays_only_its_transfers_and_their_dependants(
+    tmp_path: Path, protocol: Coordination
+) -> None:
+    world = World(tmp_path, 3)
+    here, there = ids_in(0, world.slots), ids_in(1, world.slots)
+    a, b, c, d = next(here), next(here), next(there), next(there)
+    down = next(ids_in(2, world.slots))
+    lines: list[Line] = [*[(down, a, 1)] * 700, (a, c, 700), (b, d, 5), (d, b, 5), (c, b, 1)]
+    async with world.gateway() as gateway, world.reader():
+        async with world.writer():
+            await open_with(gateway, {a: 0, b: 5, c: 0, d: 0, down: 700})
+        async with world.writer(2):
+            expected = [PENDING] * 701 + [COMPLETED, COMPLETED, PENDING]
+            assert await pay(gateway, lines, protocol, wait_ms=3_000) == expected
+        async with world.writer():
+            assert set(await pay(gateway, lines, protocol)) == {COMPLETED}
+
+
+async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) -> None:
+    """Each wave is a frame in a queue, and replaying the chain would take 200 of them."""
+    world = World(tmp_path, 2)
+    a, b = (next(ids_in(partition, world.slots)) for partition in range(2))
+    lines: list[Line] = [(*pair, 5) for pair in pairwise([a, b] * 102)]
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {a: 5, b: 0})
+        assert set(await pay(gateway, lines[:200])) == {COMPLETED}
+        queue = world.server.streams[queue_stream(0)]
+        before = queue.messages[-1].sequence
+        assert set(await pay(gateway, lines)) == {COMPLETED}
+        assert queue.messages[-1].sequence - before < 20
+
+
+async def test_the_accounts_of_other_owners_look_like_missing_ones_to_the_planner(
+    world: World,
+) -> None:
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {"mine": 7}, "ann")
+        await open_with(gateway, {"his": 9}, "ben")
+        own, other, missing = [
+            await gateway.query_partition(0, FundsQuery(each, "ann"))
+            for each in ("mine", "his", "none")
+        ]
+    assert isinstance(own, FundsResponse)
+    assert int.from_bytes(own.available_minor, "little") == 7
+    assert other == missing
+
+
+async def test_an_owner_gets_serial_outcomes_although_some_lines_are_forbidden(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path, 2)
+    here = ids_in(0, world.slots)
+    mine, near, his, far = next(here), next(here), next(here), next(ids_in(1, world.slots))
+    lines: list[Line] = [(mine, "nobody", 10), (his, mine, 9), (mine, far, 10)]
+    lines += [(mine, near, 1)] * 40
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {mine: 10}, "ann")
+        await open_with(gateway, {near: 0, his: 9, far: 0}, "ben")
+        codes = await pay(gateway, lines, caller=Caller("ann", may_debit_any=False))
+    first = [Rejection.TO_ACCOUNT_NOT_FOUND, Rejection.ACCOUNT_NOT_OWNED, COMPLETED]
+    assert codes == first + [POOR] * 40
