@@ -191,7 +191,9 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
     is_involved[legs] = True
     legs = (np.cumsum(is_involved) - 1)[legs].astype("<u4")
     ids = transfers.transaction_ids[indexes]
-    references = () if transfers.references is None else tuple(transfers.references[indexes])
+    references = (
+        () if transfers.references is None else tuple(transfers.references[indexes].tolist())
+    )
     return TransferBatch(
         sender_id=sender_id,
         first_number=0,

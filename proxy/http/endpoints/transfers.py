@@ -82,7 +82,8 @@ async def transfer_batch(app: App, request: Request) -> WholeResponse:
 async def transfers(app: App, request: Request) -> WholeResponse:
     """List the transfers of all accounts, newest first.
 
-    Returns completed and rejected transfers. Requires the `every-account` scope.
+    Returns completed and rejected transfers. With choreography, a transfer appears once it has its
+    outcome, at the position of its debit. Requires the `every-account` scope.
     """
     check_reads_all(request.identity)
     query = TransfersQuery(**request.values)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.messages.queries import (
+    Rank,
     StepRecord,
     TransferResponse,
     UnfinishedResponse,
@@ -14,7 +15,12 @@ from contracts.messages.queries import (
 )
 from contracts.postings import PAYING_STEPS
 from contracts.rejections import Rejection
-from proxy.responses.recorded import RecordedPending, transfer_record, unfinished_list
+from proxy.responses.recorded import (
+    RecordedPending,
+    transfer_list,
+    transfer_record,
+    unfinished_list,
+)
 
 
 def respond(
@@ -65,6 +71,14 @@ def test_a_completed_transfer_says_since_when_the_payee_has_the_amount(step: Ste
     shown = transfer_record(respond([StepRecord(None, 2, 9, 1_000, None)]), credit, 1)
     assert shown["status"] == "completed"
     assert (shown["to_partition"], shown["to_sequence"]) == (1, 71)
+
+
+def test_a_transfer_through_an_outbox_is_listed_at_its_debit() -> None:
+    response = replace(respond([]), debit=Rank(1_000, 2, 9), to_sequence=71)
+    shown, page = transfer_record(response, (), 1), transfer_list([response], limit=1)
+    assert shown["status"] == "completed"
+    assert (shown["to_sequence"], shown["completed_at"][-7:]) == (71, "04.000Z")
+    assert (page["transfers"][0]["at"][-7:], page["next_page_token"]) == ("01.000Z", "1000-2-9")
 
 
 def names(debit: list[StepRecord], credit: list[StepRecord]) -> list[str]:
