@@ -19,7 +19,7 @@ IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 
 # Server tests are idle a third of the time, so they run with more workers than cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 
-.PHONY: up test pytest unit coverage browser docs screenshots e2e chaos lint format sim bench requirements wheels clean
+.PHONY: up test pytest unit coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
 # pip would compile every module serially; Python compiles only the imported ones, on demand.
@@ -98,6 +98,10 @@ bench: $(DEV)         ## compare with the PostgreSQL peer, numbers of partitions
 	$(BIN)/python -m bench
 	$(BIN)/python -m bench.sharding
 	$(BIN)/python -m bench.coordination
+	$(BIN)/python -m bench.document
+
+scale: $(DEV)         ## throughput of 1, 2 and 4 groups with the same CPU quota each; needs root for cgroups
+	$(BIN)/python -m bench.scale
 	$(BIN)/python -m bench.document
 
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements

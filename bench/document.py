@@ -18,6 +18,15 @@ from bench.reports.past import (
     past_row,
     statements_row,
 )
+from bench.reports.scale import (
+    CAPACITY_HEAD,
+    SCALE_HEAD,
+    Step,
+    capacity_rows,
+    scale_plot,
+    scale_rows,
+)
+from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, target_rows
 from bench.reports.transfers import (
     SPEED_HEAD,
     Summary,
@@ -26,6 +35,7 @@ from bench.reports.transfers import (
     speed_plot,
     speed_row,
 )
+from bench.rig.costs import Cost
 from bench.settings import BenchError, read_settings, take_no_arguments
 
 DOCUMENT = Path("docs/benchmarks.md")
@@ -74,6 +84,19 @@ def _transfers(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
         "transfers": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
         "cpu": markdown(*cpu_cells(batches)),
     }
+
+
+def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
+    return {
+        "sharding": f"{run}\n\n{markdown(COSTS_HEAD, map(cost_row, summaries))}",
+        "targets": markdown(TARGETS_HEAD, target_rows(summaries)),
+        "capacity": markdown(CAPACITY_HEAD, capacity_rows(summaries)),
+    }
+
+
+def _scale(run: str, summaries: Sequence[Step]) -> dict[str, str]:
+    plot = "![Transfers per second by number of groups](images/scale.svg)"
+    return {"scale": f"{plot}\n\n{run}\n\n{markdown(SCALE_HEAD, scale_rows(summaries))}"}
 
 
 def _coordination(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
@@ -131,6 +154,8 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 KINDS: Final = {
     "transfers": Kind(Summary, _transfers, speed_plot),
+    "sharding": Kind(Cost, _sharding, None),
+    "scale": Kind(Step, _scale, scale_plot),
     "coordination": Kind(Summary, _coordination, protocols_plot),
     "past": Kind(Trial, _past, past_plot),
     "statements": Kind(Statements, _statements, None),

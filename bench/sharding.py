@@ -6,7 +6,8 @@ partitions are divided among four groups. The workloads are:
   batches  Arrow batches of 100,000 transfers between random accounts of all partitions
   payroll  the same from one payer, with a reference on each transfer
   singles  one transfer per request, over 256 connections
-  reads    GET of a random account, over 256 connections
+  reads    linearizable reads of random accounts, over 256 connections
+  stale    the same with consistency=stale
 
 Each round starts a fresh wallet for each number of partitions and groups. Exits with 0 if every
 transfer completed and the books were right after every load.
@@ -31,16 +32,18 @@ from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import wallet
 from bench.settings import BenchError, Settings, read_settings
 
-DEFAULTS: Final = Settings(seconds=4, warmup_seconds=1, rounds=2, transfers=2_000_000)
+DEFAULTS: Final = Settings(seconds=3, warmup_seconds=1, rounds=2, transfers=2_000_000)
 """Batch loads have a fixed size, so that all of them pay for flushes and compactions alike."""
 CASES: Final = (
     "singles-1",
     "reads-1",
+    "stale-1",
     "batches-1",
     "payroll-1",
     "singles-4",
     "batches-4",
     "batches-8",
+    "singles-8-in-4",
     "batches-8-in-4",
 )
 _OPTIONS: Final = ("seconds", "warmup_seconds", "rounds", "accounts", "transfers")
@@ -88,9 +91,11 @@ def _run(cases: Sequence[Case], settings: Settings) -> None:
     if any(case.workload.items == 1 for case in cases):
         require_wrk()
     description = machine.describe(settings.folder or Path(tempfile.gettempdir()))
-    wallets: dict[tuple[int, int], list[Case]] = {}
+    wallets: dict[tuple[int, int, bool], list[Case]] = {}
     for case in cases:
-        wallets.setdefault((case.partitions, case.groups), []).append(case)
+        # A payroll gets its own wallet, or it would compact the history of the plain batches too.
+        key = case.partitions, case.groups, case.workload is Workload.PAYROLL
+        wallets.setdefault(key, []).append(case)
     versions: dict[str, str] = {}
     costs: list[Cost] = []
     for _ in range(settings.rounds):

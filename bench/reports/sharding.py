@@ -27,6 +27,13 @@ TARGETS: Final = (
     Target("CPU of single requests, 4 partitions to 1", "singles-4", "singles-1", 1.7),
     Target("CPU of a payroll to a plain batch", "payroll-1", "batches-1", 1.5),
     Target(
+        "throughput of stale to linearizable reads",
+        "stale-1",
+        "reads-1",
+        1.5,
+        lambda cost: cost.per_second,
+    ),
+    Target(
         "CPU of the busiest writer, 4 groups to 1",
         "batches-8-in-4",
         "batches-8",

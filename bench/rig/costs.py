@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import count
@@ -28,6 +29,7 @@ class Workload(StrEnum):
     PAYROLL = "payroll"
     SINGLES = "singles"
     READS = "reads"
+    STALE = "stale"
 
     @property
     def items(self) -> int:
@@ -69,21 +71,30 @@ class Meter:
         accounts.open_accounts(running.base_url, self._ids)
         self._balances = [0] * len(self._ids)
 
-    def measure(self, case: str, workload: Workload) -> Cost:
-        """Warm up, then measure. Raise BenchError if a request failed or a balance is wrong."""
+    def measure(
+        self, case: str, workload: Workload, limits: AbstractContextManager[None] | None = None
+    ) -> Cost:
+        """Warm up, then measure a load that runs within `limits`.
+
+        Raise BenchError if a request failed or a balance is wrong.
+        """
         settings = self._settings
         if settings.warmup_seconds:
             self._check(case, workload, self._load(workload, settings.warmup_seconds, 0))
         before = usage_when_idle(self._running)
-        result = self._load(workload, settings.seconds, settings.transfers)
+        with limits or nullcontext():
+            result = self._load(workload, settings.seconds, settings.transfers)
         used = usage_when_idle(self._running) - before
         self._check(case, workload, result)
         return cost_of(case, used, result, workload.items)
 
     def _load(self, workload: Workload, seconds: int, transfers: int) -> LoadResult:
         url, path, seed = self._running.base_url, self._path, next(self._seeds)
-        if workload is Workload.READS:
-            return run_reads(url, path, connections=REQUEST_CONNECTIONS, seconds=seconds)
+        if workload in {Workload.READS, Workload.STALE}:
+            query = "?consistency=stale" if workload is Workload.STALE else ""
+            return run_reads(
+                url, path, connections=REQUEST_CONNECTIONS, seconds=seconds, query=query
+            )
         if workload is Workload.SINGLES:
             return run_wrk(
                 url,
@@ -102,6 +113,7 @@ class Meter:
             connections=BATCH_CONNECTIONS * len(urls),
             seconds=seconds,
             transfers=transfers,
+            headers={"Prefer": "wait=60"},  # under a CPU quota, a batch may outlast the default
             is_payroll=workload is Workload.PAYROLL,
         )
 

@@ -13,6 +13,8 @@ from bench.rig.processes import Running, free_port, started
 from bench.settings import BenchError
 
 ROLES = ("nats-server", "writer", "reader", "proxy", "up")
+LOG = "ewallet.log"
+_MEMBER = re.compile(r"(?m)^(?:writer|reader)(\.\S+)? +process (\d+)")
 _MONITOR = re.compile(r"(?m)^NATS .* monitoring (http://\S+)$")
 
 
@@ -37,7 +39,7 @@ def wallet(folder: Path, partitions: int, **settings: str) -> Iterator[Running]:
         **settings,
     }
     command: list[str | Path] = [Path(sys.executable).with_name("ewallet"), "up"]
-    log = folder / "ewallet.log"
+    log = folder / LOG
     with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
         yield Running(
             base_url=f"http://127.0.0.1:{port}",
@@ -67,6 +69,25 @@ def wallet_with_a_key(folder: Path) -> Iterator[Running]:
         )
         headers = {"Authorization": f"Bearer {made.stdout.strip()}"}
         yield replace(running, headers=headers)
+
+
+@contextmanager
+def proxy(folder: Path) -> Iterator[tuple[str, int]]:
+    """Add a proxy to the wallet that runs in `folder`, and yield its own URL and its pid."""
+    port = free_port()
+    environment = {"EWALLET_DATA_DIR": str(folder / "data"), "EWALLET_HTTP_PORT": str(port)}
+    command: list[str | Path] = [Path(sys.executable).with_name("ewallet"), "proxy"]
+    log = folder / f"proxy-{port}.log"
+    with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
+        yield f"http://127.0.0.1:{port}", pid
+
+
+def group_pids(announcement: str) -> list[list[int]]:
+    """Extract the pids of each group's writer and reader from the output of `ewallet up`."""
+    groups: dict[str, list[int]] = {}
+    for serves, pid in _MEMBER.findall(announcement):
+        groups.setdefault(serves, []).append(int(pid))
+    return list(groups.values())
 
 
 def monitor_url(announcement: str) -> str:

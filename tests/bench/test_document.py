@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from bench.document import DOCUMENT, markdown, replaced, run_line
+from bench.document import DOCUMENT, KINDS, markdown, replaced, run_line
 from bench.rig.machine import describe
 from bench.settings import BenchError
 
@@ -23,7 +23,7 @@ def test_a_missing_marker_is_an_error() -> None:
 
 def test_the_document_has_markers_for_every_table() -> None:
     text = DOCUMENT.read_text()
-    for name in ("transfers", "cpu", "coordination", "past", "statements"):
+    for name in (*KINDS, "cpu", "targets", "capacity"):
         assert replaced(text, name, "x") != text
 
 

@@ -1,0 +1,73 @@
+"""The scaling benchmark: its quotas, its groups and its arithmetic."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from bench.reports.scale import (
+    CAPACITY_CASES,
+    Step,
+    capacity_rows,
+    scale_plot,
+    scale_rows,
+    steps_of,
+)
+from bench.rig.costs import Cost
+from bench.rig.quota import Quota, enforced, new_quota
+from bench.rig.wallet import group_pids
+from bench.settings import BenchError
+from bench.sharding import CASES
+
+
+def test_each_number_of_groups_is_compared_with_the_one_before() -> None:
+    speeds = [(1, 100), (2, 900), (2, 200), (2, 150), (4, 340)]
+    steps = steps_of([Step(groups, 0.25, speed, 7, 1) for groups, speed in speeds])
+    assert [row[:4] for row in scale_rows(steps)] == [
+        ("1", "0.25", "100", ""),
+        ("2", "0.50", "200", "2.00"),
+        ("4", "1.00", "340", "1.70"),
+    ]
+    assert all(f">{speed} a second<" in scale_plot(steps) for speed in (340, 400))
+
+
+def test_a_million_transfers_a_second_need_each_measured_cost_times_its_copies() -> None:
+    cpu_us = {"proxy": 1.0, "nats-server": 2.0, "writer": 3.0, "reader": 4.0}
+    network = {"http": 100.0, "proxy sent": 10.0, "writer sent": 20.0, "reader received": 20.0}
+    batches = Cost(CAPACITY_CASES[0], 1, cpu_us, {}, network, {"nats-server": 50, "reader": 5})
+    singles = replace(batches, case=CAPACITY_CASES[1], cpu_us={"proxy": 150})
+    rows = {title: cells for title, *cells in capacity_rows([singles, batches])}
+    assert rows["CPU: NATS"] == ["2.0 µs", "0.0 µs", "3", "6.0 cores", "0.0 cores"]
+    assert rows["**CPU in all**"][-2:] == ["**21 cores**", "**150 cores**"]
+    assert rows["**network in all**"][-1] == "**250 MB/s**"
+    assert rows["**disk writes in all**"][-1] == "**160 MB/s**"
+    assert set(CAPACITY_CASES) <= set(CASES)
+
+
+def test_the_processes_of_each_group_are_read_from_the_announcement() -> None:
+    names = ["nats-server", "writer.0-3", "writer.4-7", "reader.0-3", "reader.4-7", "proxy-1"]
+    lines = [f"{name:<12} process {pid}, log /{name}.log" for pid, name in enumerate(names)]
+    assert group_pids("\n".join(lines)) == [[1, 3], [2, 4]]
+    assert group_pids("writer       process 7, log a\nreader       process 8, log b") == [[7, 8]]
+
+
+@pytest.mark.parametrize(
+    ("file", "limited", "lifted"),
+    [("cpu.max", "12500 50000", "max 50000"), ("cpu.cfs_quota_us", "12500", "-1")],
+)
+def test_a_quota_holds_only_while_it_is_enforced(
+    tmp_path: Path, file: str, limited: str, lifted: str
+) -> None:
+    (tmp_path / file).touch()
+    with enforced([Quota(tmp_path)], 0.25):
+        assert (tmp_path / file).read_text() == limited
+    assert (tmp_path / file).read_text() == lifted
+
+
+def test_without_cgroups_the_error_says_what_to_do(tmp_path: Path) -> None:
+    with pytest.raises(BenchError, match=r"no cgroup .* as root"), new_quota("0", tmp_path):
+        pass
+    (tmp_path / "cgroup.controllers").touch()
+    with pytest.raises(BenchError, match="have no CPU quota"), new_quota("0", tmp_path):
+        pass
+    assert [path.name for path in tmp_path.iterdir()] == ["cgroup.controllers"]
