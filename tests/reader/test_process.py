@@ -176,7 +176,7 @@ async def test_a_fatal_error_is_reported_in_one_sentence(wallet: Wallet) -> None
     await _rejects(await wallet.start(python=["-O"]), "python -O")
     running = await wallet.start()
     await _ready(running)
-    await _rejects(await wallet.start(), "one reader on a data folder")
+    await _rejects(await wallet.start(), "its own EWALLET_DATA_DIR")
     assert await _stopped(running, signal.SIGTERM) == 0
 
 

@@ -158,7 +158,7 @@ async def test_several_partitions_are_consumed_concurrently(tmp_path: Path) -> N
 async def test_one_reader_at_a_time_uses_a_folder(tmp_path: Path) -> None:
     journals = Journals()
     async with Running(journals, tmp_path) as reader:
-        with pytest.raises(HighWaterMarkInUseError, match="one reader on a data folder"):
+        with pytest.raises(HighWaterMarkInUseError, match="its own EWALLET_DATA_DIR"):
             await serve_on(
                 journals.server.connect(), reader.settings, asyncio.Event(), lambda: None
             )
