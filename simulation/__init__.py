@@ -2,7 +2,8 @@
 
 The real writer, reader and proxy code (everything but the HTTP edge) runs on an event loop in
 virtual time, against an in-memory JetStream whose network drops, duplicates, delays and reorders
-messages. Processes are crashed, paused, isolated and replaced, the broker crashes, and clocks jump.
+messages. Processes are crashed, paused, isolated and replaced, the broker crashes, and clocks are
+skewed and jump.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error

@@ -81,6 +81,8 @@ class Clients:
                 await self._settle(command)
             if self._rng.random() < 0.1:  # read the new balance
                 await self._read_balance(command.routing_account_id)
+            if self._rng.random() < 0.03:
+                await self._read_totals()
             await asyncio.sleep(self._rng.random() * 2 * self._think_s)
 
     async def _hand_over(self, command: Command) -> None:
@@ -110,6 +112,16 @@ class Clients:
         if gateway is not None:
             try:
                 await self._queries.try_account(gateway, AccountQuery(account_id, at_ms))
+            except InvariantError as violation:
+                self._world.on_violation(violation)
+
+    async def _read_totals(self) -> None:
+        """Query the totals once, now or at a random recent timestamp."""
+        gateway = self._rng.choice(self._world.proxies).gateway
+        at_ms = self._rng.choice((None, self._world.now_ms() - self._rng.randint(-500, 3_000)))
+        if gateway is not None:
+            try:
+                await self._queries.try_totals(gateway, at_ms)
             except InvariantError as violation:
                 self._world.on_violation(violation)
 

@@ -7,6 +7,7 @@ elect their leaders themselves.
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -45,6 +46,8 @@ _GROUPS: Final = (((0, 1), (2, 3)), ((0, 1, 2), (2, 3)))
 """What the groups serve in runs whose readers are divided too. They overlap during a move."""
 _GROUPS_SHARE: Final = 0.3
 
+_SKEWS_MS: Final = (0, 0, 3, -40, 700, -900, 1_800)
+"""How far a writer's clock is ahead of the broker's. None is far enough to keep it from leading."""
 _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
 _IN_MEMORY: Final = [
@@ -105,6 +108,7 @@ class World:
         if (dice := Random(f"{seed} groups")).random() < _GROUPS_SHARE:
             groups = dice.choice(_GROUPS)
             layout = [with_coordinator(group) for group in groups]
+        self._skews = Random(f"{seed} skews")
         self._pairs = [self._pair(number, led, folder, rng) for number, led in enumerate(layout)]
         self.writers = [writer for pair in self._pairs for writer in pair]
         self.readers = [
@@ -323,7 +327,7 @@ class World:
         )
         for process in (first, second):
             process.all_partitions = frozenset(group)
-            process.wall_ns = self._now_ns
+            process.wall_ns = partial(self._skewed_ns, self._skews.choice(_SKEWS_MS))
         return first, second
 
     def _other(self, writer: WriterProcess) -> WriterProcess:
@@ -334,6 +338,9 @@ class World:
     def now_ms(self) -> int:
         """Return the machines' wall clock in Unix milliseconds."""
         return self._now_ns() // 1_000_000
+
+    def _skewed_ns(self, skew_ms: int) -> int:
+        return self._now_ns() + skew_ms * 1_000_000
 
     def _now_ns(self) -> int:
         return _START_MS * 1_000_000 + int((self.now_s() + self.clock_skew_s) * 1e9)

@@ -42,6 +42,7 @@ from infra.storage.partition_store import FILES_MAX, PartitionStore, history_fol
 from writer.config import WriterSettings, read_writer_settings
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.leadership.election import Election
+from writer.leadership.skew import SkewMonitor
 from writer.service.archiver import Archiver
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
@@ -168,7 +169,7 @@ def make_writers(
         fresh_key,
         needs_callers,
     )
-    election = Election(broker, writer_id, sorted(led))
+    election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     reading = asyncio.Lock()
     quarantine = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
     writers = Writers(shared, election, quarantine, [], archive=settings.archive)
@@ -210,7 +211,7 @@ def writer_status(writers: Writers) -> WriterStatus:
         standing_by=sorted(writers.election.present.ready),
         quarantined=sorted(writers.quarantine.reasons),
         nats_errors=sorted(writers.nats_errors.values()),
-        clock_error=writers.shared.clock.error,
+        clock_error=writers.election.clock_error or writers.shared.clock.error,
         memory_percent=memory_percent(),
     )
 

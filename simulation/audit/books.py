@@ -141,6 +141,8 @@ class Transfer:
     started_sequence: int = 0
     started_at_ms: int = 0
     held_at_ms: int = 0
+    posted_at_ms: int = 0
+    """The time at which either leg last changed a posted balance."""
     payee_reason: Rejection | None = None
     """Why the payee's leg rejected its first step."""
     ending: Ending | None = None

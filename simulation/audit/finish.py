@@ -24,6 +24,8 @@ _UNFINISHED_S_MAX: Final = 60.0
 _READY_S_MAX: Final = 60.0
 _POLL_S: Final = 0.5
 _SAMPLE: Final = 12
+_CUTS: Final = 5
+"""Number of past timestamps at which the totals are checked."""
 
 
 class FinalChecks:
@@ -180,4 +182,7 @@ class FinalChecks:
         for transfer in rng.sample(transfers, min(_SAMPLE, len(transfers))):
             await self._queries.transfer(gateway, transfer)
         await self._queries.nothing_unfinished(gateway)
+        times = [line.at_ms for account in accounts for line in account.lines]
+        for at_ms in (None, *self._rng.sample(times, min(len(times), _CUTS))):
+            await self._queries.totals(gateway, at_ms)
         await self._queries.past(gateway)

@@ -240,6 +240,9 @@ class Legs:
         counterparty_id = payee_id if account_id == payer_id else payer_id
         line = Line(position.sequence, position.at_ms, transaction_id, counterparty_id, reference)
         self._books.move(account_id, effect, transfer, line)
+        if line.amount_minor:
+            check(position.at_ms >= transfer.posted_at_ms, "an effect is dated before its cause")
+            transfer.posted_at_ms = position.at_ms
 
     def _count_in_transit(self, transfer: Transfer, before_minor: int) -> None:
         in_transit_minor = transfer.in_transit_minor

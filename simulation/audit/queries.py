@@ -9,9 +9,11 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
+    AccountsQuery,
     CreditStepsQuery,
     CreditStepsResponse,
     EntriesQuery,
@@ -26,6 +28,7 @@ from contracts.messages.queries import (
     UnfinishedQuery,
     UnfinishedResponse,
 )
+from contracts.totals import Totals
 from proxy.gateway.gateway import Gateway, OneAccountQuery
 from proxy.problems import Problem
 from simulation.audit.auditor import Auditor
@@ -52,6 +55,8 @@ class Queries:
         self.count = 0
         self._past: list[tuple[AccountQuery, AccountResponse]] = []
         """Responses to point-in-time queries."""
+        self._cuts: list[tuple[int, dict[str, Totals]]] = []
+        """Totals that were returned, with their timestamps."""
 
     async def account(self, gateway: Gateway, query: AccountQuery) -> None:
         """Check one balance, current or historical."""
@@ -79,6 +84,51 @@ class Queries:
         for query, then in self._past:
             now = await self._query(gateway, query)
             check(now == then, f"{query} first returned {then}, and now {now}")
+        for at_ms, totals in self._cuts:
+            self._check_totals(at_ms, totals)
+
+    async def try_totals(self, gateway: Gateway, at_ms: int | None) -> bool:
+        """Check the totals, and a listing at their timestamp. Return whether they are available."""
+        try:
+            at_ms, totals = await gateway.totals(at_ms)
+            self._check_totals(at_ms, totals)
+            self._cuts.append((at_ms, totals))
+            listed = await gateway.accounts(AccountsQuery(PAGE_ENTRIES_MAX, at_ms=at_ms))
+        except Problem:
+            return False
+        self.count += 1
+        balances = {account_id: each.posted_minor for account_id, each in listed.items()}
+        expected = self._balances_at(at_ms)
+        check(balances == expected, f"the listing at {at_ms} returned {balances}, not {expected}")
+        return True
+
+    async def totals(self, gateway: Gateway, at_ms: int | None) -> None:
+        """Check the totals at a timestamp that has passed, by default the present one."""
+        for _ in range(_TRIES_MAX):
+            if await self.try_totals(gateway, at_ms):
+                return
+            await asyncio.sleep(_PAUSE_S)
+        raise InvariantError(f"the totals at {at_ms} are not available")
+
+    def _balances_at(self, at_ms: int) -> dict[str, int]:
+        return {
+            account_id: sum(line.amount_minor for line in account.lines if line.at_ms <= at_ms)
+            for account_id, account in self._books.accounts.items()
+            if account.opened_at_ms <= at_ms
+        }
+
+    def _check_totals(self, at_ms: int, totals: dict[str, Totals]) -> None:
+        """Readers take the money in transit from postings, and this check as the remainder."""
+        expected: dict[str, Totals] = {}
+        for account_id, balance in self._balances_at(at_ms).items():
+            currency = self._books.accounts[account_id].opened.currency
+            positive, negative, in_transit = expected.get(currency, (0, 0, 0))
+            expected[currency] = (
+                positive + max(balance, 0),
+                negative + min(balance, 0),
+                in_transit - balance,
+            )
+        check(totals == expected, f"the totals at {at_ms} were {totals}, not {expected}")
 
     def _committed(self, query: AccountQuery) -> int:
         """Return the sequence that the response must reflect if the query is sent now."""

@@ -9,11 +9,13 @@ import sys
 from contracts.partitions import COORDINATOR
 from tests.connections import connected
 from writer.leadership.election import Election
+from writer.leadership.skew import SkewMonitor
+from writer.service.clock import Clock
 
 
 async def lead(url: str) -> None:
     async with connected(url) as broker:
-        leading = Election(broker, "idle", [COORDINATOR])
+        leading = Election(broker, "idle", [COORDINATOR], SkewMonitor(Clock().read))
         leadership = leading.leaderships[COORDINATOR]
         leadership.note(is_ready=True, is_new=False)
         running = asyncio.create_task(leading.run())

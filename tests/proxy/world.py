@@ -35,8 +35,8 @@ class World:
         self, folder: Path, partition_count: int = 1, *, passed_ns: Callable[[], int] | None = None
     ) -> None:
         """`passed_ns` is a stopwatch for new events, by default that of the event loop."""
-        times = count(1_700_000_000_000_000_000, 1_000_000)
-        self.server = MemoryServer(lambda: next(times))
+        stored = count()
+        self.server = MemoryServer(lambda: self._wall_ns() + next(stored))
         self.slots = SlotMap(partition_count)
         self.settings = JournalSettings(
             nats_url="", partition_count=partition_count, data_dir=folder
@@ -45,7 +45,7 @@ class World:
         self.proxy_connection = self.server.connect()
         self._passed_ns = passed_ns or _loop_ns
         self.clock_off_s = 0.0
-        """Clock skew of the writer's machine."""
+        """Error of the clock on the machine that runs NATS and the writers."""
 
     def now_ms(self) -> int:
         """Return the true time in Unix ms, which advances with the event loop's clock."""

@@ -1,7 +1,7 @@
 """Several writers on one in-memory broker, with fault injection."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager
 from itertools import count
@@ -25,6 +25,7 @@ from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from writer.bootstrap import Writers, make_writers
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.service.clock import Clock
 
 DEADLINE_S = 60.0
 PARTITIONS = 3
@@ -41,12 +42,18 @@ async def never(*_arguments: object) -> Any:
     await asyncio.Event().wait()
 
 
+def _loop_ns() -> int:
+    return int(asyncio.get_running_loop().time() * 1e9)
+
+
 class Wallet:
     """A broker and the running writers, by name."""
 
     def __init__(self, folder: Path) -> None:
-        times = count(1_700_000_000_000_000_000)
-        self.server = MemoryServer(lambda: next(times))
+        self.skews_s: defaultdict[str, float] = defaultdict(float)
+        """How far each writer's wall clock is ahead. That of NATS has the name "nats"."""
+        stored = count()
+        self.server = MemoryServer(lambda: self._wall_ns("nats") + next(stored))
         self.running: dict[str, Writers] = {}
         self.connections: dict[str, MemoryBroker] = {}
         self.client = self.server.connect()
@@ -76,6 +83,7 @@ class Wallet:
                 stack,
                 led=ALL,
                 fresh_key=lambda: self._rng.randbytes(FINGERPRINT_KEY_BYTES),
+                clock=Clock(_loop_ns, lambda: self._wall_ns(name)),
             )
             tasks = [asyncio.create_task(work) for work in writers.works()]
             self.running[name] = writers
@@ -86,6 +94,9 @@ class Wallet:
                 for task in tasks:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _wall_ns(self, name: str) -> int:
+        return 1_700_000_000_000_000_000 + _loop_ns() + int(self.skews_s[name] * 1e9)
 
     async def open_account(self, partition: int) -> None:
         """Open a new account in a partition."""

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from contracts.limits import QUEUE_OUTAGE_MS_MAX
 from contracts.messages.frames import DECODE_ERRORS
@@ -22,6 +23,7 @@ from contracts.subjects import LEASES_STREAM, lease_subject
 from infra.broker.port import APPEND_S_MAX, Broker, BrokerError, NoResponseError, StoredMessage
 from writer.leadership.leadership import Leadership
 from writer.leadership.leases import LEASE_RENEWED_MS, Leases, Renewal
+from writer.leadership.skew import SkewMonitor
 
 _log = logging.getLogger(__name__)
 
@@ -39,8 +41,13 @@ _RENEWALS: Final = msgspec.json.Decoder(Renewal)
 class Election:
     """One process's participation in the assignment of partitions to writers."""
 
-    def __init__(self, broker: Broker, writer_id: str, all_partitions: Sequence[int]) -> None:
-        """Stand as a candidate for `all_partitions`."""
+    def __init__(
+        self, broker: Broker, writer_id: str, all_partitions: Sequence[int], skew: SkewMonitor
+    ) -> None:
+        """Stand as a candidate for `all_partitions`, while `skew` finds no fault."""
+        self._skew = skew
+        self._is_barred = False
+        """Whether this process must not lead, because its clock is ahead."""
         self._broker = broker
         self._writer_id = writer_id
         self.leases = Leases(writer_id)
@@ -87,6 +94,19 @@ class Election:
         return self._now_ms() - self.leases.own_renewal_ms < QUEUE_OUTAGE_MS_MAX
 
     @property
+    def clock_error(self) -> str:
+        """A message for the operator if this writer's clock is ahead of NATS's; otherwise empty."""
+        if not self._skew.ahead_ms:
+            return ""
+        offset = f"{self._skew.ahead_ms / 1_000:.0f} s ahead of NATS's"
+        if not self._is_barred:
+            return f"The clocks of all writers are about {offset}. Check the NATS servers' clocks."
+        return (
+            f"The clock of {self._writer_id} is {offset}, so it leads no partition. Correct the"
+            " clock that is wrong. If it was the writer's, restart the writer."
+        )
+
+    @property
     def present(self) -> Renewal:
         """This process's current state, as its next renewal will report it."""
         leaderships = self.leaderships.items()
@@ -97,10 +117,13 @@ class Election:
         }
         return Renewal(
             ready=frozenset(
-                partition for partition, leadership in leaderships if leadership.is_ready
+                partition
+                for partition, leadership in leaderships
+                if leadership.is_ready and not self._is_barred
             ),
             leads={partition: leadership.epoch for partition, leadership in led.items()},
             is_new=any(leadership.is_new for leadership in self.leaderships.values()),
+            is_ahead=bool(self._skew.ahead_ms),
         )
 
     async def _renew(self) -> None:
@@ -109,7 +132,8 @@ class Election:
             self._changed.clear()
             next_s = loop.time() + _RENEWED_S
             try:
-                await self._publish(msgspec.json.encode(self.present), _RENEWED_S)
+                renewal = replace(self.present, sent=self._skew.read())
+                await self._publish(msgspec.json.encode(renewal), _RENEWED_S)
                 is_logged = False
             except BrokerError as error:
                 if not is_logged:  # an outage is logged once, not five times a second
@@ -142,14 +166,32 @@ class Election:
             except DECODE_ERRORS:  # a reader can make NATS store other messages here
                 return
             self.leases.renewed(writer_id, renewal, self._now_ms())
+            if writer_id == self._writer_id:
+                self._skew.compare(renewal.sent, message.at_ns // 1_000_000)
         else:
             self.leases.ended(writer_id)
+
+    def _check_clock(self) -> None:
+        """Give up all partitions while this process's clock is ahead."""
+        was_barred = self._is_barred
+        self._is_barred = bool(self._skew.ahead_ms) and not self.leases.is_nats_behind
+        if self._is_barred and not was_barred:
+            _log.error("%s", self.clock_error)
+            for leadership in self.leaderships.values():
+                if leadership.granted.is_set():
+                    leadership.withdraw()
+                leadership.settled.set()  # it has started, and its status says what is wrong
+        elif was_barred and not self._is_barred:
+            _log.info("This writer's clock no longer keeps it from leading")
 
     def _decide(self) -> None:
         """Grant and withdraw leadership according to the current assignment."""
         if self._is_leaving or not self.leases.expire(self._now_ms()):
             return
+        self._check_clock()
         self.leases.live[self._writer_id] = self.present  # the last renewal may be outdated
+        if self._is_barred:
+            return
         leaders, assigned = self.leases.leaders, self.leases.assigned()
         for partition, leadership in self.leaderships.items():
             is_assignee = assigned.get(partition, self._writer_id) == self._writer_id

@@ -4,8 +4,8 @@ Leases provide liveness only: two writers may briefly both believe that they lea
 Safety comes from fencing by the journal's hash chain (`contracts.chain`).
 
 All writers receive the same renewals in the same order and apply the same deterministic assignment,
-so they agree without further messages. Each uses its own monotonic clock, in ms; clocks are never
-compared.
+so they agree without further messages. Each uses its own monotonic clock, in ms; leases never
+compare clocks.
 
 A writer that does not receive its own renewals may be isolated. The silence of the others then
 proves nothing, so their leases are extended by the length of the gap.
@@ -16,6 +16,8 @@ from math import inf
 from typing import Final
 
 from msgspec import Struct
+
+from writer.leadership.skew import Reading
 
 LEASE_RENEWED_MS: Final = 200
 LEASE_MS: Final = 700
@@ -43,6 +45,10 @@ class Renewal(Struct, frozen=True):
     """
     is_new: bool = False
     """Whether it is replaying a journal or has only just caught up. Others are then preferred."""
+    is_ahead: bool = False
+    """Whether its clock is too far ahead of NATS's (`writer.leadership.skew`)."""
+    sent: Reading = (0, 0)
+    """Its clocks when it sent this renewal."""
 
 
 class Leases:
@@ -98,6 +104,11 @@ class Leases:
             for partition, epoch in renewal.leads.items()
         )
         return {partition: writer_id for _, writer_id, partition in claims}
+
+    @property
+    def is_nats_behind(self) -> bool:
+        """Whether several writers are live and all are ahead of NATS, which outvotes its clock."""
+        return len(self.live) > 1 and all(renewal.is_ahead for renewal in self.live.values())
 
     def assigned(self) -> dict[int, str]:
         """Return partition → the writer that should lead it."""

@@ -51,6 +51,10 @@ class Clock:
         self._time_ns = min(max(earliest_ns, self._wall_ns()), latest_ns)
         return self._time_ns // 1_000_000
 
+    def read(self) -> tuple[int, int]:
+        """Return the timestamp for new events and the wall clock's time, Unix ms."""
+        return self.now_ms(), self._wall_ns() // 1_000_000
+
     def note_journal(self, newest_ms: int) -> None:
         """Record a journal's latest timestamp, which is a lower bound for its later events."""
         self._newest_ms = max(self._newest_ms, newest_ms)

@@ -1,0 +1,36 @@
+"""Detects a writer whose clock is ahead of NATS's, so that it does not lead.
+
+The hybrid logical clock would carry its time to every partition, and a journal's time never runs
+backwards. A clock that is behind does no such harm.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+AHEAD_MS_MAX: Final = 2_000
+
+Reading = tuple[int, int]
+"""A writer's event clock and its machine's wall clock, Unix ms."""
+
+
+class SkewMonitor:
+    """Compares the clocks with the time at which NATS stores each lease renewal."""
+
+    def __init__(self, read: Callable[[], Reading]) -> None:
+        self.read = read
+        self.ahead_ms = 0
+        """How far the event clock is ahead of NATS's; 0 while that is tolerable."""
+
+    def compare(self, sent: Reading, stored_ms: int) -> None:
+        """Take the reading from before a renewal was sent, and NATS's timestamp for it.
+
+        Delays only make the clocks look slower, so they cause no false alarm. If the wall clock
+        agrees with NATS, both were set back together, as on a single machine. The event clock is
+        then only slewing towards them from a time that the journals already have.
+        """
+        event_ms, wall_ms = sent
+        wall_ms = min(wall_ms, self.read()[1])  # it may have been set back since
+        if event_ms - stored_ms <= AHEAD_MS_MAX:
+            self.ahead_ms = 0
+        elif self.ahead_ms or wall_ms - stored_ms > AHEAD_MS_MAX:
+            self.ahead_ms = event_ms - stored_ms
