@@ -372,6 +372,19 @@ NOT_READY: Final = ProblemKind(
     "The wallet can't process transfers because the components in `errors` are unavailable. Retry"
     " later, or check their logs.",
 )
+BAD_GATEWAY: Final = ProblemKind(
+    "bad_gateway",
+    502,
+    "The server behind the load balancer exited before it responded, so the outcome is unknown."
+    " Retry the same request.",
+)
+GATEWAY_TIMEOUT: Final = ProblemKind(
+    "gateway_timeout",
+    504,
+    "The server behind the load balancer did not respond in time, so the outcome is unknown. Retry"
+    " the same request.",
+)
+"""Only the cluster's load balancer sends these two (deploy/entry.cfg)."""
 
 ALL_KINDS: Final = tuple(kind for kind in globals().values() if isinstance(kind, ProblemKind))
 """All kinds in file order: invalid requests, failed lookups, rejections, server errors."""

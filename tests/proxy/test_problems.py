@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+from pathlib import Path
 
 import pytest
 
@@ -48,8 +50,8 @@ def test_a_rejection_has_its_promised_status(reason: Rejection, status: int) -> 
     assert BY_REJECTION[reason].status == status
 
 
-def test_a_refusal_that_uses_up_its_transaction_id_says_so() -> None:
-    """A repeat gets the same answer a year later, so its text is about the past."""
+def test_a_rejection_that_consumes_its_transaction_id_says_so() -> None:
+    """A retry gets the same response a year later, so its text is about the past."""
     of_accounts = {Rejection.ACCOUNT_EXISTS, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
     of_transfers = set(BY_REJECTION) - of_accounts - {Rejection.CANCELLED}
     for reason in of_transfers:
@@ -91,3 +93,13 @@ def test_a_problem_document_has_the_members_of_rfc_9457(kind: ProblemKind) -> No
         "code": kind.code,
     }
     assert 400 <= kind.status < 600
+
+
+def test_the_load_balancer_sends_documented_codes_with_their_own_statuses() -> None:
+    configuration = (Path(__file__).parents[2] / "deploy" / "entry.cfg").read_text()
+    errors = re.findall(r"http-error status (\d+) .* string '(.*)'", configuration)
+    assert errors
+    for status, body in errors:
+        sent = json.loads(body)
+        (kind,) = (kind for kind in ALL_KINDS if kind.code == sent["code"])
+        assert (int(status), sent) == (kind.status, document(Problem(kind, sent["detail"])))
