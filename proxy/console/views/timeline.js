@@ -11,7 +11,7 @@ const STAGES = {
   project: ["Readable", "consumed and applied by a reader"],
   push: ["Reported", "from the reader back to the proxy"],
   wallet: ["Decided, stored, readable", "together, because the machines' clocks disagree"],
-  answer: ["Responded", "by the proxy"],
+  respond: ["Responded", "by the proxy"],
 };
 
 const UNMOVED = { rejected: "unchanged", pending: "no outcome yet" };

@@ -59,3 +59,10 @@ async def test_only_clients_that_request_the_timing_get_it(tmp_path: Path) -> No
                 spans = dict(re.findall(r"(\w+);dur=([0-9.]+)", header))
                 parts = sum(float(spans[name]) for name in ("batch", "wallet", "respond"))
                 assert parts == pytest.approx(float(spans["total"]), abs=0.01)
+
+
+def test_the_console_has_a_bar_for_every_stage() -> None:
+    view = (Path(__file__).parents[3] / "proxy" / "console" / "views" / "timeline.js").read_text()
+    labelled = re.findall(r'^  (\w+): \["', view, re.MULTILINE)
+    measured = re.findall(r"(\w+);", timed(journaled=2_000, pushed=2_700))
+    assert {*labelled, "total"} == set(measured)
