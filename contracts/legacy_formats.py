@@ -9,6 +9,7 @@ a recording of each format.
     format 3     A decided batch lacks the numbers of its accounts: `look_up_account_numbers`.
     formats 3-4  A batch has its account ids as an array: `join_account_ids`.
     any early    `RETIRED_REJECTIONS`, and unchecked account ids: `blank_unchecked_ids`.
+    archive      An early part, the only copy of its frames, lacks a name: `name_archived_part`.
 """
 
 from collections.abc import Mapping
@@ -28,6 +29,9 @@ returns them.
 
 _BATCH_FIELD: Final = 5
 _ACCOUNT_IDS_FIELD: Final = 4
+
+_ARRAY_MARKERS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
+"""The first byte of a MessagePack array."""
 
 
 def join_account_ids(body: bytes) -> bytes:
@@ -63,3 +67,12 @@ def blank_unchecked_ids(account_ids: list[str]) -> list[str]:
     equals "a", so one account could receive the other's money.
     """
     return [id_ if id_.isascii() and "\0" not in id_ else "" for id_ in account_ids]
+
+
+def name_archived_part(content: bytes, journal: str) -> bytes:
+    """Give an archived part that is a bare array of messages the name of its folder's journal.
+
+    If such a part is misplaced, only the hash chain shows it.
+    """
+    is_bare = content[0] in _ARRAY_MARKERS
+    return msgpack.encode({"journal": journal, "messages": Raw(content)}) if is_bare else content

@@ -17,14 +17,13 @@ CREATE TABLE IF NOT EXISTS events (
     transaction_id VARCHAR, from_account_id VARCHAR, to_account_id VARCHAR,
     amount DECIMAL(38, 4), currency VARCHAR, reference VARCHAR,
     coordination VARCHAR, step VARCHAR, status VARCHAR, code VARCHAR,
-    account_id VARCHAR, owner VARCHAR, overdraft_limit VARCHAR, overdraft_limit_minor BIGINT
-);
-ALTER TABLE events ADD COLUMN IF NOT EXISTS hash VARCHAR; -- older copies lack it
+    account_id VARCHAR, owner VARCHAR, overdraft_limit VARCHAR, overdraft_limit_minor BIGINT,
+    hash VARCHAR
+)
 """
 
 LAST_EVENTS: Final = """
-SELECT partition, max(sequence), coalesce(arg_max(hash, sequence), 'none')
-FROM events GROUP BY partition
+SELECT partition, max(sequence), arg_max(hash, sequence) FROM events GROUP BY partition
 """
 
 

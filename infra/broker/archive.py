@@ -25,9 +25,10 @@ import msgspec
 from msgspec import Struct
 
 from contracts.chain import genesis, tip_after
+from contracts.legacy_formats import name_archived_part
 from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
-from contracts.subjects import JOURNAL_STREAM_PREFIX, journal_subject
+from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.broker.port import FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedFile, CorruptFileError, sync_folder, write_file
@@ -53,8 +54,7 @@ class _Part(Struct, frozen=True):
     messages: Sequence[StoredMessage]
 
 
-_CONTENT: Final = msgspec.msgpack.Decoder(_Part | list[StoredMessage])
-"""Early versions stored the bare messages."""
+_PART: Final = msgspec.msgpack.Decoder(_Part)
 
 
 class Archive(Struct, frozen=True):
@@ -198,12 +198,9 @@ def _write(path: Path, messages: Sequence[StoredMessage]) -> None:
 def _read(path: Path) -> list[StoredMessage]:
     file, journal = CheckedFile(path), path.parent.name
     size = int.from_bytes(file.read(0, _SIZE_BYTES))
-    content = _CONTENT.decode(file.read(_SIZE_BYTES, size))
-    if isinstance(content, _Part):
-        messages, is_ours = list(content.messages), content.journal == journal
-    else:
-        messages, is_ours = content, content[0].subject == journal_subject(_partition_of(journal))
-    if not is_ours:
+    part = _PART.decode(name_archived_part(file.read(_SIZE_BYTES, size), journal))
+    messages = list(part.messages)
+    if part.journal != journal:
         raise CorruptFileError(f"{path} is a part of another journal")
     if str(messages[0].sequence) != path.name:
         raise CorruptFileError(f"{path} has the content of another file")

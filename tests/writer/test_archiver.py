@@ -349,14 +349,17 @@ def test_a_part_of_another_journal_counts_as_damaged(archive: Archive, other: st
         archive.messages("EVT_0-100", 1)
 
 
-def test_an_early_part_without_a_name_is_read_only_by_its_own_partition(archive: Archive) -> None:
+def test_an_early_part_without_a_name_is_read_and_its_chain_shows_if_it_is_misplaced(
+    archive: Archive,
+) -> None:
     content = msgspec.msgpack.encode(MESSAGES)
     for journal in (JOURNAL, "EVT_1"):
         (archive.folders[0] / journal).mkdir()
         write_file(archive.folders[0] / journal / "1", [len(content).to_bytes(8), content])
     assert archive.messages(JOURNAL, 1) == MESSAGES
-    with pytest.raises(FatalBrokerError, match="Partition 1"):
-        archive.messages("EVT_1", 1)
+    archive.check(JOURNAL, 0)
+    with pytest.raises(BrokenChainError, match="Partition 1"):
+        archive.check("EVT_1", 0)
 
 
 def test_a_part_that_differs_from_nats_is_never_replaced(archive: Archive) -> None:
