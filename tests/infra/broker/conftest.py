@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from infra.broker.nats import broker as nats_broker
-from infra.broker.nats import messages, monitoring
-from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats import messages, monitoring, ordered_consumer
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.messages import NatsMessages
 from infra.broker.port import Broker
@@ -56,7 +55,7 @@ async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 @pytest.fixture
 async def replicas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Replicas]:
     """A journal of five messages, and a complete replica of it."""
-    monkeypatch.setattr(nats_following, "_RETRY_S", 0.0)
+    monkeypatch.setattr(ordered_consumer, "_RETRY_S", 0.0)
     async with over_nats(tmp_path) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)

@@ -141,23 +141,23 @@ async def test_a_request_goes_to_one_member_of_a_queue_group(connect: Connect) -
 async def test_an_ended_service_gets_no_requests(connect: Connect) -> None:
     """Other members of its group get them. It still responds to earlier requests."""
     client, leaving = await connect(), await connect()
-    was_asked, may_response = asyncio.Event(), asyncio.Event()
+    was_requested, may_respond = asyncio.Event(), asyncio.Event()
 
     async def respond_late(_data: bytes) -> bytes:
-        was_asked.set()
-        await may_response.wait()
+        was_requested.set()
+        await may_respond.wait()
         return b"late"
 
     serving = await leaving.serve("wallet.qry.0", respond_late, queue="readers")
     await leaving.last_sequence(JOURNAL)
     before = asyncio.create_task(client.request("wallet.qry.0", b"", timeout_s=DEADLINE_S))
-    await was_asked.wait()
+    await was_requested.wait()
     await serving.end()
     await leaving.last_sequence(JOURNAL)
     await _serve(await connect(), "wallet.qry.0", _echo(b"stays "), queue="readers")
     for _ in range(40):
         assert await client.request("wallet.qry.0", b"", timeout_s=DEADLINE_S) == b"stays "
-    may_response.set()
+    may_respond.set()
     assert await before == b"late"
 
 
@@ -165,7 +165,7 @@ async def test_a_request_to_several_services_gets_the_first_response(
     connect: Connect,
 ) -> None:
     """One handler returns None, one fails, and the others respond late."""
-    client, may_response = await connect(), asyncio.Event()
+    client, may_respond = await connect(), asyncio.Event()
 
     async def pass_on(_data: bytes) -> None:
         return None
@@ -174,7 +174,7 @@ async def test_a_request_to_several_services_gets_the_first_response(
         raise ValueError("not today")
 
     async def respond_late(_data: bytes) -> bytes:
-        await may_response.wait()
+        await may_respond.wait()
         return b"late"
 
     for handler in (pass_on, fail, respond_late, _echo(b"first "), respond_late):
@@ -182,7 +182,7 @@ async def test_a_request_to_several_services_gets_the_first_response(
     await _serve(await connect(), "wallet.qry.0", _echo(b"later "))
     response = await client.request("wallet.qry.0.all", b"one", timeout_s=DEADLINE_S)
     assert response == b"first one"
-    may_response.set()
+    may_respond.set()
     assert await client.request("wallet.qry.0", b"two", timeout_s=DEADLINE_S) == b"later two"
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from infra.broker.nats import buffer as nats_buffer
-from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats import ordered_consumer
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
 
 pytestmark = pytest.mark.server
@@ -34,7 +34,7 @@ async def test_a_full_buffer_does_not_count_as_a_silent_consumer(
     also = await other.consume(WHOLE)
     assert await read(also, 5) == [1, 2, 3, 4, 5]
     monkeypatch.setattr(nats_buffer, "_BUFFERED_BYTES_MAX", 5 * len(b"frame"))
-    monkeypatch.setattr(nats_following, "_SILENCE_S", 0.05)
+    monkeypatch.setattr(ordered_consumer, "_SILENCE_S", 0.05)
     consumer.reset()
     also.reset()
     await other.until_created(6)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats import ordered_consumer
 from tests.infra.broker.nats.journal_replicas import WHOLE, Replicas, read
 
 pytestmark = pytest.mark.server
@@ -76,7 +76,7 @@ async def test_a_stream_without_a_leader_is_checked_as_often_as_before(
 ) -> None:
     """The next leader often has messages that this replica lacks."""
     check_often(monkeypatch)
-    monkeypatch.setattr(nats_following, "_LAG_CHECK_S_MAX", 1_000)
+    monkeypatch.setattr(ordered_consumer, "_LAG_CHECK_S_MAX", 1_000)
     replicas.leader_responses.clear()
     consumer = await replicas.consume(WHOLE)
     await replicas.until_queried(14)
@@ -84,5 +84,5 @@ async def test_a_stream_without_a_leader_is_checked_as_often_as_before(
 
 
 def check_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nats_following, "_LAG_S", 0.05)
-    monkeypatch.setattr(nats_following, "_LAG_CHECK_S_MAX", 0.1)
+    monkeypatch.setattr(ordered_consumer, "_LAG_S", 0.05)
+    monkeypatch.setattr(ordered_consumer, "_LAG_CHECK_S_MAX", 0.1)

@@ -13,7 +13,7 @@ from contracts.subjects import (
     journal_subject,
     queue_stream,
 )
-from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats import ordered_consumer
 from infra.broker.nats import push_consumer as nats_consumer
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.ordered_consumer import NatsConsumer
@@ -67,7 +67,7 @@ async def test_a_queue_with_a_new_leader_is_read_from_its_start_if_it_lost_messa
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its consumer would wait until the old sequences are reached again."""
-    monkeypatch.setattr(nats_following, "_SILENCE_S", 1_000)
+    monkeypatch.setattr(ordered_consumer, "_SILENCE_S", 1_000)
     async with over_nats(tmp_path) as connect:
         broker = await connect()
         assert isinstance(broker, NatsBroker)

@@ -3,7 +3,7 @@
 import pytest
 
 from infra.broker.nats import buffer as nats_buffer
-from infra.broker.nats import ordered_consumer as nats_following
+from infra.broker.nats import ordered_consumer
 from infra.broker.nats.ordered_consumer import NatsConsumer
 from infra.broker.nats.push_consumer import HEARTBEAT_S
 from infra.broker.port import FatalBrokerError
@@ -24,7 +24,7 @@ async def test_late_messages_from_an_abandoned_replica_are_ignored(
     replicas: Replicas, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The old consumer delivers messages after the gap, and a heartbeat, until it is dropped."""
-    monkeypatch.setattr(nats_following, "_RETRY_S", 1.5 * HEARTBEAT_S)
+    monkeypatch.setattr(ordered_consumer, "_RETRY_S", 1.5 * HEARTBEAT_S)
     await replicas.make("GAP", 3)
     consumer = await replicas.consume("GAP", WHOLE, "GAP")
     assert await read(consumer, 2) == [1, 2]
