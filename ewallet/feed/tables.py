@@ -17,18 +17,13 @@ CREATE TABLE IF NOT EXISTS events (
     transaction_id VARCHAR, from_account_id VARCHAR, to_account_id VARCHAR,
     amount DECIMAL(38, 4), currency VARCHAR, reference VARCHAR,
     coordination VARCHAR, step VARCHAR, status VARCHAR, code VARCHAR,
-    account_id VARCHAR, owner VARCHAR, overdraft_limit VARCHAR, overdraft_limit_minor BIGINT
-);
--- Older copies lack these.
-ALTER TABLE events ADD COLUMN IF NOT EXISTS hash VARCHAR;
-ALTER TABLE events ADD COLUMN IF NOT EXISTS to_partition INTEGER;
-ALTER TABLE events ADD COLUMN IF NOT EXISTS outbox_offset BIGINT;
-ALTER TABLE events ADD COLUMN IF NOT EXISTS end_offset BIGINT;
+    account_id VARCHAR, owner VARCHAR, overdraft_limit VARCHAR, overdraft_limit_minor BIGINT,
+    hash VARCHAR, to_partition INTEGER, outbox_offset BIGINT, end_offset BIGINT
+)
 """
 
 LAST_EVENTS: Final = """
-SELECT partition, max(sequence), coalesce(arg_max(hash, sequence), 'none')
-FROM events GROUP BY partition
+SELECT partition, max(sequence), arg_max(hash, sequence) FROM events GROUP BY partition
 """
 
 
