@@ -69,6 +69,9 @@ rejections among this many offsets, so lowering it would lose refunds.
 OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
 """Size at which an outbox accepts no more transfers. The last batch may exceed it."""
 
+ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255
+"""Rejected credits in one acknowledgement. Each becomes an event, so each counts as a step."""
+
 STEP_FRAME_STEPS_MAX: Final = 512
 """Steps in one frame from a writer."""
 
@@ -172,6 +175,7 @@ FUNDS_QUERY_ACCOUNTS_MAX: Final = 14_000
 assert FUNDS_QUERY_ACCOUNTS_MAX * (ID_LENGTH_MAX + 1) + CALLER_LENGTH_MAX + 64 <= FRAME_BYTES_MAX
 assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= GROUP_COMMANDS_MAX
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
+assert ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert min(WAIT_MS_DEFAULT, QUEUE_OUTAGE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX
 assert ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS < STEP_RESPONSE_TICKS_MAX * TICK_MS < HOLD_MS

@@ -78,6 +78,14 @@ class TransferBatch(StrictStruct, frozen=True):
         """Number of transfers."""
         return len(self.id_ends) // 4
 
+    @property
+    def size(self) -> int:
+        """An upper bound on its encoded size in bytes."""
+        references = len("".join(self.references).encode()) + 3 * len(self.references)
+        return (
+            512 + len(self.account_ids) + len(self.transaction_ids) + 20 * self.count + references
+        )
+
 
 class Columns(NamedTuple):
     """The columns of a validated batch."""
@@ -140,6 +148,32 @@ def _ids_in(text: str, lengths: Numbers) -> Texts:
     if not has_id_characters(text):
         raise InvalidBatchError("an id with invalid characters")
     return texts_in(text.encode(), lengths)
+
+
+def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> TransferBatch:
+    """Return a batch of the transfers at these indexes, with only their accounts and no caller."""
+    payers, payees = columns.payers[rows], columns.payees[rows]
+    is_used = np.zeros(len(columns.account_ids), np.bool_)
+    is_used[payers] = is_used[payees] = True
+    used = np.flatnonzero(is_used)
+    indexes = np.empty(len(is_used), "<u4")
+    indexes[used] = np.arange(len(used))
+    spaced = np.full((len(used), columns.account_ids.itemsize + 1), ord(" "), np.uint8)
+    spaced[:, :-1] = columns.account_ids.take(used).view(np.uint8).reshape(len(used), -1)
+    transaction_ids, references = columns.transaction_ids.take(rows), transfers.references
+    return TransferBatch(
+        sender_id=transfers.sender_id,
+        first_number=transfers.first_number,
+        caller=None,
+        currency=transfers.currency,
+        account_ids=spaced.tobytes().translate(None, b"\0")[:-1].decode(),
+        payers=indexes[payers].tobytes(),
+        payees=indexes[payees].tobytes(),
+        amounts_minor=columns.amounts_minor[rows].astype("<i8").tobytes(),
+        transaction_ids=transaction_ids.tobytes().translate(None, b"\0").decode(),
+        id_ends=np.cumsum(np.char.str_len(transaction_ids), dtype="<u4").tobytes(),
+        references=tuple(map(references.__getitem__, rows.tolist())) if references else (),
+    )
 
 
 def transfers_of(transfers: TransferBatch) -> list[Transfer]:

@@ -3,7 +3,13 @@
 Only writers may publish to the step subjects, because a forged credit would create money.
 """
 
+from typing import Annotated
+
+from msgspec import Meta
+
 from contracts.coordination import Coordination, Step
+from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, PARTITION_COUNT_MAX
+from contracts.messages.batches import TransferBatch
 from contracts.messages.commands import Amount, Currency, Id, Reference
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
@@ -53,4 +59,67 @@ class Tick(StrictStruct, frozen=True, tag=4):
     """Epoch in which the tick was sent. Later epochs ignore it."""
 
 
-StepMessage = Coordinate | TakeStep | StepResponse | Tick
+# --- between an outbox and an inbox ---
+
+_Partition = Annotated[int, Meta(ge=0, lt=PARTITION_COUNT_MAX)]
+
+
+class Credit(StrictStruct, frozen=True, tag=5):
+    """One transfer from the sender's outbox. The receiver applies each offset once, in order."""
+
+    from_account_id: Id
+    to_account_id: Id
+    amount_minor: Amount
+    currency: Currency
+    transaction_id: Id
+    sender: _Partition
+    offset: int
+    reference: Reference = ""
+
+
+class CreditRange(StrictStruct, frozen=True, tag=6):
+    """Consecutive transfers from the sender's outbox, as columns. It has a frame to itself."""
+
+    sender: _Partition
+    first_offset: int
+    transfers: TransferBatch
+
+
+class Acknowledgement(StrictStruct, frozen=True, tag=7):
+    """The outcomes of a range of credits: all were applied, except for the rejected ones."""
+
+    receiver: _Partition
+    first_offset: int
+    end_offset: int
+    """Exclusive."""
+    receiver_sequence: int
+    """A sequence at which the receiver's journal includes the whole range."""
+    rejected: Annotated[
+        tuple[tuple[int, Rejection], ...], Meta(max_length=ACKNOWLEDGEMENT_REJECTIONS_MAX)
+    ] = ()
+    """Offsets in ascending order, with their reasons."""
+
+
+class Probe(StrictStruct, frozen=True, tag=8):
+    """A request to acknowledge the sender's unsettled range again, and to report what's missing."""
+
+    sender: _Partition
+    first_offset: int
+    end_offset: int
+
+
+class Resend(StrictStruct, frozen=True, tag=9):
+    """The response to a probe if credits were lost: a request for all from this offset on."""
+
+    receiver: _Partition
+    offset: int
+
+
+OutboxMessage = Credit | CreditRange | Acknowledgement | Probe | Resend
+
+StepMessage = Coordinate | TakeStep | StepResponse | Tick | OutboxMessage
+
+
+def weight_of(step: StepMessage) -> int:
+    """Return the number of steps that a message counts as: the events it can cause in a group."""
+    return 1 + len(step.rejected) if type(step) is Acknowledgement else 1

@@ -190,7 +190,8 @@ class Legs:
         """Check that a first step's rejection reason is exactly what the books predict."""
         is_credit = step in CREDIT_STEPS
         payer_id, payee_id = transfer.content[:2]
-        self._books.check_unlocked(payee_id if is_credit else payer_id, "a first step")
+        if not is_credit or step is Step.PREPARE_CREDIT:  # other credits don't wait for a lock
+            self._books.check_unlocked(payee_id if is_credit else payer_id, "a first step")
         expected = self._books.rejection(transfer.content, payer=not is_credit, payee=is_credit)
         check(reason is expected, f"expected {expected!r}")
 

@@ -20,6 +20,16 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_waiting",  # commands that wait for a lock count as still queued
         "waiting_count",
         "released",
+        "awaiting",  # so do those that wait for a settlement
+        "_uncertain",
+        "woken",
+        "shortfalls",
+        "_returnable",  # an index, which a snapshot restores without its sequences
+        "_oldest",  # an index built on demand
+        "_indexed",
+        "unsettled",  # the outboxes' entries by key, once for each of their transfers
+        "is_probing",
+        "latest_sequence",  # the tip has it too
         "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found
         "of_key",  # hashers and caches derived from the fingerprint key

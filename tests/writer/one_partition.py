@@ -10,10 +10,10 @@ from contracts.chain import Chained, genesis, verify_frame
 from contracts.messages.commands import Command, OpenAccount, Transfer
 from contracts.messages.events import (
     Event,
-    TransferStarted,
+    TransferSent,
 )
 from contracts.messages.frames import COMMAND_FRAME, STEP_FRAME, CommandFrame, EventFrame, StepFrame
-from contracts.messages.steps import StepMessage, TakeStep
+from contracts.messages.steps import StepMessage
 from contracts.slot_map import SlotMap
 from contracts.subjects import (
     command_subject,
@@ -149,14 +149,13 @@ class World:
         frame = StepFrame("writer.1", next(self._requests) * 1_000, list(steps))
         await self.client.publish(step_subject(0), STEP_FRAME.encode(frame))
 
-    async def credits(self, durable: list[int]) -> asyncio.Queue[TakeStep]:
-        """Return the steps sent to partition 1. `durable` gets the number of stored starts."""
-        arrived: asyncio.Queue[TakeStep] = asyncio.Queue()
+    async def credits(self, durable: list[int]) -> asyncio.Queue[StepMessage]:
+        """Return the steps sent to partition 1. `durable` gets the number of stored debits."""
+        arrived: asyncio.Queue[StepMessage] = asyncio.Queue()
 
         def note(data: bytes) -> None:
-            durable.append(sum(isinstance(event, TransferStarted) for event in self.events()))
+            durable.append(sum(isinstance(event, TransferSent) for event in self.events()))
             for step in STEP_FRAME.decode(data).steps:
-                assert isinstance(step, TakeStep)
                 arrived.put_nowait(step)
 
         await self.client.subscribe(step_subject(1), note)

@@ -30,35 +30,36 @@ from contracts.messages.events import (
     AccountOpenRejected,
     EpochOpened,
     Event,
-    TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferForbidden,
     TransferRejected,
-    TransferStarted,
+    TransferSent,
 )
 from contracts.slot_map import SlotMap
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.partition import Partition
-from writer.core.rules import Blocked
+from writer.core.rules import AwaitsOutcome
+
+_OUTCOMES: dict[type[Event], str] = {
+    AccountOpened: "accepted",
+    AccountChanged: "accepted",
+    TransferCompleted: "accepted",
+    TransferSent: "sent",
+    TransferDeferred: "deferred",
+    TransferForbidden: "account_not_owned",
+}
 
 
 def outcome(event: Event) -> str:
     match event:
-        case AccountOpened() | AccountChanged() | TransferCompleted():
-            return "accepted"
-        case TransferStarted():
-            return "started"
-        case TransferForbidden():
-            return "account_not_owned"
-        case TransferAwaited():
-            return "awaited"
         case AccountOpenDeduplicated() | TransferDeduplicated():
             return f"repeated@{event.first_sequence}"
         case AccountOpenRejected() | AccountChangeRejected() | TransferRejected():
             return event.reason.name.lower()
         case _:
-            raise AssertionError(event)
+            return _OUTCOMES[type(event)]
 
 
 def command(words: list[str]) -> ClientCommand:
@@ -102,8 +103,10 @@ def check(story: str, partition: Partition | None = None) -> None:
                 assert partition.accounts.posted_minor[number] == int(posted), line
             continue
         event = partition.decide(command(words[:-1]))
-        assert event is not None
-        assert not isinstance(event, Blocked), "no account is locked here"
+        if isinstance(event, AwaitsOutcome):
+            assert words[-1] == "awaited", line
+            continue
+        assert isinstance(event, Event), "nothing waits here"
         sequence += 1
         partition.evolve(event, sequence, 0)
         assert outcome(event) == words[-1], line

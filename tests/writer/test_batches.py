@@ -13,7 +13,7 @@ from contracts.messages.events import (
     TransferCompleted,
     TransferDeduplicated,
     TransferForbidden,
-    TransferStarted,
+    TransferSent,
 )
 from contracts.messages.frames import TRANSFER_BATCH
 from contracts.messages.steps import TakeStep
@@ -121,14 +121,13 @@ async def test_only_the_transfers_of_locked_accounts_wait(world: World) -> None:
     assert not any(isinstance(event, TransferDeduplicated) for event in world.events())
 
 
-async def test_a_transfer_to_another_partition_is_started_even_from_a_batch(
+async def test_a_batch_may_pay_accounts_of_another_partition(
     tmp_path: Path,
 ) -> None:
-    """A proxy that does not have the slot map yet may send such a batch."""
     world = World(tmp_path, partition_count=2)
     here = next(name for name in "abcdefgh" if world.slots.partition_of(name) == 0)
     there = next(name for name in "abcdefgh" if world.slots.partition_of(name) == 1)
     async with world.writer():
         await world.send(OpenAccount(here, "USD", 100))
         await send_batch(world, [Transfer(here, there, 1, "USD", "t1")], 1)
-        await world.until(TransferStarted, 1)
+        await world.until(TransferSent, 1)

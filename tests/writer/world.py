@@ -9,21 +9,32 @@ from random import Random
 
 from contracts.chain import Chained
 from contracts.coordination import Coordination, Step
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import STEP_RESPONSE_TICKS_MAX
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount, Transfer
-from contracts.messages.events import Event, TransferFinished
+from contracts.messages.events import (
+    Event,
+    OutboxSettled,
+    TransferCompleted,
+    TransferFinished,
+    TransferRejected,
+    TransferReturned,
+    TransferSent,
+)
 from contracts.messages.frames import CommandFrame, StepFrame, decode_event_frame
 from contracts.messages.steps import StepMessage, TakeStep, Tick
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import PROTOCOLS
-from contracts.rejections import Rejection
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from tests.transfer_batches import queued
 from writer.core.coordinator import Coordinator
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.core.machine import Decision, Machine, QueuedFrame
+from writer.core.legs import key_of
+from writer.core.machine import Decision, Machine, QueuedCredits, QueuedFrame
 from writer.core.partition import Partition
 from writer.core.rules import Outgoing
+from writer.service.queue import queued_steps
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
 COORDINATED = [protocol for protocol, table in PROTOCOLS.items() if table.stages]
@@ -69,7 +80,7 @@ class World:
         return self._queue(partition, frame)
 
     def transfer_batch(self, *transfers: Transfer) -> list[Event]:
-        """Send transfers within one partition as a batch, and return their events."""
+        """Send transfers of one partition's payers as a batch, and return their events."""
         partition = self.slots.partition_of(transfers[0].from_account_id)
         machine, arrived = self.machines[partition], queued(transfers, self._number(len(transfers)))
         batch = machine.batch(arrived, self.now_ms)
@@ -78,12 +89,14 @@ class World:
         decision = machine.decide_batch(arrived, batch, stored)
         assert decision is not None, "no account is locked"
         assert decision.data is not None, "each transfer has an event"
-        self._written(partition, decision)
-        return decode_event_frame(decision.data).events
+        return self._written(partition, decision)
 
     def step(self, partition: int, *steps: StepMessage) -> list[Event]:
         """Deliver messages to a partition."""
         frame = StepFrame("writer.x", self._number(len(steps)), list(steps))
+        if isinstance(arrived := queued_steps(0, frame), QueuedCredits):
+            decision = self.machines[partition].decide_credits([arrived], self.now_ms)
+            return self._written(partition, decision)
         return self._queue(partition, frame)
 
     def deliver(self, step: Step | None = None) -> list[Event]:
@@ -141,9 +154,9 @@ class World:
         return rules
 
     def is_settled(self) -> bool:
-        waits = any(machine.waiting_count for machine in self.machines.values())
+        waits = any(machine.waiting_count or machine.awaiting for machine in self.machines.values())
         partitions = self.partitions()
-        busy = any(each.legs.payers or each.legs.payees for each in partitions)
+        busy = any(each.unfinished_count or each.legs.payees for each in partitions)
         return not (waits or busy or self.coordinator().running or self.bag)
 
     def columns(self, account_id: str) -> tuple[int, int, int]:
@@ -160,6 +173,34 @@ class World:
         return [
             event for data in self.journals[partition] for event in decode_event_frame(data).events
         ]
+
+    def decided(
+        self, *partitions: int, is_local: bool = True
+    ) -> dict[IdempotencyKey, tuple[int, Rejection | None]]:
+        """Return the sequence and reason of each outcome in some journals, by default in all.
+
+        Without `is_local`, leave out the transfers that were decided by a single event.
+        """
+        found: list[tuple[IdempotencyKey, tuple[int, Rejection | None]]] = []
+        for partition in partitions or range(self.partition_count):
+            unsettled: dict[tuple[int, int], IdempotencyKey] = {}
+            for sequence, event in enumerate(self.events(partition), 1):
+                if isinstance(event, TransferSent):
+                    unsettled[event.receiver, event.offset] = key_of(event)
+                elif isinstance(event, TransferReturned):
+                    key = unsettled.pop((event.receiver, event.offset))
+                    found.append((key, (sequence, event.reason)))
+                elif isinstance(event, OutboxSettled):
+                    first, end = (event.receiver, 0), (event.receiver, event.end_offset)
+                    settled = [at for at in unsettled if first <= at < end]
+                    found += [(unsettled.pop(at), (sequence, None)) for at in settled]
+                elif isinstance(event, TransferFinished) or (
+                    is_local and isinstance(event, TransferCompleted | TransferRejected)
+                ):
+                    found.append((key_of(event), (sequence, getattr(event, "reason", None))))
+        found = [(key, outcome) for key, outcome in found if outcome[1] not in KEY_NOT_CONSUMED]
+        assert len(dict(found)) == len(found), "each transfer has one outcome"
+        return dict(found)
 
     def check_money(self) -> None:
         """Assert that money is conserved, and that no account is below its limit."""
@@ -202,16 +243,23 @@ class World:
         return first
 
     def _queue(self, partition: int, frame: CommandFrame | StepFrame) -> list[Event]:
-        machine, group = self.machines[partition], [QueuedFrame(frame.first_number, frame)]
-        stored = {name: self.stored[partition].get(name, b"") for name in machine.keys(group)}
-        decision = machine.decide(group, self.now_ms, stored)
-        self._written(partition, decision)
-        return [] if decision.data is None else decode_event_frame(decision.data).events
+        return self.decide(partition, QueuedFrame(frame.first_number, frame))
 
-    def _written(self, partition: int, decision: Decision) -> None:
+    def decide(self, partition: int, *group: QueuedFrame) -> list[Event]:
+        """Decide frames as one group, and then the messages that it resumes."""
+        machine = self.machines[partition]
+        stored = {name: self.stored[partition].get(name, b"") for name in machine.keys(group)}
+        return self._written(partition, machine.decide(group, self.now_ms, stored))
+
+    def _written(self, partition: int, decision: Decision) -> list[Event]:
+        events = []
         if decision.data is not None:
             self.journals[partition].append(decision.data)
+            events = decode_event_frame(decision.data).events
         self.bag += decision.outgoing
+        for resumed in decision.resumed:
+            events += self.decide(partition, resumed)
+        return events
 
 
 def opened(world: World, **partitions: int) -> dict[str, str]:
@@ -245,9 +293,9 @@ def changed(
 
 
 def outcomes(world: World, payer: str) -> list[Rejection | None]:
-    """The reasons of all outcomes in the journal of the payer's partition."""
-    events = world.events(world.slots.partition_of(payer))
-    return [event.reason for event in events if isinstance(event, TransferFinished)]
+    """The reasons of the transfers that left the payer's partition, in the order they ended."""
+    decided = world.decided(world.slots.partition_of(payer), is_local=False)
+    return [reason for _, reason in decided.values()]
 
 
 def shake(world: World, rng: Random, turns: int) -> None:

@@ -4,6 +4,10 @@ Order matters only for accounts that could run out of funds or headroom, and for
 keys that occur twice in the batch. Most other transfers succeed in any order, so they are completed
 together, and duplicates of earlier transfers are detected together. The partition's ordinary rules
 decide the rest one by one. The outcomes are the same as if those rules had decided the whole batch.
+
+Where those rules would make a transfer wait for a settlement, it is DEFERRED, and so is every later
+transfer whose outcome may depend on it. Ranges of credits from other partitions work the same way,
+but never wait.
 """
 
 from collections.abc import Iterator
@@ -16,24 +20,32 @@ from contracts.accounts import Accounts
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import (
     COMPLETED,
+    DEFERRED,
     DUPLICATE,
+    SENT,
     Columns,
     Numbers,
     Outcomes,
+    ReceivedRange,
     Texts,
     TransferBatch,
     columns_of,
     commands_of,
     numbers_of,
+    sent_ranges,
+    subset_of,
 )
 from contracts.messages.commands import Transfer
-from contracts.messages.events import TransferCompleted, TransferDeduplicated, TransferRejected
-from contracts.messages.frames import DecidedBatch
+from contracts.messages.events import TransferRejected
+from contracts.messages.frames import DecidedBatch, ReceivedBatch
+from contracts.messages.steps import CreditRange
 from contracts.postings import batch_postings, net_changes
-from contracts.rejections import KEY_NOT_CONSUMED
+from contracts.protocols.saga import RECEIVE, SEND
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from writer.core.checks import check_transfer
 from writer.core.fingerprints import Words
 from writer.core.idempotency import Records
+from writer.core.outbox import Range
 from writer.core.partition import Partition
 
 Mask = NDArray[np.bool_]
@@ -42,6 +54,9 @@ Codes = NDArray[np.uint8]
 _INDEXED_PER_BATCH: Final = 65_536
 """Accounts added to `account_table` per batch. After a restart, millions may be waiting."""
 
+_HAS_RECORD: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, SENT, *KEY_NOT_CONSUMED])
+"""By outcome code, whether it is the final outcome of a new idempotency key."""
+
 
 class Batch(NamedTuple):
     """A batch of transfers, with the position of its events in the journal."""
@@ -49,7 +64,9 @@ class Batch(NamedTuple):
     transfers: TransferBatch
     columns: Columns
     numbers: Numbers
-    """The number of each account, -1 for an unknown one."""
+    """The number of each account, -1 for an unknown one and those of other partitions."""
+    homes: Numbers
+    """The partition of each account. Empty in a replay."""
     records: Records
     """One idempotency record per transfer, without its outcome yet."""
     first_sequence: int
@@ -70,70 +87,138 @@ def batch_of(
 ) -> Batch:
     """Prepare a batch for `decide`: fingerprint its transfers and resolve its accounts."""
     accounts, records = partition.outcomes.records(transfers, columns)
-    numbers = _numbers(partition, columns.account_ids, accounts)
-    return Batch(transfers, columns, numbers, records, first_sequence, at_ms)
+    numbers, homes = _resolve(partition, columns.account_ids, accounts)
+    return Batch(transfers, columns, numbers, homes, records, first_sequence, at_ms)
 
 
-def _numbers(partition: Partition, account_ids: Texts, account_fingerprints: Words) -> Numbers:
-    """Return the number of each account, -1 for an unknown one."""
+def _resolve(
+    partition: Partition, account_ids: Texts, account_fingerprints: Words
+) -> tuple[Numbers, Numbers]:
+    """Return the number of each account (-1 if it isn't open here), and its partition."""
     accounts, fingerprints = partition.accounts, partition.outcomes.fingerprints
     assert fingerprints is not None, "a journal begins with an epoch"
     known = len(partition.account_table)
     if new := accounts.account_ids[known : known + _INDEXED_PER_BATCH]:
         partition.account_table.add(fingerprints.accounts(new))
     numbers = partition.account_table.find(account_fingerprints)
-    for index in (numbers < 0).nonzero()[0].tolist():
-        numbers[index] = accounts.numbers.get(account_ids[index].decode(), -1)
-    return numbers
+    homes, unknown = np.full(len(numbers), partition.number), np.flatnonzero(numbers < 0)
+    if len(unknown):
+        homes[unknown] = partition.slots.partitions_of(account_ids[unknown])
+        for index in unknown[homes[unknown] == partition.number].tolist():
+            numbers[index] = accounts.numbers.get(account_ids[index].decode(), -1)
+    return numbers, homes
 
 
-def decide(partition: Partition, batch: Batch) -> Outcomes | None:
-    """Decide a batch and apply its events.
+def decide(partition: Partition, batch: Batch) -> tuple[Outcomes, list[Range]] | None:
+    """Decide a batch and apply its events. Return its outcomes, and what it put into outboxes.
 
-    Return None without changing anything if the batch lists an account twice, or has one that is
-    locked or belongs to another partition. Likewise if its caller may not debit one of the payers:
-    the journal stores a decided batch whole, and must not store the content of forbidden transfers.
+    Return None without changing anything if the batch lists an account twice, has one that is
+    locked, or has a payer in another partition. Likewise if its caller may not debit one of the
+    payers: the journal stores a decided batch whole, and must not store forbidden transfers.
     """
-    numbers = batch.numbers
-    unknown = map(bytes.decode, batch.columns.account_ids[numbers < 0])
-    known = numbers[numbers >= 0]
+    numbers, (_, payers, payees, _, _) = batch.numbers, batch.columns
+    known, is_remote = numbers[numbers >= 0], batch.homes != partition.number
     is_locked = np.isin(known, [*partition.legs.locked]).any()
     is_twice = not np.diff(np.sort(known)).all()
-    if is_locked or is_twice or not all(map(partition.owns, unknown)):
+    if is_locked or is_twice or is_remote[payers].any():
         return None
-    if not _may_be_debited(partition, batch)[batch.columns.payers].all():
+    if not _may_be_debited(partition, batch)[payers].all():
         return None
     is_used = _are_used(partition, batch.records)
     codes, first_sequences, first_codes = _find_duplicates(partition, batch, is_used)
-    is_new = _are_unique(batch.records) & ~is_used
-    done = _are_sufficient(partition.accounts, batch) & is_new
-    _post(partition.accounts, batch, done)
-    for index, command in batch.select(~done & (codes == COMPLETED)):
-        if is_new[index]:
-            codes[index] = _decide_new(partition.accounts, command)
-            continue
-        event = partition.decide(command)
-        match event:
-            case TransferCompleted():
-                pass
-            case TransferRejected():
-                codes[index] = event.reason
-            case TransferDeduplicated():
-                codes[index], first_sequences[index] = DUPLICATE, event.first_sequence
-                first = partition.outcomes.find(event.from_account_id, event.transaction_id)
-                assert first is not None, "it has just been found"
-                first_codes[index] = first.reason or COMPLETED
-            case _:
-                raise AssertionError("a transfer within a partition has an outcome at once")
-        partition.evolve(event, batch.first_sequence + index, batch.at_ms)
-    _insert_records(partition, batch, codes, is_new)
-    is_duplicate = codes == DUPLICATE
-    return Outcomes(
+    leaves = is_remote[payees]
+    receivers = batch.homes[payees]
+    is_full = _exceed_capacity(partition, receivers, leaves & ~is_used)
+    is_sufficient = _are_sufficient(partition, batch) | is_remote
+    done = is_sufficient[payers] & is_sufficient[payees] & (payers != payees)
+    done &= _are_unique(batch.records) & ~(is_used | is_full)
+    _post(partition.accounts, batch, done & ~leaves, done & leaves)
+    rest = ~done & (codes == COMPLETED)
+    codes[done & leaves] = SENT
+    if rest.any():
+        one_by_one = _OneByOne(partition, batch, is_sufficient, is_used, is_full)
+        for index, command in batch.select(rest):
+            codes[index], first_sequences[index], first_codes[index] = one_by_one.decide(
+                index, command
+            )
+    is_duplicate, receivers = codes == DUPLICATE, receivers[codes == SENT]
+    offsets = map(partition.outboxes.next_offset, np.flatnonzero(np.bincount(receivers)).tolist())
+    outcomes = Outcomes(
         codes=codes.tobytes() if codes.any() else b"",
         first_sequences=first_sequences[is_duplicate].astype("<i8").tobytes(),
         first_codes=first_codes[is_duplicate].tobytes(),
         accounts=numbers.astype("<i4").tobytes(),
+        receivers=receivers.astype("<u2").tobytes(),
+        first_offsets=np.fromiter(offsets, "<i8").tobytes(),
     )
+    return outcomes, _record(partition, batch, codes, outcomes)
+
+
+class _OneByOne:
+    """Decides and posts, in order, the transfers of a batch for which order matters."""
+
+    def __init__(
+        self, partition: Partition, batch: Batch, is_sufficient: Mask, is_used: Mask, is_full: Mask
+    ) -> None:
+        self._partition = partition
+        self._batch = batch
+        self._is_sufficient = is_sufficient
+        self._is_used = is_used
+        self._is_full = is_full
+        self._keys: list[bytes] = batch.records["key"].tolist()
+        self._firsts: dict[bytes, tuple[int, int]] = {}
+        """New key → index and code of its first transfer."""
+        self._uncertain: set[int] = set()
+        """Indexes of the accounts whose balances depend on a deferred transfer."""
+
+    def decide(self, index: int, command: Transfer) -> tuple[int, int, int]:
+        """Return a transfer's code and, for a duplicate, the sequence and code of the original."""
+        if self._is_used[index]:  # exact duplicates of settled transfers never get here
+            is_conflict = isinstance(self._partition.decide_duplicate(command), TransferRejected)
+            return Rejection.IDEMPOTENCY_CONFLICT if is_conflict else DEFERRED, 0, 0
+        if self._keys[index] not in self._firsts:
+            code = self._decide_new(index, command)
+            self._firsts[self._keys[index]] = index, code
+            return code, 0, 0
+        first, code = self._firsts[self._keys[index]]
+        contents = self._batch.records["content"]
+        if code != DEFERRED and contents[first] != contents[index]:
+            return Rejection.IDEMPOTENCY_CONFLICT, 0, 0
+        if code in {DEFERRED, SENT}:
+            return DEFERRED, 0, 0
+        return DUPLICATE, self._batch.first_sequence + first, code
+
+    def _decide_new(self, index: int, command: Transfer) -> int:
+        partition, batch, accounts = self._partition, self._batch, self._partition.accounts
+        payer, payee = batch.columns.payers.item(index), batch.columns.payees.item(index)
+        leaves = batch.homes.item(payee) != partition.number
+        if leaves:
+            reason = partition.legs.check(command.from_account_id, SEND, command)
+        else:
+            reason = check_transfer(accounts, command)
+        partition.latest_sequence = batch.first_sequence + index - 1
+        if (
+            self._is_full[index]
+            or (self._uncertain and self._is_uncertain(payer, payee, reason))
+            or partition.awaits_funds(command, reason)
+        ):
+            self._uncertain.update(at for at in (payer, payee) if not self._is_sufficient[at])
+            return DEFERRED
+        if reason is not None:
+            return reason
+        numbers = batch.numbers
+        if leaves:
+            accounts.post_move(SEND, numbers.item(payer), command.amount_minor)
+            return SENT
+        accounts.post_transfer(numbers.item(payer), numbers.item(payee), command.amount_minor)
+        return COMPLETED
+
+    def _is_uncertain(self, payer: int, payee: int, reason: Rejection | None) -> bool:
+        """Return whether the order of this transfer and a deferred one may matter."""
+        if reason is not None and reason < Rejection.INSUFFICIENT_FUNDS:
+            return False  # it is rejected whatever the balances are
+        # The payee counts too: crediting it now could fund its deferred debit, which comes first.
+        return payer in self._uncertain or payee in self._uncertain
 
 
 def replay(partition: Partition, decided: DecidedBatch) -> None:
@@ -141,23 +226,37 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
     transfers, columns = decided.transfers, columns_of(decided.transfers)
     numbers = numbers_of(transfers, partition.accounts.numbers, decided.outcomes)
     _, records = partition.outcomes.records(transfers, columns)
-    batch = Batch(transfers, columns, numbers, records, decided.first_sequence, decided.at_ms)
+    batch = Batch(
+        transfers, columns, numbers, numbers[:0], records, decided.first_sequence, decided.at_ms
+    )
     codes = np.frombuffer(decided.outcomes.codes or bytes(decided.count), np.uint8)
-    done = codes == COMPLETED
-    assert _may_be_debited(partition, batch)[columns.payers[done]].all(), (
+    done, sent = codes == COMPLETED, codes == SENT
+    assert _may_be_debited(partition, batch)[columns.payers[done | sent]].all(), (
         f"an event from {decided.first_sequence} on was forbidden to {transfers.caller}"
     )
-    _post(partition.accounts, batch, done)
-    _insert_records(partition, batch, codes, ~np.isin(codes, [DUPLICATE, *KEY_NOT_CONSUMED]))
+    _post(partition.accounts, batch, done, sent)
+    _record(partition, batch, codes, decided.outcomes)
 
 
 def _are_used(partition: Partition, records: Records) -> Mask:
     """Return which keys have an outcome or belong to an unfinished transfer."""
-    outcomes = partition.outcomes
+    outcomes, unsettled = partition.outcomes, partition.outboxes.unsettled
     used = {*outcomes.known, *map(outcomes.key_fingerprint, partition.legs.payers.values())}
+    keys = records["key"].tolist() if used or unsettled else []
+    used |= unsettled.keys() & keys
     if not used:
         return np.zeros(len(records), np.bool_)
-    return np.fromiter(map(used.__contains__, records["key"].tolist()), np.bool_, len(records))
+    return np.fromiter(map(used.__contains__, keys), np.bool_, len(records))
+
+
+def _exceed_capacity(partition: Partition, receivers: Numbers, leaves: Mask) -> Mask:
+    """Return which of the transfers that leave the partition may not fit into their outboxes."""
+    exceeds, counts = np.zeros(len(leaves), np.bool_), np.bincount(receivers[leaves])
+    for receiver in np.flatnonzero(counts).tolist():
+        capacity = max(partition.outboxes.capacity(receiver), 0)
+        if counts[receiver] > capacity:
+            exceeds[np.flatnonzero(leaves & (receivers == receiver))[capacity:]] = True
+    return exceeds
 
 
 def _are_unique(records: Records) -> Mask:
@@ -180,42 +279,67 @@ def _find_duplicates(
     return np.where(sequences, DUPLICATE, COMPLETED).astype(np.uint8), sequences, first_codes
 
 
-def _are_sufficient(accounts: Accounts, batch: Batch) -> Mask:
-    """Run the batch funds check: return which transfers succeed in any order, given new keys."""
-    numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
-    if int(amounts.max()) > AMOUNT_MINOR_MAX // len(amounts):
-        return np.zeros(len(amounts), np.bool_)  # their sums may overflow 64 bits
+def _are_sufficient(partition: Partition, batch: Batch) -> Mask:
+    """Run the batch funds check: return which accounts cover their transfers in any order."""
+    accounts, numbers, (_, payers, payees, amounts, _) = (
+        partition.accounts,
+        batch.numbers,
+        batch.columns,
+    )
+    are_sufficient = np.zeros(len(numbers), np.bool_)
+    if _may_overflow(amounts):
+        return are_sufficient
     known = (numbers >= 0).nonzero()[0]
     debits, credits_ = batch_postings(payers, payees, amounts)
-    paid, received = -net_changes([debits], len(numbers)), net_changes([credits_], len(numbers))
-    are_sufficient = np.zeros(len(numbers), np.bool_)
-    are_sufficient[known] = accounts.are_sufficient(
-        numbers[known], batch.transfers.currency, paid[known], received[known]
-    )
-    found: Mask = are_sufficient[payers] & are_sufficient[payees] & (payers != payees)
-    return found
+    paid = -net_changes([debits], len(numbers))[known]
+    received = net_changes([credits_], len(numbers))[known]
+    numbers = numbers[known]
+    found = accounts.are_sufficient(numbers, batch.transfers.currency, paid, received)
+    if len(known) < len(are_sufficient):  # what is sent counts as incoming until it settles
+        found &= (
+            np.frombuffer(accounts.incoming_minor, np.int64)[numbers] <= AMOUNT_MINOR_MAX - paid
+        )
+    if reserved := partition.shortfalls.reserved:
+        found &= ~np.isin(numbers, reserved)
+    are_sufficient[known] = found
+    return are_sufficient
 
 
-def _post(accounts: Accounts, batch: Batch, done: Mask) -> None:
+def _may_overflow(amounts_minor: Numbers) -> bool:
+    """Return whether a sum of these amounts may not fit in 64 bits."""
+    return int(amounts_minor.max()) > AMOUNT_MINOR_MAX // len(amounts_minor)
+
+
+def _post(accounts: Accounts, batch: Batch, done: Mask, sent: Mask) -> None:
     numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
     postings = batch_postings(payers, payees, np.where(done, amounts, 0))
     accounts.post_net(numbers, net_changes(postings, len(numbers)))
+    rows = np.flatnonzero(sent)
+    accounts.post_moves(SEND, numbers[payers[rows]], amounts[rows])
 
 
-def _decide_new(accounts: Accounts, command: Transfer) -> int:
-    """Decide an authorised transfer with a new idempotency key, and return its code."""
-    reason = check_transfer(accounts, command)
-    if reason is None:
-        numbers = accounts.numbers
-        payer, payee = numbers[command.from_account_id], numbers[command.to_account_id]
-        accounts.post_transfer(payer, payee, command.amount_minor)
-    return reason or COMPLETED
-
-
-def _insert_records(partition: Partition, batch: Batch, codes: Codes, chosen: Mask) -> None:
-    """Add the chosen outcomes to the idempotency store. Their keys must be new."""
-    sequences = np.arange(batch.first_sequence, batch.first_sequence + len(codes))
-    partition.outcomes.insert_batch(batch.records[chosen], sequences[chosen], codes[chosen])
+def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes) -> list[Range]:
+    """Add a posted batch to the idempotency store and the outboxes. Return the outboxes' part."""
+    partition.latest_sequence = batch.first_sequence + len(codes) - 1
+    rows = np.flatnonzero(_HAS_RECORD[codes])
+    partition.outcomes.insert_batch(
+        batch.records.take(rows), batch.first_sequence + rows, codes[rows]
+    )
+    ranges = [
+        Range(
+            receiver,
+            first_offset,
+            subset_of(batch.transfers, batch.columns, rows),
+            batch.numbers[batch.columns.payers[rows]].tobytes(),
+            (batch.first_sequence + rows).tobytes(),
+            batch.records.take(rows).tobytes(),
+            batch.at_ms,
+        )
+        for receiver, first_offset, rows in sent_ranges(outcomes)
+    ]
+    for sent in ranges:
+        partition.outboxes.append(sent)
+    return ranges
 
 
 def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
@@ -226,3 +350,61 @@ def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
     for payer in set(batch.columns.payers.tolist()):
         may_be[payer] = partition.may_debit(caller, ids[payer].decode())
     return may_be
+
+
+# --- credits from other partitions ---
+
+
+def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> ReceivedRange | None:
+    """Decide and apply a range of credits. Return None unless it starts at the next offset."""
+    sender, first_offset, transfers = credits_.sender, credits_.first_offset, credits_.transfers
+    partition.inboxes.owe(sender, first_offset)
+    if first_offset != partition.inboxes.next_offset(sender):
+        return None
+    accounts, (ids, _, payees, amounts, _) = partition.accounts, columns
+    assert partition.outcomes.fingerprints is not None, "a journal begins with an epoch"
+    numbers, here = np.full(len(ids), -1), np.flatnonzero(np.bincount(payees))
+    fingerprints = partition.outcomes.fingerprints.of_accounts(ids[here])
+    numbers[here], _ = _resolve(partition, ids[here], fingerprints)
+    has_headroom = np.zeros(len(ids), np.bool_)
+    if not _may_overflow(amounts):
+        known, received = np.flatnonzero(numbers >= 0), np.zeros(len(ids), np.int64)
+        np.add.at(received, payees, amounts)
+        has_headroom[known] = accounts.are_sufficient(
+            numbers[known], transfers.currency, np.zeros_like(known), received[known]
+        )
+    if partition.legs.voted_minor:
+        has_headroom &= ~np.isin(numbers, [*partition.legs.voted_minor])
+    done, codes = has_headroom[payees], np.zeros(len(payees), np.uint8)
+    accounts.post_moves(RECEIVE, numbers[payees[done]], amounts[done])
+    if rest := np.flatnonzero(~done).tolist():
+        for index, credit in zip(rest, commands_of(transfers, columns, rest), strict=True):
+            reason = partition.legs.check(credit.to_account_id, RECEIVE, credit)
+            if reason is None:
+                accounts.post_move(RECEIVE, numbers.item(payees[index]), credit.amount_minor)
+            codes[index] = reason or COMPLETED
+    outcomes = Outcomes(
+        codes=codes.tobytes() if codes.any() else b"", accounts=numbers.astype("<i4").tobytes()
+    )
+    received_range = ReceivedRange(sender, first_offset, transfers, outcomes)
+    _advance_inbox(partition, received_range, codes)
+    return received_range
+
+
+def replay_received(partition: Partition, frame: ReceivedBatch) -> None:
+    """Apply ranges of credits that were decided."""
+    for received in frame.ranges:
+        transfers = received.transfers
+        numbers = numbers_of(transfers, partition.accounts.numbers, received.outcomes)
+        codes = np.frombuffer(received.outcomes.codes or bytes(transfers.count), np.uint8)
+        payees = np.frombuffer(transfers.payees, "<u4")[codes == COMPLETED]
+        amounts = np.frombuffer(transfers.amounts_minor, "<i8")[codes == COMPLETED]
+        partition.accounts.post_moves(RECEIVE, numbers[payees], amounts)
+        _advance_inbox(partition, received, codes)
+
+
+def _advance_inbox(partition: Partition, received: ReceivedRange, codes: Codes) -> None:
+    rows, first = np.flatnonzero(codes), received.first_offset
+    rejected = zip((first + rows).tolist(), map(Rejection, codes[rows].tolist()), strict=True)
+    partition.inboxes.advance(received.sender, first, len(codes), rejected)
+    partition.latest_sequence += len(codes)

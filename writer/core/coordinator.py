@@ -24,7 +24,17 @@ from contracts.messages.events import (
     Event,
     StepResponseRecorded,
 )
-from contracts.messages.steps import Coordinate, StepResponse, TakeStep, Tick
+from contracts.messages.steps import (
+    Acknowledgement,
+    Coordinate,
+    Credit,
+    CreditRange,
+    Probe,
+    Resend,
+    StepResponse,
+    TakeStep,
+    Tick,
+)
 from contracts.partitions import COORDINATOR
 from contracts.postings import account_of
 from contracts.protocols import PROTOCOLS
@@ -109,6 +119,11 @@ class Coordinator:
                 | CloseTimestamp()
                 | TakeStep()
                 | Tick()
+                | Credit()
+                | CreditRange()
+                | Acknowledgement()
+                | Probe()
+                | Resend()
             ):
                 return None
             case _:

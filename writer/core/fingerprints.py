@@ -118,7 +118,11 @@ class TransferFingerprints:
     def accounts(self, ids: list[str]) -> Words:
         """Return fingerprints of account ids."""
         valid_ids = legacy_formats.blank_unchecked_ids(ids)
-        return self._keys.prefix_states(_words(np.array(valid_ids, np.bytes_)))
+        return self.of_accounts(np.array(valid_ids, np.bytes_))
+
+    def of_accounts(self, ids: Texts) -> Words:
+        """Return fingerprints of validated account ids."""
+        return self._keys.prefix_states(_words(ids))
 
     def of_batch(self, transfers: TransferBatch, columns: Columns) -> tuple[Words, Words, Words]:
         """Return the fingerprints of a batch's accounts, idempotency keys and contents.

@@ -171,6 +171,13 @@ class IdempotencyStore:
         records["outcome"] = codes
         self.memtable.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
 
+    def insert_settled(self, records: Records, sequence: int) -> None:
+        """Record that transfers of a batch completed. This happens in the middle of a group."""
+        count = len(records)
+        self.insert_batch(records.copy(), np.full(count, sequence), np.zeros(count, np.uint8))
+        # A later command of the group may be a duplicate, whose key was prefetched as unused.
+        self.known |= self.memtable.find([key for key, found in self.known.items() if not found])
+
     # --- flushes and snapshots ---
 
     def begin_flush(self) -> sorted_runs.Records:
@@ -205,6 +212,11 @@ class IdempotencyStore:
     def _fingerprints(self) -> TransferFingerprints:
         assert self.fingerprints is not None, "a journal begins with an epoch"
         return self.fingerprints
+
+
+def records_in(data: bytes) -> Records:
+    """Return a read-only view of consecutive records."""
+    return np.frombuffer(data, _RECORD)
 
 
 def _decoded(record: bytes) -> IdempotencyRecord:

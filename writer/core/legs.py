@@ -4,6 +4,7 @@ This module owns unfinished legs, holds and locks; the tables in `contracts.prot
 steps do to them. Ordering and time are left to the partition and the machine.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Protocol
@@ -25,13 +26,15 @@ from contracts.messages.events import (
 from contracts.messages.steps import StepResponse, TakeStep
 from contracts.postings import LegEvent, account_of, leg_postings, move_of
 from contracts.protocols import ABORTING_STEPS, ALREADY_TAKEN, MOVES, PROTOCOLS
-from contracts.protocols.lifecycle import FINAL, LegState
+from contracts.protocols.lifecycle import FINAL, LegState, Move
 from contracts.rejections import Rejection
 from writer.core.checks import check_leg
 from writer.core.idempotency import HasContent, HasKey, IdempotencyStore
 from writer.core.rules import Blocked
 
 _LOCKED: Final = LegState.LOCKED  # an enum's member costs more to look up
+RETURNABLE: Final = frozenset({LegState.DEBITED, LegState.HELD})
+"""States of a payer's leg in which the amount is not available, but may come back."""
 
 Content = tuple[str, str, int, str, str]
 """(payer, payee, amount in minor units, currency, transaction id): the leading fields of steps and
@@ -96,6 +99,14 @@ class Legs:
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
         self._hold_ends_ms: dict[IdempotencyKey, int] = {}
         """Hold expiry times, Unix ms. Sorted, because all holds have the same lifetime."""
+        self.voted_minor: dict[int, int] = {}
+        """By account number, the headroom that a payee's 2PC vote relies on. Credits don't wait for
+        the lock, so they must leave this much.
+        """
+        self.reserved_minor = Counter[int]()
+        """By account number, the part of `incoming` that is reserved for TCC credits."""
+        self._returnable: dict[int, dict[IdempotencyKey, int]] = {}
+        """By payer's number, the debits and holds that may be undone, with their sequences."""
 
     def _find(self, key: IdempotencyKey) -> Leg | None:
         return self.payers.get(key) or self.payees.get(key)
@@ -120,11 +131,27 @@ class Legs:
                     return Blocked(number)
         return None
 
+    def has_debit(self, payer: int, sequence: int) -> bool:
+        """Return whether a debit or hold of an account, up to a sequence, may still be undone."""
+        debits = self._returnable.get(payer)
+        return debits is not None and next(iter(debits.values())) <= sequence
+
+    def check(self, account_id: str, move: Move, transfer: HasContent) -> Rejection | None:
+        """Run `check_leg`, and keep a credit from taking the headroom of a vote."""
+        accounts, amount_minor = self._accounts, transfer.amount_minor
+        reason = check_leg(accounts, account_id, move, amount_minor, transfer.currency)
+        if reason is None and move.receives and self.voted_minor:
+            number = accounts.numbers[account_id]
+            if amount_minor + self.voted_minor.get(number, 0) > accounts.headroom_minor(number):
+                return Rejection.BALANCE_LIMIT_EXCEEDED
+        return reason
+
     def decide(self, request: TakeStep) -> Event | Blocked | None:
         """Return the event that a step causes, or None if it was already taken or rejected.
 
-        Only a first step waits for a locked account. Later steps never take away funds or headroom
-        that a vote relied on.
+        Only a vote or a first debit waits for a locked account. Other steps never take away funds
+        or headroom that a vote relied on. A credit that waited could deadlock with a vote that
+        waits for the outcome of that credit's transfer (`shortfalls`).
         """
         state = self._state(request)
         move = MOVES.get((state, request.step))
@@ -134,11 +161,9 @@ class Legs:
         if move.may_be_rejected:
             account_id = account_of(request)
             blocked = self.blocked(account_id)
-            if blocked is not None:
+            if blocked is not None and (move.to is _LOCKED or not move.receives):
                 return blocked
-            reason = check_leg(
-                self._accounts, account_id, move, request.amount_minor, request.currency
-            )
+            reason = self.check(account_id, move, request)
         if request.step in CREDIT_STEPS:
             if reason is not None:
                 return StepRejected(request.step, *content_of(request), reason, request.reference)
@@ -193,12 +218,15 @@ class Legs:
         state = self._post(event, None)
         leg = Leg(*content_of(event), event.reference, event.coordination, at_ms, state)
         self.payers[key_of(event)] = leg
+        self._track(leg, 0)
 
     def apply_step(self, event: StepTaken, sequence: int, at_ms: int) -> None:
         """Apply a step to either leg. The payee's leg may begin or end with it."""
         key = key_of(event)
         leg = self._find(key)
         state = self._post(event, leg)
+        if leg is not None:
+            self._untrack(leg)
         self._hold_ends_ms.pop(key, None)
         if state in FINAL:
             assert key not in self.payers, "a payer's leg ends with the transfer"
@@ -211,6 +239,7 @@ class Legs:
             self.payees[key] = leg
         leg.state = state
         leg.ticks = 0
+        self._track(leg, sequence)
         if state is LegState.HELD:
             self._hold_ends_ms[key] = at_ms + HOLD_MS
 
@@ -220,6 +249,7 @@ class Legs:
         leg = self.payers.pop(key)
         state = self._post(event, leg)
         assert state in FINAL, "a transfer ends with a last step"
+        self._untrack(leg)
         self._hold_ends_ms.pop(key, None)
         self._outcomes.insert(leg, sequence, event.reason)
         return leg
@@ -238,6 +268,31 @@ class Legs:
             self.released.append(number)
         return state
 
+    def _track(self, leg: Leg, sequence: int) -> None:
+        """Index what a leg sets aside in its current state. `sequence` is 0 if it is long past."""
+        numbers = self._accounts.numbers
+        if leg.state in RETURNABLE:
+            self._returnable.setdefault(numbers[leg.from_account_id], {})[key_of(leg)] = sequence
+        elif leg.state is LegState.RESERVED:
+            self.reserved_minor[numbers[leg.to_account_id]] += leg.amount_minor
+        elif leg.state is _LOCKED and leg.coordination is Coordination.NONE:
+            self.voted_minor[numbers[leg.to_account_id]] = leg.amount_minor
+
+    def _untrack(self, leg: Leg) -> None:
+        numbers = self._accounts.numbers
+        if leg.state in RETURNABLE:
+            payer = numbers[leg.from_account_id]
+            del self._returnable[payer][key_of(leg)]
+            if not self._returnable[payer]:
+                del self._returnable[payer]
+        elif leg.state is LegState.RESERVED:
+            payee = numbers[leg.to_account_id]
+            self.reserved_minor[payee] -= leg.amount_minor
+            if not self.reserved_minor[payee]:
+                del self.reserved_minor[payee]
+        elif leg.state is _LOCKED and leg.coordination is Coordination.NONE:
+            del self.voted_minor[numbers[leg.to_account_id]]
+
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
@@ -251,12 +306,14 @@ class Legs:
         return map(msgpack.encode, [frozen])
 
     def load_state(self, chunk: bytes) -> None:
-        """Restore the output of `dump_state`."""
+        """Restore the output of `dump_state`, after the accounts."""
         frozen = msgpack.decode(chunk, type=_Snapshot)
         self.payers.update((key_of(leg), leg) for leg in frozen.payers)
         self.payees.update((key_of(leg), leg) for leg in frozen.payees)
         self.locked.update(frozen.locked)
         self._hold_ends_ms.update(frozen.hold_ends_ms)
+        for leg in (*frozen.payers, *frozen.payees):
+            self._track(leg, 0)
 
 
 def key_of(transfer: HasKey) -> IdempotencyKey:

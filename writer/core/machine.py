@@ -4,8 +4,9 @@ While its process is the leader, it turns groups of queued frames into event fra
 they will be stored. During recovery it replays the same frames from the journal. Both paths use the
 same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
 
-Messages that wait for a locked account are kept only in memory. They are not decided yet, and their
-senders resend them.
+Messages that wait for a locked account or for a settlement are kept only in memory. They are not
+decided yet, and their senders resend them. An unlock decides its messages at once, so that a new
+vote can't overtake them. A settlement may release thousands, so they resume in the next groups.
 
 Events are dated by a hybrid logical clock (Kulkarni et al., 2014): the latest of the writer's time,
 the journal's, and the timestamps on all steps received. No effect is dated before its cause, so
@@ -27,6 +28,7 @@ from contracts.messages.events import EpochOpened, Event
 from contracts.messages.frames import (
     DECIDED_BATCH,
     EVENT_FRAME,
+    RECEIVED_BATCH,
     CommandFrame,
     DecidedBatch,
     EventFrame,
@@ -34,7 +36,14 @@ from contracts.messages.frames import (
     ReceivedBatch,
     StepFrame,
 )
-from contracts.messages.steps import Coordinate, TakeStep, Tick
+from contracts.messages.steps import (
+    Acknowledgement,
+    Coordinate,
+    CreditRange,
+    TakeStep,
+    Tick,
+    weight_of,
+)
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from writer.core import batches
@@ -42,7 +51,15 @@ from writer.core.coordinator import Coordinator
 from writer.core.draft import Draft
 from writer.core.fencing import PROVISIONAL_EVENTS, Fences
 from writer.core.partition import Partition
-from writer.core.rules import Blocked, Message, Outgoing
+from writer.core.rules import (
+    Awaits,
+    AwaitsCapacity,
+    AwaitsFunds,
+    AwaitsOutcome,
+    Blocked,
+    Message,
+    Outgoing,
+)
 
 
 class QueuedFrame(Struct, frozen=True):
@@ -54,6 +71,16 @@ class QueuedFrame(Struct, frozen=True):
     frame: CommandFrame | StepFrame
     is_part: bool = False
     """Whether it is part of a batch that could not be decided whole."""
+    arrived_ms: int | None = None
+    """For a message that resumes after a wait, when it last arrived by the writer's clock."""
+
+    @property
+    def weight(self) -> int:
+        """The number of events that its messages can cause."""
+        frame = self.frame
+        if isinstance(frame, CommandFrame):
+            return len(frame.commands)
+        return sum(map(weight_of, frame.steps))
 
     @property
     def messages(self) -> Sequence[Message]:
@@ -68,6 +95,14 @@ class QueuedBatch(Struct, frozen=True):
     sequence: int
     """Stream sequence in the queue."""
     frame: TransferBatch
+    columns: Columns
+
+
+class QueuedCredits(Struct, frozen=True):
+    """A range of credits from another partition. Such ranges form groups of their own."""
+
+    frame: StepFrame
+    credits: CreditRange
     columns: Columns
 
 
@@ -92,10 +127,12 @@ class Decision(Struct, frozen=True):
     """The journal's tip after the frame."""
     outgoing: list[Outgoing]
     """Messages to send when the frame is durable."""
+    resumed: Sequence[QueuedFrame] = ()
+    """Messages whose wait for a settlement has ended. Decide them before any others."""
 
 
 class Envelope(Struct, frozen=True):
-    """A message and its sender, to be decided now or when an account is unlocked."""
+    """A message and its sender, to be decided now or after a wait."""
 
     message: Message
     sender_id: str
@@ -106,6 +143,12 @@ class Envelope(Struct, frozen=True):
 
 _KEYED_MESSAGES: Final = (Transfer, TakeStep, Coordinate)
 """Messages whose idempotency keys may have an outcome."""
+_WAITS: Final = (Blocked, AwaitsFunds, AwaitsCapacity, AwaitsOutcome)
+
+_AWAITING_MAX: Final = 1_024
+"""Messages that may wait for the same settlement. Any more are dropped, and are resent."""
+_AWAITED_MAX: Final = 4_096
+"""Settlements that messages may wait for."""
 
 
 class Machine:
@@ -122,6 +165,12 @@ class Machine:
         keeps its position.
         """
         self.waiting_count = 0
+        self.awaiting: dict[Awaits, dict[tuple[str, Message], Envelope]] = {}
+        """Like `_waiting`, for settlements."""
+        self._uncertain: tuple[int, set[str]] = (0, set())
+        """The queue sequence of the batch that is being decided in parts, and its accounts whose
+        balances depend on a transfer that had to wait.
+        """
         self._observed_ms = 0
         """The latest timestamp received. It needs no journaling: senders resend what is undecided,
         and whatever was decided is covered by the tip.
@@ -130,6 +179,13 @@ class Machine:
     def timestamp(self, now_ms: int = 0) -> int:
         """Read the hybrid logical clock, Unix ms. New events and outgoing steps carry this time."""
         return max(now_ms, self.tip.at_ms, self._observed_ms)
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether anything is waiting that may have to be resent or forgotten."""
+        rules = self.rules
+        has_shortfalls = isinstance(rules, Partition) and rules.shortfalls.payers
+        return bool(rules.unfinished_count or self.awaiting or has_shortfalls)
 
     @property
     def partition(self) -> Partition:
@@ -166,7 +222,7 @@ class Machine:
     ) -> Decision:
         """Decide all messages of the frames in order, and chain their events to the tip.
 
-        The group has at least one frame and at most GROUP_COMMANDS_MAX messages. Events are
+        The group has at least one frame and a weight of at most GROUP_COMMANDS_MAX. Events are
         timestamped now, regardless of when their messages were sent. `stored` maps each of the
         group's `keys` to its record on disk, or to empty bytes if there is none.
         """
@@ -178,10 +234,17 @@ class Machine:
             draft.outgoing += self.rules.after(None, event)
         for queued in group:
             sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
+            arrived_ms = now_ms if queued.arrived_ms is None else queued.arrived_ms
             for number, message in enumerate(queued.messages, first_number):
-                self._decide(draft, Envelope(message, sender_id, number, now_ms))
+                envelope = Envelope(message, sender_id, number, arrived_ms)
+                if queued.is_part:
+                    self._decide_in_order(draft, envelope, queued.sequence)
+                else:
+                    self._decide(draft, envelope)
+        if isinstance(self.rules, Partition):
+            draft.outgoing += self.rules.inboxes.acknowledgements(draft.sequence)
         if not draft.events:
-            return Decision(None, self.tip, draft.outgoing)
+            return Decision(None, self.tip, draft.outgoing, self._resume(now_ms))
         for queued in reversed(group):
             if queued.sequence:
                 frame = queued.frame
@@ -208,9 +271,10 @@ class Machine:
             return None
         self.rules.outcomes.gather()
         self.rules.outcomes.prefetch(batch.records["key"], defaultdict(bytes, stored))
-        outcomes = batches.decide(self.partition, batch)
-        if outcomes is None:
+        decided = batches.decide(self.partition, batch)
+        if decided is None:
             return None
+        outcomes, ranges = decided
         frame = DecidedBatch(
             epoch=self.tip.epoch,
             first_sequence=batch.first_sequence,
@@ -221,7 +285,29 @@ class Machine:
             outcomes=outcomes,
         )
         self.position = _position_after(frame, self.position)
-        return self._chained(frame, DECIDED_BATCH.encode(frame), [])
+        outgoing = [*chain.from_iterable(map(self.partition.outboxes.credits, ranges))]
+        return self._chained(frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms)
+
+    def decide_credits(self, group: Sequence[QueuedCredits], now_ms: int) -> Decision:
+        """Decide ranges of credits, and chain their events to the tip.
+
+        Together they are no larger than one batch may be.
+        """
+        partition = self.partition
+        self._observed_ms = max(self._observed_ms, *(queued.frame.at_ms for queued in group))
+        received = (batches.receive(partition, queued.credits, queued.columns) for queued in group)
+        frame = ReceivedBatch(
+            epoch=self.tip.epoch,
+            first_sequence=self.tip.sequence + 1,
+            prev_hash=self.tip.hash,
+            command_sequence=self.position.sequence,
+            at_ms=self.timestamp(now_ms),
+            ranges=[*filter(None, received)],
+        )
+        outgoing = partition.inboxes.acknowledgements(self.tip.sequence + frame.count)
+        if not frame.ranges:
+            return Decision(None, self.tip, outgoing)
+        return self._chained(frame, RECEIVED_BATCH.encode(frame), outgoing, now_ms)
 
     def replay(self, data: bytes) -> Chained | Unchained:
         """Apply a frame of the journal, and assert that its callers were allowed to cause it.
@@ -237,8 +323,10 @@ class Machine:
         """Replay a frame that is known to continue the chain. `tip` is the tip after it."""
         if isinstance(frame, DecidedBatch):
             batches.replay(self.partition, frame)
+        elif isinstance(frame, ReceivedBatch):
+            batches.replay_received(self.partition, frame)
         else:
-            self._replay(frame if isinstance(frame, EventFrame) else frame.expanded())
+            self._replay(frame)
         self.tip = tip
         self.position = _position_after(frame, self.position)
 
@@ -255,17 +343,26 @@ class Machine:
 
     # --- one message ---
 
-    def _decide(self, draft: Draft, envelope: Envelope) -> None:
+    def _decide(self, draft: Draft, envelope: Envelope) -> Awaits | None:
+        """Decide a message. Return the settlement that it waits for, if any."""
         rules, message = self.rules, envelope.message
-        if isinstance(message, Tick) and message.epoch != self.tip.epoch:
-            return  # from an earlier epoch: it would time out this epoch's requests early
+        if type(message) is Acknowledgement:
+            self._settle(draft, message)
+            return None
+        if type(message) is Tick:
+            if message.epoch != self.tip.epoch:
+                return None  # from an earlier epoch: it would time out this epoch's requests early
+            self._expire_awaiting(draft.now_ms)
         caller = getattr(message, "caller", None)
         if self.fences.blocks(envelope.sender_id, caller, envelope.number):
-            return
+            return None
         event = rules.decide(message)
-        if isinstance(event, Blocked):
-            self._defer(event.account, envelope)
-            return
+        if isinstance(event, _WAITS):
+            if isinstance(event, Blocked):
+                self._defer(event.account, envelope)
+                return None
+            self._await(event, envelope)
+            return event
         if event is not None:
             draft.add(event, envelope.sender_id, envelope.number, caller)
             rules.evolve(event, draft.sequence, draft.at_ms)
@@ -274,6 +371,27 @@ class Machine:
         draft.outgoing += rules.after(message, event)
         if rules.released:
             self._decide_released(draft)
+        return None
+
+    def _decide_in_order(self, draft: Draft, envelope: Envelope, batch_sequence: int) -> None:
+        """Decide a transfer of a batch in parts, unless it could overtake one that had to wait.
+
+        Then it is dropped, and its proxy resends it.
+        """
+        transfer = envelope.message
+        assert isinstance(transfer, Transfer), "a batch has only transfers"
+        if self._uncertain[0] != batch_sequence:
+            self._uncertain = batch_sequence, set()
+        accounts, uncertain = (transfer.from_account_id, transfer.to_account_id), self._uncertain[1]
+        if not uncertain.isdisjoint(accounts) or isinstance(
+            self._decide(draft, envelope), AwaitsFunds | AwaitsCapacity
+        ):
+            uncertain.update(accounts)
+
+    def _settle(self, draft: Draft, acknowledgement: Acknowledgement) -> None:
+        if isinstance(self.rules, Partition):
+            for event in self.rules.outboxes.decide(acknowledgement):
+                self._evolve(draft, event)
 
     def _evolve(self, draft: Draft, event: Event) -> None:
         """Add an event that no message caused."""
@@ -309,6 +427,37 @@ class Machine:
                 if is_step or draft.now_ms - envelope.at_ms <= WAIT_MS_DEFAULT:
                     self._decide(draft, envelope)
 
+    def _await(self, awaited: Awaits, envelope: Envelope) -> None:
+        """Queue a message until a settlement. Drop it if too many are waiting."""
+        queue, key = self.awaiting.get(awaited, {}), (envelope.sender_id, envelope.message)
+        has_capacity = len(queue) < _AWAITING_MAX if queue else len(self.awaiting) < _AWAITED_MAX
+        if has_capacity or key in queue:
+            queue[key] = envelope
+            self.awaiting[awaited] = queue
+
+    def _resume(self, now_ms: int) -> list[QueuedFrame]:
+        """Return the messages whose settlements have happened, each as a frame."""
+        if not isinstance(self.rules, Partition) or not self.rules.woken:
+            return []
+        woken = self.rules.woken
+        resumed = [
+            _frame_of(envelope)
+            for awaited in woken
+            for envelope in self.awaiting.pop(awaited, {}).values()
+            if now_ms - envelope.at_ms <= WAIT_MS_DEFAULT  # see `_decide_released`
+        ]
+        woken.clear()
+        return resumed
+
+    def _expire_awaiting(self, now_ms: int) -> None:
+        """Drop the messages that their senders no longer resend."""
+        oldest_ms = now_ms - WAIT_MS_DEFAULT
+        self.awaiting = {
+            awaited: recent
+            for awaited, queue in self.awaiting.items()
+            if (recent := {key: each for key, each in queue.items() if each.at_ms >= oldest_ms})
+        }
+
     # --- the journal ---
 
     def _replay(self, frame: EventFrame) -> None:
@@ -326,6 +475,8 @@ class Machine:
                     self.fences.advance(source.sender_id, caller, number, source.at_ms)
                 sequence += 1
         rules.released.clear()
+        if isinstance(rules, Partition):
+            rules.woken.clear()
 
     def _chain(self, epoch: int, draft: Draft) -> Decision:
         """Make the frame and advance the tip."""
@@ -341,11 +492,20 @@ class Machine:
             callers=callers,
             caller_indexes=caller_indexes,
         )
-        return self._chained(frame, EVENT_FRAME.encode(frame), draft.outgoing)
+        return self._chained(frame, EVENT_FRAME.encode(frame), draft.outgoing, draft.now_ms)
 
-    def _chained(self, frame: JournalFrame, data: bytes, outgoing: list[Outgoing]) -> Decision:
+    def _chained(
+        self, frame: JournalFrame, data: bytes, outgoing: list[Outgoing], now_ms: int
+    ) -> Decision:
         self.tip = advance_tip(self.tip, frame, data)
-        return Decision(data, self.tip, outgoing)
+        return Decision(data, self.tip, outgoing, self._resume(now_ms))
+
+
+def _frame_of(envelope: Envelope) -> QueuedFrame:
+    message, origin = envelope.message, (envelope.sender_id, envelope.number)
+    if isinstance(message, Command):
+        return QueuedFrame(0, CommandFrame(*origin, [message]), arrived_ms=envelope.at_ms)
+    return QueuedFrame(0, StepFrame(*origin, [message]), arrived_ms=envelope.at_ms)
 
 
 def _position_after(frame: JournalFrame, before: Position) -> Position:

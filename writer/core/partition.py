@@ -1,17 +1,17 @@
 """One partition's rules: the event that a message causes (decide), and its effect (evolve).
 
-`decide` only reads, and `evolve` never rejects. Order, time and identity are settled before a
-message gets here, so the same history and message always produce the same result. The coordinator
-(`coordinator.py`) has the same interface.
+`decide` changes nothing that events derive, and `evolve` never rejects. Order, time and identity
+are settled before a message gets here, so the same messages always produce the same result. The
+coordinator (`coordinator.py`) has the same interface.
 """
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import chain
-from typing import assert_never
+from itertools import chain, islice
+from typing import Final, assert_never
 
 from contracts.accounts import Accounts
-from contracts.coordination import COORDINATED
+from contracts.coordination import COORDINATED, Coordination, Step
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
@@ -27,8 +27,11 @@ from contracts.messages.events import (
     AccountOpenRejected,
     CoordinationBegun,
     CoordinationTimedOut,
+    CreditApplied,
+    CreditRejected,
     EpochOpened,
     Event,
+    OutboxSettled,
     StepRejected,
     StepResponseRecorded,
     StepTaken,
@@ -36,22 +39,38 @@ from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferFinished,
     TransferForbidden,
     TransferRejected,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
-from contracts.messages.steps import Coordinate, StepResponse, TakeStep, Tick
+from contracts.messages.steps import (
+    Acknowledgement,
+    Coordinate,
+    Credit,
+    CreditRange,
+    Probe,
+    Resend,
+    StepResponse,
+    TakeStep,
+    Tick,
+)
 from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.protocols.lifecycle import LegState
+from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
-from writer.core.checks import check_leg, check_transfer
-from writer.core.idempotency import IdempotencyStore
+from writer.core.checks import check_transfer
+from writer.core.idempotency import HasContent, IdempotencyStore
+from writer.core.inbox import Inboxes
 from writer.core.legs import (
     LANE_TRANSFERS_MAX,
+    RETURNABLE,
     Lane,
     Leg,
     Legs,
@@ -59,45 +78,67 @@ from writer.core.legs import (
     count_tick,
     key_of,
 )
+from writer.core.outbox import Outboxes
 from writer.core.ownership import FormerOwners
-from writer.core.rules import Blocked, Message, Outgoing
+from writer.core.rules import (
+    Awaits,
+    AwaitsCapacity,
+    AwaitsFunds,
+    AwaitsOutcome,
+    Blocked,
+    Message,
+    Outgoing,
+)
+from writer.core.shortfalls import Shortfalls
+
+_CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY  # an enum's members cost more to look up
+_INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
+_FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
 
 
 class Partition:
     """One partition's rules, and the state derived from its events."""
 
     def __init__(self, number: int, slots: SlotMap) -> None:
-        self._number = number
-        self._slots = slots
+        self.number = number
+        self.slots = slots
         self.accounts = Accounts()
         self.account_table = FingerprintTable()
         """Vectorised lookup of account numbers for batches. It may lack the newest accounts."""
         self.outcomes = IdempotencyStore()
-        """The idempotency store: outcomes of transfers whose payer is here, and of credits to
-        payees here. Their keys never overlap.
+        """The idempotency store: outcomes of transfers whose payer is here, and of credit steps
+        for payees here. Their keys never overlap.
         """
         self._former_owners = FormerOwners()
         self.legs = Legs(self.accounts, self.outcomes)
         self.released = self.legs.released
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
         self._lanes = Counter[Lane]()
-        """The unfinished transfers that were started here, counted by destination."""
+        """The legs of payers here, counted by destination."""
+        self.outboxes = Outboxes(number, self.accounts, self.outcomes)
+        self.inboxes = Inboxes(number)
+        self.woken: list[Awaits] = []
+        """Settlements that happened, for which messages may wait. The machine clears the list."""
+        self.shortfalls = Shortfalls(self._has_debit, self.woken.append)
+        self.latest_sequence = 0
+        """Sequence of the latest event."""
 
     @property
     def unfinished_count(self) -> int:
         """Number of transfers waiting for another partition. Ticks run while there are any."""
-        return len(self.legs.payers)
+        return len(self.legs.payers) + len(self.outboxes.unsettled)
 
     @property
     def oldest_started_at_ms(self) -> int:
         """When the oldest unfinished transfer was started, Unix ms; 0 if there is none."""
-        oldest = next(iter(self.legs.payers.values()), None)
-        return 0 if oldest is None else oldest.started_at_ms
+        legs = (leg.started_at_ms for leg in islice(self.legs.payers.values(), 1))
+        return min((*legs, *self.outboxes.started_at_ms), default=0)
 
     @property
     def full_lanes(self) -> list[Lane]:
         """Destinations at capacity, to which no more transfers can start."""
-        return [lane for lane, count in self._lanes.items() if count >= LANE_TRANSFERS_MAX]
+        full = [lane for lane, count in self._lanes.items() if count >= LANE_TRANSFERS_MAX]
+        return full + [(receiver, False) for receiver in self.outboxes.full]
 
     def due(self, at_ms: int) -> list[Event]:
         """Return the time-triggered events (hold expiries), at most DUE_EVENTS_MAX.
@@ -106,16 +147,18 @@ class Partition:
         """
         return self.legs.expired(at_ms)
 
-    def decide(self, message: Message) -> Event | Blocked | None:
-        """Return the event that a message causes, or the locked account that it must wait for.
+    def decide(self, message: Message) -> Event | Blocked | Awaits | None:
+        """Return the event that a message causes, or the lock or settlement it must wait for.
 
         Return None if it changes nothing, or if there is no capacity and its sender will resend it.
         """
         match message:
             case Transfer():
                 return self._decide_transfer(message)
+            case Credit():
+                return self._decide_credit(message)
             case TakeStep():
-                return self.legs.decide(message)
+                return self._decide_step(message)
             case StepResponse():
                 return self.legs.decide_response(message)
             case OpenAccount():
@@ -124,8 +167,10 @@ class Partition:
                 return self._decide_change(message)
             case CloseTimestamp():
                 return TimestampClosed()
-            case Tick() | Coordinate():
+            case Tick() | Coordinate() | Probe() | Resend():
                 return None
+            case Acknowledgement() | CreditRange():
+                return None  # they cause many events: see `Outboxes.decide`, `batches.receive`
             case _:
                 assert_never(message)
 
@@ -134,28 +179,46 @@ class Partition:
 
         Debits and account changes are authorised here, everything else in the proxy.
         """
-        if isinstance(event, TransferCompleted | TransferStarted):
+        if isinstance(event, TransferCompleted | TransferSent | TransferStarted):
             return self.may_debit(caller, event.from_account_id)
         if isinstance(event, AccountChanged):
             return self.may_debit(caller, event.account_id)
         return True
 
-    def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901  # a case per kind
+    def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912  # a case per kind
         """Apply an event to the state. This never rejects."""
+        self.latest_sequence = sequence
         match event:
             case TransferCompleted():
                 numbers = self.accounts.numbers
                 payer, payee = numbers[event.from_account_id], numbers[event.to_account_id]
                 self.accounts.post_transfer(payer, payee, event.amount_minor)
                 self.outcomes.insert(event, sequence, None)
+            case TransferSent():
+                self.outboxes.send(event, sequence, at_ms)
+            case CreditApplied():
+                self.inboxes.advance(event.sender, event.offset, 1)
+                payee = self.accounts.numbers[event.to_account_id]
+                self.accounts.post_move(RECEIVE, payee, event.amount_minor)
+            case OutboxSettled():
+                self._settle(event, sequence)
+            case CreditRejected():
+                self.inboxes.advance(event.sender, event.offset, 1, [(event.offset, event.reason)])
+            case TransferReturned():
+                self.outboxes.refund(event, sequence)
+                self._resolved(event.from_account_id, event.amount_minor)
             case StepTaken():
                 self.legs.apply_step(event, sequence, at_ms)
+                if event.step is Step.CONFIRM_DEBIT:
+                    self._resolved(event.from_account_id, 0)
             case TransferStarted():
                 self.legs.start(event, at_ms)
                 self._lanes[self._lane(event)] += 1
             case TransferFinished():
                 leg = self.legs.finish(event, sequence)
                 self._lanes[self._lane(leg)] -= 1
+                if leg.state in RETURNABLE:
+                    self._resolved(leg.from_account_id, leg.amount_minor if event.reason else 0)
             case TransferRejected() | StepRejected():
                 if event.reason not in KEY_NOT_CONSUMED:
                     self.outcomes.insert(event, sequence, event.reason)
@@ -168,6 +231,7 @@ class Partition:
             case (
                 TransferDeduplicated()
                 | TransferAwaited()
+                | TransferDeferred()
                 | TransferForbidden()
                 | AccountOpenDeduplicated()
                 | AccountOpenRejected()
@@ -178,26 +242,40 @@ class Partition:
             case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
                 raise AssertionError("a coordinator's event in an account partition's journal")
             case _:
-                raise AssertionError(f"this version can't apply {type(event).__name__}")
+                assert_never(event)
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """Return the messages to send once an evolved event is durable.
 
         `message` is None if time caused the event; `event` is None if the message changed nothing.
         """
-        if isinstance(event, TransferStarted):
-            return self._requests_of([self.legs.payers[key_of(event)]])
-        if isinstance(message, TakeStep):
-            response = self.legs.respond(message, event)
-            return () if response is None else (Outgoing(message.reply_to, response),)
-        if isinstance(message, Tick):
-            overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
-            return self._requests_of(overdue)
-        return ()
+        outgoing: Iterable[Outgoing] = ()
+        match message:
+            case Transfer():
+                if type(event) is TransferSent:
+                    outgoing = self.outboxes.credits(event)
+                elif type(event) is TransferStarted:
+                    outgoing = self._requests_of([self.legs.payers[key_of(event)]])
+            case Credit():
+                self.inboxes.owe(message.sender, message.offset)
+            case TakeStep():
+                response = self.legs.respond(message, event)
+                outgoing = () if response is None else (Outgoing(message.reply_to, response),)
+            case Probe():
+                outgoing = self.inboxes.respond(message)
+            case Resend():
+                outgoing = self.outboxes.resend(message)
+            case Tick():
+                self.shortfalls.tick()
+                overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
+                outgoing = self._requests_of(overdue) + self.outboxes.probes(is_tick=True)
+            case _:
+                pass
+        return outgoing
 
     def pending_requests(self) -> Iterable[Outgoing]:
-        """Return every request that other partitions have yet to respond to. Changes no state."""
-        return self._requests_of(self.legs.payers.values())
+        """Return every request that other partitions have yet to respond to."""
+        return self._requests_of(self.legs.payers.values()) + self.outboxes.probes(is_tick=False)
 
     def check(self) -> None:
         """Assert that posted balances and the amounts sent to other partitions sum to 0."""
@@ -210,15 +288,24 @@ class Partition:
         read the chunks, and later changes don't show in them. Equal states produce equal chunks.
         """
         self.check()
-        small = [self.outcomes.dump_state(), self._former_owners.dump_state()]
-        return chain(small, self.legs.dump_state(), self.accounts.dump_state())
+        small = [
+            self.outcomes.dump_state(),
+            self._former_owners.dump_state(),
+            self.inboxes.dump_state(),
+        ]
+        return chain(
+            small, self.outboxes.dump_state(), self.legs.dump_state(), self.accounts.dump_state()
+        )
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into a fresh partition. Discard it if this fails."""
         self.outcomes.load_state(next(chunks))
         self._former_owners.load_state(next(chunks))
-        self.legs.load_state(next(chunks))
+        self.inboxes.load_state(next(chunks))
+        self.outboxes.load_state(chunks)
+        legs = next(chunks)
         self.accounts.load_state(chunks)
+        self.legs.load_state(legs)
         for leg in self.legs.payers.values():
             self._lanes[self._lane(leg)] += 1
 
@@ -228,8 +315,8 @@ class Partition:
         for leg in legs:
             step = PROTOCOLS[leg.coordination].requests.get(leg.state)
             if step is not None:
-                payee = self._slots.partition_of(leg.to_account_id)
-                request = TakeStep(step, *content_of(leg), self._number, reference=leg.reference)
+                payee = self.slots.partition_of(leg.to_account_id)
+                request = TakeStep(step, *content_of(leg), self.number, reference=leg.reference)
                 requests.append(Outgoing(payee, request))
             elif leg.state is LegState.STARTED:
                 message = Coordinate(*content_of(leg), leg.coordination, leg.reference)
@@ -280,12 +367,14 @@ class Partition:
         number = self.accounts.numbers[event.account_id]
         owner = self.accounts.current_owner(number)
         if owner != event.owner:
-            self._former_owners.add(event.account_id, owner, sequence, self.legs.payers)
+            sent = self.outboxes.keys_of(number) if self.accounts.incoming_minor[number] else ()
+            unfinished = chain(self.legs.payers, sent)
+            self._former_owners.add(event.account_id, owner, sequence, unfinished)
         self.accounts.change(event, sequence)
 
     # --- moving money ---
 
-    def _decide_transfer(self, command: Transfer) -> Event | Blocked | None:
+    def _decide_transfer(self, command: Transfer) -> Event | Blocked | Awaits | None:
         # Checks run in this order: partition, caller, duplicate, capacity, locks, then those of
         # the Rejection enum. An unauthorised caller can't consume an owner's idempotency keys, and
         # a former owner can only retry its own transfers.
@@ -294,22 +383,27 @@ class Partition:
         caller = command.caller
         if caller is not None and not self.may_debit(caller, command.from_account_id):
             duplicate = (
-                self._decide_duplicate(command) if self._owned_when_made(caller, command) else None
+                self.decide_duplicate(command) if self._owned_when_made(caller, command) else None
             )
             return duplicate or TransferForbidden()
-        duplicate = self._decide_duplicate(command)
+        duplicate = self.decide_duplicate(command)
         if duplicate is not None:
             return duplicate
-        if self.owns(command.to_account_id):
+        receiver = self.slots.partition_of(command.to_account_id)
+        if receiver == self.number:
             return self._decide_local(command)
+        if command.coordination is _CHOREOGRAPHY:
+            return self._decide_send(command, receiver)
         return self._decide_start(command)
 
-    def _decide_local(self, command: Transfer) -> Event | Blocked:
+    def _decide_local(self, command: Transfer) -> Event | Blocked | Awaits:
         """Decide a new transfer between two accounts of this partition."""
         blocked = self.legs.blocked(command.from_account_id, command.to_account_id)
         if blocked is not None:
             return blocked
         reason = check_transfer(self.accounts, command)
+        if (reason or self.shortfalls.payers) and (awaits := self.awaits_funds(command, reason)):
+            return awaits
         if reason is not None:
             return _rejected(command, reason)
         return TransferCompleted(  # field by field, because most events are made here
@@ -321,25 +415,53 @@ class Partition:
             command.reference,
         )
 
-    def _decide_start(self, command: Transfer) -> Event | Blocked | None:
-        """Decide a new cross-partition transfer. Return None if its lane is full (backpressure)."""
+    def _decide_send(self, command: Transfer, receiver: int) -> Event | Blocked | Awaits:
+        """Decide a new transfer that goes through an outbox."""
+        if self.outboxes.capacity(receiver) <= 0:
+            return AwaitsCapacity(receiver)
+        blocked = self.legs.blocked(command.from_account_id)
+        if blocked is not None:
+            return blocked
+        reason = self.legs.check(command.from_account_id, SEND, command)
+        if awaits := self.awaits_funds(command, reason):
+            return awaits
+        if reason is not None:
+            return _rejected(command, reason)
+        offset = self.outboxes.next_offset(receiver)
+        return TransferSent(*content_of(command), receiver, offset, command.reference)
+
+    def _decide_credit(self, credit: Credit) -> Event | None:
+        """Decide a credit from another partition's outbox. Return None unless it is the next."""
+        if credit.offset != self.inboxes.next_offset(credit.sender):
+            return None
+        reason = self.legs.check(credit.to_account_id, RECEIVE, credit)
+        position = (credit.sender, credit.offset)
+        if reason is None:
+            return CreditApplied(*content_of(credit), *position, credit.reference)
+        return CreditRejected(*content_of(credit), *position, reason, credit.reference)
+
+    def _decide_step(self, request: TakeStep) -> Event | Blocked | Awaits | None:
+        event = self.legs.decide(request)
+        if request.step in _FIRST_DEBITS and isinstance(event, StepTaken | TransferFinished):
+            reason = event.reason if isinstance(event, TransferFinished) else None
+            return self.awaits_funds(request, reason) or event
+        return event
+
+    def _decide_start(self, command: Transfer) -> Event | Blocked | Awaits | None:
+        """Decide a new coordinated transfer. Return None if its lane is full (backpressure)."""
         if self._lanes[self._lane(command)] >= LANE_TRANSFERS_MAX:
             return None
         start = PROTOCOLS[command.coordination].start
-        if start.may_be_rejected:
-            blocked = self.legs.blocked(command.from_account_id)
-            if blocked is not None:
-                return blocked
-        # The funds check runs even if the start moves no money. Otherwise a client could probe
+        # The funds check runs although the start moves no money. Otherwise a client could probe
         # with amounts it does not have, and infer the payee's balance from the rejections.
-        reason = check_leg(
-            self.accounts, command.from_account_id, start, command.amount_minor, command.currency
-        )
+        reason = self.legs.check(command.from_account_id, start, command)
+        if awaits := self.awaits_funds(command, reason):
+            return awaits
         if reason is None:
             return TransferStarted(*content_of(command), command.coordination, command.reference)
         return _rejected(command, reason)
 
-    def _decide_duplicate(self, command: Transfer) -> Event | None:
+    def decide_duplicate(self, command: Transfer) -> Event | AwaitsOutcome | None:
         """Return the event for an idempotency key that is already used, or None if it is free."""
         key = key_of(command)
         leg = self.legs.payers.get(key)
@@ -348,12 +470,53 @@ class Partition:
             if not is_same or leg.reference != command.reference:
                 return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
             return TransferAwaited(*key)
+        outboxes = self.outboxes
+        if outboxes.unsettled and (sent := outboxes.find(self.outcomes.key_fingerprint(command))):
+            receiver, content = sent
+            if content != self.outcomes.content(command):
+                return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
+            return AwaitsOutcome(receiver)
         outcome = self.outcomes.find(*key)
         if outcome is None:
             return None
         if outcome.content != self.outcomes.content(command):
             return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
         return TransferDeduplicated(*key, outcome.first_sequence)
+
+    # --- money that may come back ---
+
+    def awaits_funds(self, debit: HasContent, reason: Rejection | None) -> AwaitsFunds | None:
+        """Return the wait that takes the place of a debit's checked outcome, if it must wait."""
+        if reason is not _INSUFFICIENT_FUNDS and (reason or not self.shortfalls.payers):
+            return None
+        accounts, amount_minor = self.accounts, debit.amount_minor
+        payer = accounts.numbers[debit.from_account_id]
+        set_aside_minor = accounts.incoming_minor[payer] + accounts.held_minor[payer]
+        must_wait = self.shortfalls.must_wait(
+            payer,
+            (debit.transaction_id, amount_minor),
+            amount_minor - accounts.available_minor(payer),
+            set_aside_minor - self.legs.reserved_minor[payer],
+            self.latest_sequence,
+        )
+        return AwaitsFunds(payer) if must_wait else None
+
+    def _has_debit(self, payer: int, sequence: int) -> bool:
+        return self.legs.has_debit(payer, sequence) or self.outboxes.has_debit(payer, sequence)
+
+    def _resolved(self, account_id: str, returned_minor: int) -> None:
+        self.shortfalls.resolved(self.accounts.numbers[account_id], returned_minor)
+
+    def _settle(self, event: OutboxSettled, sequence: int) -> None:
+        incoming = self.accounts.incoming_minor
+        before = {payer: incoming[payer] for payer in self.shortfalls.payers}
+        self.outboxes.settle(event, sequence)
+        for payer, incoming_minor in before.items():
+            if incoming[payer] != incoming_minor:
+                self.shortfalls.resolved(payer)
+        self.woken += (AwaitsOutcome(event.receiver), AwaitsCapacity(event.receiver))
+
+    # --- ownership ---
 
     def _owned_when_made(self, caller: Caller, command: Transfer) -> bool:
         """Return whether a transaction id was used while the caller owned the payer's account."""
@@ -372,12 +535,12 @@ class Partition:
         return number is not None and self.accounts.current_owner(number) == caller.name
 
     def _lane(self, transfer: Transfer | TransferStarted | Leg) -> Lane:
-        payee = self._slots.partition_of(transfer.to_account_id)
+        payee = self.slots.partition_of(transfer.to_account_id)
         return payee, transfer.coordination in COORDINATED
 
     def owns(self, account_id: str) -> bool:
         """Return whether an account belongs to this partition."""
-        return self._slots.partition_of(account_id) == self._number
+        return self.slots.partition_of(account_id) == self.number
 
 
 def _rejected(command: Transfer, reason: Rejection) -> TransferRejected:

@@ -20,3 +20,26 @@ class Blocked(Struct, frozen=True):
 
     account: int
     """The account's number."""
+
+
+class AwaitsFunds(Struct, frozen=True):
+    """A debit can't be decided until it is known whether unsettled money comes back."""
+
+    account: int
+    """The payer's number."""
+
+
+class AwaitsCapacity(Struct, frozen=True):
+    """A transfer can't be decided until its outbox has capacity."""
+
+    receiver: int
+
+
+class AwaitsOutcome(Struct, frozen=True):
+    """A duplicate can't be decided until the original transfer leaves its outbox."""
+
+    receiver: int
+
+
+Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome
+"""The settlement that a message waits for."""

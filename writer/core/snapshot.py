@@ -14,7 +14,7 @@ from writer.core.fencing import Fence, Fences
 from writer.core.machine import Machine, Position
 
 
-class Head(Struct, frozen=True, array_like=True, tag=7):
+class Head(Struct, frozen=True, array_like=True, tag=8):
     """The first chunk: the snapshot's position in its journal.
 
     Increase the tag when any chunk changes, so that older snapshots are skipped.

@@ -24,7 +24,15 @@ from infra.runtime.waits import yield_for_group_commit
 from infra.storage.checked_file import CorruptFileError
 from writer.core.machine import Decision, Machine, Position, QueuedBatch, QueuedFrame
 from writer.core.rules import Outgoing
-from writer.service.queue import Queued, next_group, parts_of, queued_frame, queued_frames
+from writer.service.queue import (
+    Group,
+    Queued,
+    next_group,
+    parts_of,
+    queued_frame,
+    queued_frames,
+    queued_steps,
+)
 from writer.service.shared import PartitionContext
 
 _log = logging.getLogger(__name__)
@@ -175,14 +183,14 @@ class Leader:
 
     def _arrive(self, frame: StepFrame) -> None:
         """Buffer steps sent by another partition of this process."""
-        self._buffer.append(QueuedFrame(0, frame))
+        self._buffer.append(queued_steps(0, frame))
         self._woken.set()
 
     async def _send_ticks(self) -> None:
         """Send ticks while transfers are unfinished, because the state machine has no timers."""
         while True:
             await asyncio.sleep(TICK_MS / 1_000)  # noqa: TID251  # the state machine's timer
-            if self.machine.rules.unfinished_count and self._broker.is_connected:
+            if self.machine.needs_ticks and self._broker.is_connected:
                 self._is_tick_due = True
                 self._woken.set()
 
@@ -199,14 +207,17 @@ class Leader:
                 self._note_durable(decision, await acknowledged)
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
             self._steps.send(decision.outgoing, self.machine.timestamp())
+            self._buffer.extendleft(reversed(decision.resumed))
             await yield_for_group_commit()
             # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
-            if isinstance(group, QueuedBatch) or group[0].is_part:
+            if isinstance(group, QueuedBatch) or _is_batch_or_part(group[0]):
                 self._buffer = deque(sorted(self._buffer, key=_is_batch_or_part))
 
-    def _decide(self, group: list[QueuedFrame] | QueuedBatch) -> Decision:
+    def _decide(self, group: Group) -> Decision:
         """Decide a group without awaiting, so no key is flushed between lookup and decision."""
         machine, now_ms = self.machine, self._shared.clock.now_ms()
+        if isinstance(group, tuple):
+            return machine.decide_credits(group, now_ms)
         if isinstance(group, QueuedBatch):
             batch = machine.batch(group, now_ms)
             stored = self._snapshots.find(batch.records["key"])
@@ -221,7 +232,7 @@ class Leader:
             group, now_ms, {**dict.fromkeys(names, b""), **self._snapshots.find(names)}
         )
 
-    async def _next_group(self) -> list[QueuedFrame] | QueuedBatch:
+    async def _next_group(self) -> Group:
         """Wait for messages and return as many as fit in a frame; none if the epoch has ended."""
         while not self._is_withdrawn:
             if self._is_tick_due:  # only one after a stall, however long that was
@@ -255,7 +266,7 @@ def _is_batch(queued: Queued) -> bool:
 
 
 def _is_batch_or_part(queued: Queued) -> bool:
-    return isinstance(queued, QueuedBatch) or queued.is_part
+    return queued.is_part if isinstance(queued, QueuedFrame) else _is_batch(queued)
 
 
 def _is_recoverable(error: BaseException) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contracts.identifiers import has_id_characters
 from contracts.limits import (
     BATCH_FRAME_BYTES_MAX,
+    BATCH_FRAME_TRANSFERS_MAX,
     COMMAND_BYTES_MAX,
     COMMAND_FRAME_COMMANDS_MAX,
     GROUP_COMMANDS_MAX,
@@ -14,12 +15,19 @@ from contracts.limits import (
 )
 from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
 from contracts.messages.commands import ClientCommand, Command, OpenAccount, Transfer
-from contracts.messages.frames import STEP_FRAME, CommandFrame, FrameDecodeError, decode_commands
+from contracts.messages.frames import (
+    STEP_FRAME,
+    CommandFrame,
+    FrameDecodeError,
+    StepFrame,
+    decode_commands,
+)
+from contracts.messages.steps import Credit, CreditRange
 from contracts.money import DECIMALS
 from contracts.partitions import partition_name
 from contracts.subjects import step_subject
 from infra.broker.port import StoredMessage
-from writer.core.machine import QueuedBatch, QueuedFrame
+from writer.core.machine import QueuedBatch, QueuedCredits, QueuedFrame
 
 _log = logging.getLogger(__name__)
 
@@ -40,7 +48,9 @@ class OncePerSecond(logging.Filter):
 _log.addFilter(OncePerSecond())
 
 
-Queued = QueuedFrame | QueuedBatch
+Queued = QueuedFrame | QueuedBatch | QueuedCredits
+Group = list[QueuedFrame] | QueuedBatch | tuple[QueuedCredits, ...]
+"""What is decided into one frame of the journal."""
 
 
 def queued_frames(
@@ -77,7 +87,9 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     """
     try:
         if message.subject == step_subject(partition):
-            return QueuedFrame(message.sequence, STEP_FRAME.decode(message.data))
+            steps = queued_steps(message.sequence, STEP_FRAME.decode(message.data))
+            is_heavy = isinstance(steps, QueuedFrame) and steps.weight > GROUP_COMMANDS_MAX
+            return None if is_heavy else steps
         frame = decode_commands(message.data)
         if isinstance(frame, TransferBatch):
             queued = QueuedBatch(message.sequence, frame, columns_of(frame))
@@ -94,6 +106,14 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         return None
     bytes_max = len(frame.commands) * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
     return QueuedFrame(message.sequence, frame) if len(message.data) <= bytes_max else None
+
+
+def queued_steps(sequence: int, frame: StepFrame) -> QueuedFrame | QueuedCredits:
+    """Return a frame from another partition as it is buffered. Raise InvalidBatchError."""
+    first = frame.steps[0]
+    if isinstance(first, CreditRange):
+        return QueuedCredits(frame, first, columns_of(first.transfers))
+    return QueuedFrame(sequence, frame)
 
 
 def _is_valid(command: Command) -> bool:
@@ -121,19 +141,46 @@ def _lacks_callers(queued: Queued) -> bool:
     )
 
 
-def next_group(frames: deque[Queued]) -> list[QueuedFrame] | QueuedBatch:
-    """Pop either one batch, or leading frames totalling at most GROUP_COMMANDS_MAX messages."""
+def next_group(frames: deque[Queued]) -> Group:
+    """Pop one batch, ranges of credits, or leading frames that weigh at most GROUP_COMMANDS_MAX."""
     first = frames.popleft()
     if isinstance(first, QueuedBatch):
         return first
-    group, count = [first], len(first.messages)
+    if isinstance(first, QueuedCredits):
+        return _take_credits(first, frames)
+    group, count = [first], first.weight
     while frames and isinstance(frame := frames[0], QueuedFrame):
-        count += len(frame.messages)
+        count += frame.weight
         if count > GROUP_COMMANDS_MAX:
             break
         group.append(frame)
         frames.popleft()
     return group
+
+
+def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> tuple[QueuedCredits, ...]:
+    """Pop the waiting ranges of all senders, up to the size of a batch, in each sender's order."""
+    group, others = [first], list[Queued]()
+    count, size = first.credits.transfers.count, first.credits.transfers.size
+    passed = set[int]()  # senders with an earlier message that stays in the buffer
+    for queued in frames:
+        if isinstance(queued, QueuedCredits):
+            transfers = queued.credits.transfers
+            if (
+                queued.credits.sender not in passed
+                and count + transfers.count <= BATCH_FRAME_TRANSFERS_MAX
+                and (larger := size + transfers.size) <= BATCH_FRAME_BYTES_MAX
+            ):
+                group.append(queued)
+                count, size = count + transfers.count, larger
+                continue
+            passed.add(queued.credits.sender)
+        elif isinstance(queued.frame, StepFrame):
+            passed.update(step.sender for step in queued.frame.steps if isinstance(step, Credit))
+        others.append(queued)
+    frames.clear()
+    frames.extend(others)
+    return tuple(group)
 
 
 def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:

@@ -6,11 +6,10 @@ the steps of one event loop iteration are coalesced into a frame.
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
 
 from contracts.limits import STEP_FRAME_STEPS_MAX
 from contracts.messages.frames import STEP_FRAME, StepFrame
-from contracts.messages.steps import StepMessage
+from contracts.messages.steps import CreditRange, StepMessage, weight_of
 from contracts.partitions import partition_title
 from contracts.subjects import step_subject
 from infra.broker.port import Broker, DisconnectedError
@@ -57,8 +56,7 @@ class StepSender:
         await self._outbox.run(self._publish)
 
     def _frames(self, partition: int, steps: list[StepMessage]) -> Iterator[StepFrame]:
-        rest = iter(steps)
-        while chunk := list(islice(rest, STEP_FRAME_STEPS_MAX)):
+        for chunk in _chunks(steps):
             first = self._next_numbers.get(partition, 1)
             self._next_numbers[partition] = first + len(chunk)
             yield StepFrame(self._sender_id, first, chunk, self._timestamps_ms[partition])
@@ -71,3 +69,18 @@ class StepSender:
                 _log.warning(
                     "%s: steps not sent, will be resent: %s", partition_title(partition), error
                 )
+
+
+def _chunks(steps: list[StepMessage]) -> Iterator[list[StepMessage]]:
+    """Split steps into the contents of frames. A range of credits fills a frame."""
+    chunk: list[StepMessage] = []
+    total = 0
+    for step in steps:
+        weight = STEP_FRAME_STEPS_MAX if type(step) is CreditRange else weight_of(step)
+        if total + weight > STEP_FRAME_STEPS_MAX:
+            yield chunk
+            chunk, total = [], 0
+        chunk.append(step)
+        total += weight
+    if chunk:
+        yield chunk

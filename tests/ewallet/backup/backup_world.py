@@ -10,15 +10,11 @@ from contracts.chain import Chained, genesis, verify_frame
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
     Event,
-    TransferCompleted,
     TransferDeduplicated,
-    TransferFinished,
-    TransferRejected,
 )
 from contracts.messages.frames import decode_event_frame
 from contracts.partitions import all_partitions, partition_name
 from contracts.protocols import PROTOCOLS
-from contracts.rejections import KEY_NOT_CONSUMED
 from ewallet.backup.backup import merge
 from ewallet.backup.cut import Cut
 from ewallet.backup.file import BackupWriter, End, Header, JournalEnd
@@ -42,10 +38,10 @@ class History(World):
     written: Frames = field(default_factory=list)
     transfers: list[Transfer] = field(default_factory=list)
 
-    def _written(self, partition: int, decision: Decision) -> None:
-        super()._written(partition, decision)
+    def _written(self, partition: int, decision: Decision) -> list[Event]:
         if decision.data is not None:
             self.written.append((partition, decision.data))
+        return super()._written(partition, decision)
 
 
 def history(seed: int, transfers: int = 40) -> History:
@@ -124,10 +120,10 @@ def restored(journals: Journals) -> World:
 def check_recovers(world: World, transfers: list[Transfer]) -> None:
     """Assert that money is preserved, and that every transfer ends with one lasting outcome."""
     world.check_money()
-    before = _outcomes(world)
+    before = world.decided()
     world.settle()
     world.check_settled()
-    after = _outcomes(world)
+    after = world.decided()
     assert after.items() >= before.items()
     for command in transfers:
         name = command.from_account_id, command.transaction_id
@@ -149,25 +145,6 @@ def _posted(world: World) -> Counter[str]:
         ):
             sums[currency] += posted
     return sums
-
-
-def _outcomes(world: World) -> dict[tuple[str, str], tuple[int, object]]:
-    """Return (sequence, reason) of each transfer's outcome."""
-    found: dict[tuple[str, str], tuple[int, object]] = {}
-    for partition in range(world.partition_count):
-        for sequence, event in enumerate(world.events(partition), 1):
-            if _is_outcome(event):
-                assert isinstance(event, TransferCompleted | TransferFinished | TransferRejected)
-                name = event.from_account_id, event.transaction_id
-                assert name not in found, "one outcome"
-                found[name] = sequence, getattr(event, "reason", None)
-    return found
-
-
-def _is_outcome(event: Event) -> bool:
-    if isinstance(event, TransferRejected):
-        return event.reason not in KEY_NOT_CONSUMED
-    return isinstance(event, TransferCompleted | TransferFinished)
 
 
 # --- as files ---

@@ -182,7 +182,7 @@ async def test_a_transfer_in_progress_is_pending_until_it_finishes(unfinished: W
 
 
 async def test_without_the_payees_reader_there_is_no_partial_response(apart: Wallet) -> None:
-    await apart.transfer("t1", "1")
+    await apart.transfer("t1", "1", headers={"Wallet-Coordination": "orchestration"})
     await apart.transfer("t2", "1", to_account_id="bob")
     apart.gateway.missing_readers = {apart.gateway.slots.partition_of("ann")}
     for path in (recorded("t1"), "/wallet/transfers/unfinished"):

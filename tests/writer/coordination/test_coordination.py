@@ -10,11 +10,12 @@ from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import (
+    OutboxSettled,
     TransferAwaited,
-    TransferCompleted,
     TransferDeduplicated,
     TransferFinished,
     TransferRejected,
+    TransferSent,
     TransferStarted,
 )
 from contracts.partitions import COORDINATOR
@@ -105,8 +106,11 @@ def test_an_early_retry_waits_for_the_outcome_and_a_later_one_replays_it(
     command = transfer(ids["alice"], ids["bob"], 30, protocol=protocol)
     other_protocol = transfer(ids["alice"], ids["bob"], 30)
     conflict = transfer(ids["alice"], ids["bob"], 31, protocol=protocol)
-    assert isinstance(world.command(command)[0], TransferStarted)
-    assert isinstance(world.command(other_protocol)[0], TransferAwaited)
+    events = world.command(command) + world.command(other_protocol)
+    is_saga = protocol is Coordination.CHOREOGRAPHY  # its retry waits without an event
+    assert [*map(type, events)] == (
+        [TransferSent] if is_saga else [TransferStarted, TransferAwaited]
+    )
     (rejected,) = world.command(conflict)
     assert isinstance(rejected, TransferRejected)
     assert rejected.reason is Rejection.IDEMPOTENCY_CONFLICT
@@ -114,7 +118,7 @@ def test_an_early_retry_waits_for_the_outcome_and_a_later_one_replays_it(
     (duplicate,) = world.command(command)
     assert isinstance(duplicate, TransferDeduplicated)
     finished = world.events(0)[duplicate.first_sequence - 1]
-    assert isinstance(finished, TransferFinished)
+    assert isinstance(finished, OutboxSettled if is_saga else TransferFinished)
     (rejected,) = world.command(conflict)
     assert isinstance(rejected, TransferRejected)
     assert world.columns(ids["alice"])[0] == -30
@@ -208,18 +212,13 @@ def check_books(world: World, sent: list[Transfer]) -> None:
     """Check that balances follow from the outcomes, and that each transfer has one outcome."""
     books: dict[str, int] = {}
     by_name = {(each.from_account_id, each.transaction_id): each for each in sent}
-    decided = set()
-    for partition in range(world.partition_count):
-        for event in world.events(partition):
-            if isinstance(event, TransferCompleted | TransferFinished | TransferRejected):
-                name = (event.from_account_id, event.transaction_id)
-                assert name not in decided
-                decided.add(name)
-                if getattr(event, "reason", None) is None:
-                    command = by_name[name]
-                    payer, payee = command.from_account_id, command.to_account_id
-                    books[payer] = books.get(payer, 0) - command.amount_minor
-                    books[payee] = books.get(payee, 0) + command.amount_minor
-    assert decided == set(by_name)
+    decided = world.decided()
+    for name, (_, reason) in decided.items():
+        if reason is None:
+            command = by_name[name]
+            payer, payee = command.from_account_id, command.to_account_id
+            books[payer] = books.get(payer, 0) - command.amount_minor
+            books[payee] = books.get(payee, 0) + command.amount_minor
+    assert decided.keys() == by_name.keys()
     for account_id, posted in books.items():
         assert world.columns(account_id) == (posted, 0, 0)

@@ -15,14 +15,14 @@ from contracts.limits import (
 from contracts.messages.commands import OpenAccount
 from contracts.messages.events import (
     CoordinationTimedOut,
+    CreditRejected,
     Event,
-    StepRejected,
     StepTaken,
     TransferCompleted,
     TransferDeduplicated,
     TransferFinished,
     TransferRejected,
-    TransferStarted,
+    TransferSent,
 )
 from contracts.messages.frames import EVENT_FRAME
 from contracts.messages.steps import StepResponse, TakeStep, Tick
@@ -95,9 +95,7 @@ def test_a_hold_is_not_available_and_expires_on_its_own() -> None:
     world.lose_all()
     other = world.account("other", 0)
     world.command(OpenAccount(other, "USD", 0))
-    (event,) = world.command(transfer(ids["alice"], other, 71, "t2"))
-    assert isinstance(event, TransferRejected)
-    assert event.reason is Rejection.INSUFFICIENT_FUNDS
+    assert world.command(transfer(ids["alice"], other, 71, "t2")) == []
     world.now_ms += HOLD_MS
     (expired, done) = world.command(transfer(ids["alice"], other, 71, "t3"))
     assert expired == TransferFinished(
@@ -135,7 +133,7 @@ def test_commands_on_a_locked_account_wait_in_order() -> None:
     second = transfer(ids["alice"], ids["carol"], 30, "t3")
     free = transfer(ids["carol"], ids["bob"], 1, "t4")
     assert world.command(first, second, free, first) == [
-        TransferStarted(ids["carol"], ids["bob"], 1, "USD", "t4", Coordination.CHOREOGRAPHY)
+        TransferSent(ids["carol"], ids["bob"], 1, "USD", "t4", 1, 0)
     ]
     events = world.deliver_all()
     outcome = [type(each) for each in events if getattr(each, "transaction_id", "") in {"t2", "t3"}]
@@ -263,7 +261,7 @@ def test_a_rejected_credit_stays_rejected_when_the_account_is_opened_later() -> 
     late = world.account("late", 1)
     world.command(transfer(ids["alice"], late, 10))
     (credit,) = world.bag
-    assert isinstance(world.deliver()[0], StepRejected)
+    assert isinstance(world.deliver()[0], CreditRejected)
     world.command(OpenAccount(late, "USD", 0))
     assert world.step(credit.partition, credit.message) == []
     world.settle()
@@ -347,10 +345,8 @@ def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
     assert [len(frame.sources) for frame in frames] == [2, 2]
 
 
-@pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, Coordination.TCC])
-def test_unfinished_transfers_are_bounded(
-    protocol: Coordination, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unfinished_coordinated_transfers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    protocol = Coordination.TCC
     monkeypatch.setattr("writer.core.partition.LANE_TRANSFERS_MAX", 10)
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)

@@ -253,16 +253,15 @@ def test_an_unfinished_transfer_has_consumed_its_idempotency_key() -> None:
     assert decided_batch(world, *transfers) == ["idempotency_conflict", "accepted"]
 
 
-def test_a_batch_is_decided_whole_if_all_its_accounts_are_local_and_unlocked() -> None:
+def test_a_batch_is_decided_whole_if_its_payers_are_local_and_no_account_is_locked() -> None:
     world = World(2)
     ids = opened(world, payer=0, payee=0, locked=0, other=1)
     world.command(transfer(ids["locked"], ids["other"], 1, protocol=Coordination.TWO_PHASE_COMMIT))
     world.deliver()
     world.deliver(Step.PREPARE_DEBIT)
     payer, payee, unknown = ids["payer"], ids["payee"], world.account("unknown", 0)
-    for stranger in (ids["locked"], ids["other"]):
-        transfers = transfer(payer, payee, 1, "t1"), transfer(payer, stranger, 1, "t2")
-        assert decided_batch(world, *transfers) is None
+    for stranger in (transfer(payer, ids["locked"], 1, "t2"), transfer(ids["other"], payee, 1)):
+        assert decided_batch(world, transfer(payer, payee, 1, "t1"), stranger) is None
     transfers = transfer(payer, payee, 1, "t1"), transfer(payer, unknown, 1, "t2")
     assert decided_batch(world, *transfers) == ["accepted", "to_account_not_found"]
 

@@ -93,10 +93,10 @@ def test_a_former_owner_can_retry_its_own_transfers_and_learns_nothing_of_others
         open baz USD 0                               accepted
         ann: move t1 bar baz 10 USD                  accepted
         ann: move t2 bar baz 999 USD                 insufficient_funds
-        ann: move t3 bar foo 10 USD                  started
+        ann: move t3 bar foo 10 USD                  sent
         change bar@1 ben 100 open                    accepted
         ben: move t4 bar baz 10 USD                  accepted
-        ben: move t5 bar foo 10 USD                  started
+        ben: move t5 bar foo 10 USD                  sent
         ann: move t1 bar baz 10 USD                  repeated@3
         ann: move t1 bar baz 11 USD                  idempotency_conflict
         ann: move t2 bar baz 999 USD                 repeated@4
@@ -123,7 +123,7 @@ def test_the_payers_partition_checks_who_debits_it_for_another_partition() -> No
         """
         open bar USD 100 ann                         accepted
         ben: move t1 bar foo 10 USD                  account_not_owned
-        ann: move t1 bar foo 10 USD                  started
+        ann: move t1 bar foo 10 USD                  sent
         ben: move t1 bar foo 10 USD                  account_not_owned
         ann: move t1 bar foo 10 USD                  awaited
         ann: move t1 foo bar 10 USD                  wrong_partition
@@ -143,11 +143,11 @@ def test_a_retry_must_have_the_same_reference() -> None:
         move t1 bar baz 10 USD                       idempotency_conflict
         move t2 bar baz 10 USD                       accepted
         move t2 bar baz 10 USD "rent for May"        idempotency_conflict
-        move t3 bar foo 10 USD "rent for May"        started
+        move t3 bar foo 10 USD "rent for May"        sent
         move t3 bar foo 10 USD "rent for May"        awaited
         move t3 bar foo 10 USD "rent for June"       idempotency_conflict
         move t4 bar baz 999 USD "too much"           insufficient_funds
-        move t4 bar baz 999 USD "too much"           repeated@12
+        move t4 bar baz 999 USD "too much"           repeated@11
         move t4 bar baz 999 USD                      idempotency_conflict
         """,
         Partition(0, SlotMap(2)),

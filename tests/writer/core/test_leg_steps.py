@@ -13,13 +13,14 @@ from contracts.limits import RESEND_TICKS, TICK_MS
 from contracts.messages.commands import Command, OpenAccount, Transfer
 from contracts.messages.events import (
     AccountOpened,
+    CreditApplied,
     Event,
+    OutboxSettled,
     StepTaken,
-    TransferFinished,
-    TransferStarted,
+    TransferSent,
 )
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
-from contracts.messages.steps import StepResponse, TakeStep
+from contracts.messages.steps import Acknowledgement, Credit, Probe, Resend, TakeStep
 from contracts.slot_map import SlotMap
 from contracts.subjects import (
     command_subject,
@@ -71,19 +72,21 @@ async def test_a_step_is_sent_once_its_event_is_durable_and_resent_until_it_has_
         await divided.send(*DIVIDED, CROSSING)
         async with asyncio.timeout(DEADLINE_S):
             first, second = await requests.get(), await requests.get()
-        assert first == second == TakeStep(Step.CREDIT, "bar", "foo", 10, "USD", "t1", 0)
+            assert (first, second) == (Credit("bar", "foo", 10, "USD", "t1", 0, 0), Probe(0, 0, 1))
+            await divided.step(Resend(1, 0))
+            assert await requests.get() == first
         assert durable[0] == 1
-        await divided.step(StepResponse(Step.CREDIT, "bar", "t1", None))
-        await divided.until(TransferFinished, 1)
+        await divided.step(Acknowledgement(1, 0, 1, 7))
+        await divided.until(OutboxSettled, 1)
 
 
 async def test_a_new_writer_resends_steps_that_have_no_response(divided: World) -> None:
     async with divided.writer("first"):
         await divided.send(*DIVIDED, CROSSING)
-        await divided.until(TransferStarted, 1)
+        await divided.until(TransferSent, 1)
     requests = await divided.credits([])
     async with divided.writer("second"), asyncio.timeout(DEADLINE_S):
-        assert (await requests.get()).transaction_id == "t1"
+        assert await requests.get() == Probe(0, 0, 1)
 
 
 async def test_a_stall_produces_only_one_tick(
@@ -95,14 +98,14 @@ async def test_a_stall_produces_only_one_tick(
     async with leading(divided, "w", connection), asyncio.timeout(DEADLINE_S):
         acknowledge = hold_acknowledgement(connection, monkeypatch)
         await divided.send(CROSSING)
-        await divided.until(TransferStarted, 1)
+        await divided.until(TransferSent, 1)
         await asyncio.sleep(2 * RESEND_TICKS * TICK_MS / 1_000)
         assert requests.empty(), "no step leaves before its event is durable"
         acknowledge.set()
-        first = await requests.get()
+        await requests.get()
         await asyncio.sleep(TICK_MS / 10_000)
         assert requests.empty()
-        assert await requests.get() == first
+        assert await requests.get() == Probe(0, 0, 1)
 
 
 def hold_acknowledgement(
@@ -139,7 +142,7 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_still_finishes(
             subject: str, data: bytes, *, expected_last_sequence: int
         ) -> asyncio.Future[int]:
             events = EVENT_FRAME.decode(data).events
-            if not lost and any(isinstance(event, StepTaken) for event in events):
+            if not lost and any(isinstance(event, CreditApplied) for event in events):
                 lost.append(data)
                 unknown = asyncio.get_running_loop().create_future()
                 unknown.set_exception(AppendTimeoutError("no response"))
@@ -150,7 +153,7 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_still_finishes(
         for partition, account_id in enumerate(ids):
             await wallet.command(partition, OpenAccount(account_id, "USD", 100))
         await wallet.command(0, Transfer(ids[0], ids[1], 10, "USD", "t1"))
-        await wallet.until(lambda: any(isinstance(e, TransferFinished) for e in wallet.events(0)))
+        await wallet.until(lambda: any(isinstance(e, OutboxSettled) for e in wallet.events(0)))
     assert lost
 
 

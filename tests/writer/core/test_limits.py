@@ -18,8 +18,7 @@ from contracts.messages.commands import AccountStatus, Caller, OpenAccount, Tran
 from contracts.messages.events import (
     Event,
     TransferDeduplicated,
-    TransferFinished,
-    TransferRejected,
+    TransferDeferred,
 )
 from contracts.messages.frames import decode_event_frame
 from contracts.protocols import PROTOCOLS
@@ -69,25 +68,34 @@ class Ledger:
         self._stall(self.open(limit=MAX, partition=1), account, amount, Step.TRY_CREDIT)
 
     def send(self, route: Route, payer: str, payee: str, *amounts: int) -> list[Rejection | None]:
-        """Return the outcome of a transfer of each amount."""
+        """Return the outcome of a transfer of each amount; NO_FUNDS if it waits for a hold."""
         return self.send_all(route, [(payer, payee, amount) for amount in amounts])
 
     def send_all(
         self, route: Route, payments: Sequence[tuple[str, str, int]]
     ) -> list[Rejection | None]:
         transfers = [transfer(*payment, self._new_id()) for payment in payments]
-        if isinstance(route, Coordination):
-            return [self._finish(replace(each, coordination=route)) for each in transfers]
-        send = self.world.transfer_batch if route == "batch" else self.world.command
-        return [*map(_reason, send(*transfers))]
+        if route != "batch":
+            protocol = route if isinstance(route, Coordination) else Coordination.CHOREOGRAPHY
+            return [self._finish(replace(each, coordination=protocol)) for each in transfers]
+        events = self.world.transfer_batch(*transfers)
+        if TransferDeferred() not in events:
+            return [*map(_reason, events)]
+        waits = events.index(TransferDeferred())
+        rest = [at for at, event in enumerate(events) if event == TransferDeferred()][1:]
+        reasons = dict(enumerate(map(_reason, events))) | {waits: NO_FUNDS}
+        if rest:
+            reasons |= zip(rest, self.send_all(route, [payments[at] for at in rest]), strict=True)
+        return [*reasons.values()]
 
     def balance(self, account: str) -> int:
         return self.world.columns(account)[0]
 
     def _finish(self, command: Transfer) -> Rejection | None:
-        events = self.world.command(command) + self.world.deliver_all()
-        (last,) = (each for each in events if isinstance(each, TransferRejected | TransferFinished))
-        return _reason(last)
+        self.world.command(command)
+        self.world.deliver_all()
+        key = command.from_account_id, command.transaction_id
+        return self.world.decided().get(key, (0, NO_FUNDS))[1]
 
     def _stall(self, payer: str, payee: str, amount: int, step: Step) -> None:
         self.world.command(transfer(payer, payee, amount, self._new_id(), Coordination.TCC))
@@ -133,7 +141,10 @@ def test_an_account_keeps_headroom_for_every_amount_that_may_still_arrive(
     if reserved:
         ledger.reserve(payee, reserved)
     if refundable:  # it has left the account, and a rejected credit would bring it back
-        ledger.world.command(transfer(payee, ledger.open(partition=1), refundable))
+        refunded = transfer(payee, ledger.open(partition=1), refundable)
+        ledger.world.command(replace(refunded, coordination=Coordination.ORCHESTRATION))
+        ledger.world.deliver()  # to the coordinator
+        ledger.world.deliver(Step.DEBIT)
         ledger.world.lose_all()
     assert ledger.send(route, payer, payee, headroom + 1) == [NO_HEADROOM]
     assert ledger.send(route, payer, payee, headroom - 1, 2) == [None, NO_HEADROOM]

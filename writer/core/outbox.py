@@ -1,0 +1,376 @@
+"""The transactional outbox: transfers that were debited here and are not settled yet.
+
+    debit, append ── Credit or CreditRange ──▶ the receiver's inbox applies them in offset order
+    return, settle ◀── Acknowledgement ───────┘
+
+There is one outbox per receiving partition, derived from the journal. Each transfer is sent once,
+when its debit is durable. If nothing settles for a while, or a new epoch begins, a small `Probe`
+asks the receiver what it is missing, so a leaderless partition's queue doesn't fill with copies.
+
+A transfer gets its idempotency record when it settles, because records are immutable. Until then,
+`Outboxes.find` knows its key. Source: Richardson, "Microservices Patterns" (2018), section 3.3.7.
+"""
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+import numpy as np
+from msgspec import Struct, msgpack
+
+from contracts.accounts import Accounts
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import OUTBOX_BYTES_MAX, OUTBOX_TRANSFERS_MAX
+from contracts.messages.batches import Numbers, TransferBatch, columns_of, commands_of
+from contracts.messages.commands import Transfer
+from contracts.messages.events import Event, OutboxSettled, TransferReturned, TransferSent
+from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, Resend
+from contracts.protocols.saga import RETURN, SEND, SETTLE
+from writer.core.idempotency import IdempotencyStore, Records, records_in
+from writer.core.legs import content_of, count_tick, key_of
+from writer.core.rules import Outgoing
+
+_COLUMNS_MIN: Final = 16
+"""Smaller ranges are sent as single credits, which share a journal frame with other messages."""
+_ROW_BYTES: Final = 128
+"""What a single transfer counts towards OUTBOX_BYTES_MAX, besides its reference."""
+
+
+class _Row(Struct, frozen=True, array_like=True, gc=False, tag=0):
+    """A single transfer in an outbox."""
+
+    event: TransferSent
+    payer: int
+    key: bytes
+    """Fingerprint of its idempotency key."""
+    sequence: int
+    at_ms: int
+
+    @property
+    def receiver(self) -> int:
+        return self.event.receiver
+
+    @property
+    def first_offset(self) -> int:
+        return self.event.offset
+
+    @property
+    def end_offset(self) -> int:
+        return self.event.offset + 1
+
+    @property
+    def size(self) -> int:
+        return _ROW_BYTES + len(self.event.reference)
+
+
+class Range(Struct, frozen=True, array_like=True, tag=1):
+    """The transfers of one batch in an outbox. They stay until the last of them is settled."""
+
+    receiver: int
+    first_offset: int
+    transfers: TransferBatch
+    payer_column: bytes
+    """Per transfer, the payer's account number, 64 bits."""
+    sequence_column: bytes
+    """Per transfer, the sequence of its debit, 64 bits."""
+    record_column: bytes
+    """Per transfer, its idempotency record without an outcome."""
+    at_ms: int
+
+    @property
+    def end_offset(self) -> int:
+        """The offset after its last transfer."""
+        return self.first_offset + self.transfers.count
+
+    @property
+    def size(self) -> int:
+        """Approximate size of its transfers in bytes."""
+        return self.transfers.size
+
+    @property
+    def payers(self) -> Numbers:
+        """`payer_column` as an array."""
+        return np.frombuffer(self.payer_column, np.int64)
+
+    @property
+    def sequences(self) -> Numbers:
+        """`sequence_column` as an array."""
+        return np.frombuffer(self.sequence_column, np.int64)
+
+    @property
+    def records(self) -> Records:
+        """`record_column` as an array."""
+        return records_in(self.record_column)
+
+    def select(self, offsets: list[int]) -> list[Transfer]:
+        """Return the transfers at these offsets."""
+        indexes = [offset - self.first_offset for offset in offsets]
+        return commands_of(self.transfers, columns_of(self.transfers), indexes)
+
+
+_Entry = _Row | Range
+
+
+class _Outbox:
+    """The unsettled transfers to one partition: those from offset `settled` up to `end`."""
+
+    def __init__(self, settled: int = 0) -> None:
+        self.settled = self.end = settled
+        self.entries: deque[_Entry] = deque()
+        self.size = 0
+        self.returned: list[int] = []
+        """Offsets that were returned, until the `OutboxSettled` in the same frame."""
+        self.ticks = 0
+        """Ticks since the last progress. Not derived from events, nor are the following fields."""
+        self.is_probing = False
+        self._oldest: dict[int, int] = {}
+        """Payer → sequence of its oldest debit in the first `_indexed` entries. Built on demand."""
+        self._indexed = 0
+
+    @property
+    def capacity(self) -> int:
+        if self.size >= OUTBOX_BYTES_MAX:
+            return 0
+        return OUTBOX_TRANSFERS_MAX - (self.end - self.settled)
+
+    def append(self, entry: _Entry) -> None:
+        self.entries.append(entry)
+        self.end = entry.end_offset
+        self.size += entry.size
+
+    def advance(self, settled: int) -> None:
+        self.settled, self.ticks, self.returned = settled, 0, []
+        self._oldest, self._indexed = {}, 0
+
+    def has_debit(self, payer: int, sequence: int) -> bool:
+        for entry in islice(self.entries, self._indexed, None):
+            if isinstance(entry, _Row):
+                self._oldest.setdefault(entry.payer, entry.sequence)
+                continue
+            start = max(self.settled - entry.first_offset, 0)
+            payers, firsts = np.unique(entry.payers[start:], return_index=True)
+            sequences = entry.sequences[start:][firsts]
+            self._oldest = (
+                dict(zip(payers.tolist(), sequences.tolist(), strict=True)) | self._oldest
+            )
+        self._indexed = len(self.entries)
+        return self._oldest.get(payer, sequence + 1) <= sequence
+
+
+class Outboxes:
+    """A partition's outboxes. They post to its accounts and end in its idempotency store."""
+
+    def __init__(self, number: int, accounts: Accounts, outcomes: IdempotencyStore) -> None:
+        self._number = number
+        self._accounts = accounts
+        self._outcomes = outcomes
+        self._outboxes: dict[int, _Outbox] = {}
+        self.unsettled: dict[bytes, _Entry] = {}
+        """The key fingerprints of all transfers in the outboxes."""
+
+    @property
+    def started_at_ms(self) -> list[int]:
+        """For each outbox that isn't empty, when its oldest transfer was debited, Unix ms."""
+        return [outbox.entries[0].at_ms for outbox in self._outboxes.values() if outbox.entries]
+
+    @property
+    def full(self) -> list[int]:
+        """The receivers whose outboxes accept no more transfers."""
+        return [receiver for receiver, outbox in self._outboxes.items() if outbox.capacity <= 0]
+
+    def capacity(self, receiver: int) -> int:
+        """Return how many more transfers an outbox accepts."""
+        outbox = self._outboxes.get(receiver)
+        return OUTBOX_TRANSFERS_MAX if outbox is None else outbox.capacity
+
+    def next_offset(self, receiver: int) -> int:
+        """Return the offset of the next transfer to a partition."""
+        outbox = self._outboxes.get(receiver)
+        return 0 if outbox is None else outbox.end
+
+    def find(self, key: bytes) -> tuple[int, bytes] | None:
+        """Return the receiver and content fingerprint of the unsettled transfer with this key."""
+        entry = self.unsettled.get(key)
+        if entry is None:
+            return None
+        if isinstance(entry, _Row):
+            return entry.receiver, self._outcomes.content(entry.event)
+        records = entry.records
+        at = entry.record_column.find(key)
+        while at % records.itemsize:  # skip matches not aligned with a record
+            at = entry.record_column.find(key, at + 1)
+        return entry.receiver, records["content"][at // records.itemsize].tobytes()
+
+    def has_debit(self, payer: int, sequence: int) -> bool:
+        """Return whether an account has an unsettled transfer debited at or before a sequence."""
+        return any(outbox.has_debit(payer, sequence) for outbox in self._outboxes.values())
+
+    def keys_of(self, payer: int) -> Iterator[IdempotencyKey]:
+        """Yield the idempotency keys of an account's unsettled transfers."""
+        for _, outbox in sorted(self._outboxes.items()):
+            for entry in outbox.entries:
+                if isinstance(entry, Range):
+                    offsets = np.flatnonzero(entry.payers == payer) + entry.first_offset
+                    if wanted := offsets[offsets >= outbox.settled].tolist():
+                        yield from map(key_of, entry.select(wanted))
+                elif entry.payer == payer:
+                    yield key_of(entry.event)
+
+    # --- decide ---
+
+    def decide(self, ack: Acknowledgement) -> list[Event]:
+        """Return the events that settle an acknowledged range; none if it is stale or early."""
+        outbox = self._outboxes.get(ack.receiver)
+        if outbox is None or not ack.first_offset <= outbox.settled < ack.end_offset <= outbox.end:
+            return []
+        reasons = {offset: reason for offset, reason in ack.rejected if offset >= outbox.settled}
+        events: list[Event] = [
+            TransferReturned(
+                *content_of(sent), ack.receiver, offset, sequence, reasons[offset], sent.reference
+            )
+            for offset, sequence, sent in _transfers_at(outbox, deque(reasons))
+        ]
+        return [*events, OutboxSettled(ack.receiver, ack.end_offset, ack.receiver_sequence)]
+
+    # --- evolve ---
+
+    def send(self, event: TransferSent, sequence: int, at_ms: int) -> None:
+        """Debit the payer of a single transfer, and append the transfer to its outbox."""
+        payer = self._accounts.numbers[event.from_account_id]
+        self._accounts.post_move(SEND, payer, event.amount_minor)
+        self.append(_Row(event, payer, self._outcomes.key_fingerprint(event), sequence, at_ms))
+
+    def append(self, entry: _Entry) -> None:
+        """Append transfers whose payers were debited."""
+        outbox = self._outboxes.get(entry.receiver)
+        if outbox is None:
+            outbox = self._outboxes[entry.receiver] = _Outbox()
+        assert entry.first_offset == outbox.end, "offsets have no gaps"
+        self._index(outbox, entry)
+
+    def _index(self, outbox: _Outbox, entry: _Entry) -> None:
+        outbox.append(entry)
+        if isinstance(entry, _Row):
+            self.unsettled[entry.key] = entry
+        else:
+            keys = entry.records["key"][max(outbox.settled - entry.first_offset, 0) :]
+            self.unsettled.update(dict.fromkeys(keys.tolist(), entry))
+
+    def refund(self, event: TransferReturned, sequence: int) -> None:
+        """Give the amount of a rejected credit back to its payer."""
+        outbox = self._outboxes[event.receiver]
+        previous = outbox.returned[-1] if outbox.returned else outbox.settled - 1
+        assert previous < event.offset < outbox.end, "an unsettled transfer is returned once"
+        outbox.returned.append(event.offset)
+        payer = self._accounts.numbers[event.from_account_id]
+        self._accounts.post_move(RETURN, payer, event.amount_minor)
+        self._outcomes.insert(event, sequence, event.reason)
+
+    def settle(self, event: OutboxSettled, sequence: int) -> None:
+        """Remove a range from its outbox, and complete the transfers that were not returned."""
+        outbox, end = self._outboxes[event.receiver], event.end_offset
+        assert outbox.settled < end <= outbox.end, "only what was sent is settled, and once"
+        returned, entries = set(outbox.returned), outbox.entries
+        assert max(returned, default=0) < end, "returns are settled in the same frame"
+        while entries and (entry := entries[0]).first_offset < end:
+            if isinstance(entry, Range):
+                self._settle_range(outbox, entry, end, sequence)
+                if entry.end_offset > end:
+                    break
+            else:
+                del self.unsettled[entry.key]
+                if entry.event.offset not in returned:
+                    self._accounts.post_move(SETTLE, entry.payer, entry.event.amount_minor)
+                    self._outcomes.insert(entry.event, sequence, None)
+            outbox.size -= entries.popleft().size
+        outbox.advance(end)
+
+    def _settle_range(self, outbox: _Outbox, entry: Range, end: int, sequence: int) -> None:
+        first = entry.first_offset
+        rows: Numbers | slice = slice(max(outbox.settled - first, 0), end - first)
+        deque(map(self.unsettled.pop, entry.records["key"][rows].tolist()), maxlen=0)
+        if outbox.returned:
+            returned = np.array(outbox.returned) - first
+            rows = np.setdiff1d(np.arange(entry.transfers.count)[rows], returned)
+        amounts_minor = np.frombuffer(entry.transfers.amounts_minor, "<i8")
+        self._accounts.post_moves(SETTLE, entry.payers[rows], amounts_minor[rows])
+        self._outcomes.insert_settled(entry.records[rows], sequence)
+
+    # --- messages ---
+
+    def credits(self, entry: TransferSent | Range, first_offset: int = 0) -> list[Outgoing]:
+        """Return the messages that carry transfers to their receiver, from an offset on."""
+        sender, receiver = self._number, entry.receiver
+        if isinstance(entry, TransferSent):
+            credit = Credit(*content_of(entry), sender, entry.offset, entry.reference)
+            return [Outgoing(receiver, credit)]
+        if entry.transfers.count >= _COLUMNS_MIN:  # the receiver applies all of it or none
+            return [Outgoing(receiver, CreditRange(sender, entry.first_offset, entry.transfers))]
+        offsets = [*range(max(first_offset, entry.first_offset), entry.end_offset)]
+        return [
+            Outgoing(receiver, Credit(*content_of(sent), sender, offset, sent.reference))
+            for offset, sent in zip(offsets, entry.select(offsets), strict=True)
+        ]
+
+    def probes(self, *, is_tick: bool) -> list[Outgoing]:
+        """Return a probe for each outbox that isn't empty; on a tick, only for the overdue ones."""
+        probes = []
+        for receiver, outbox in self._outboxes.items():
+            if outbox.entries and (not is_tick or count_tick(outbox)):
+                outbox.is_probing = True
+                probes.append(Outgoing(receiver, Probe(self._number, outbox.settled, outbox.end)))
+        return probes
+
+    def resend(self, request: Resend) -> list[Outgoing]:
+        """Return the credits that a receiver lacks. Probes that piled up cause only one copy."""
+        outbox = self._outboxes.get(request.receiver)
+        if outbox is None or not outbox.is_probing or request.offset < outbox.settled:
+            return []
+        outbox.is_probing = False
+        return [
+            outgoing
+            for entry in outbox.entries
+            if entry.end_offset > request.offset
+            for outgoing in self.credits(
+                entry.event if isinstance(entry, _Row) else entry, request.offset
+            )
+        ]
+
+    # --- snapshots ---
+
+    def dump_state(self) -> Iterator[bytes]:
+        """Return a chunk of offsets, then lazily encoded chunks of the entries."""
+        outboxes = sorted(self._outboxes.items())
+        assert not any(outbox.returned for _, outbox in outboxes), "snapshots are between frames"
+        chunks: list[object] = [[(to, box.settled, box.end) for to, box in outboxes]]
+        for _, outbox in outboxes:
+            entries = iter(outbox.entries)
+            while chunk := list(islice(entries, 1_024)):
+                chunks.append(chunk)
+        return map(msgpack.encode, chunks)
+
+    def load_state(self, chunks: Iterator[bytes]) -> None:
+        """Restore the output of `dump_state`."""
+        for receiver, settled, end in msgpack.decode(next(chunks), type=list[tuple[int, int, int]]):
+            outbox = self._outboxes[receiver] = _Outbox(settled)
+            while outbox.end < end:
+                for entry in msgpack.decode(next(chunks), type=list[_Entry]):
+                    self._index(outbox, entry)
+
+
+def _transfers_at(
+    outbox: _Outbox, offsets: deque[int]
+) -> Iterator[tuple[int, int, Transfer | TransferSent]]:
+    """Yield (offset, sequence of the debit, transfer) for ascending unsettled offsets."""
+    for entry in outbox.entries:
+        if not offsets:
+            return
+        wanted = []
+        while offsets and offsets[0] < entry.end_offset:
+            wanted.append(offsets.popleft())
+        if wanted and isinstance(entry, _Row):
+            yield entry.first_offset, entry.sequence, entry.event
+        elif wanted and isinstance(entry, Range):
+            sequences = entry.sequences[np.array(wanted) - entry.first_offset].tolist()
+            yield from zip(wanted, sequences, entry.select(wanted), strict=True)

@@ -1,0 +1,119 @@
+"""Debits that lack only money which may still come back. Rejecting them would be a phantom.
+
+Such a debit waits for the payer's transfers that were unsettled when it arrived: those in an
+outbox, orchestrated debits and TCC holds. (A 2PC vote locks the account, so debits wait anyway.)
+
+    enough is available ──────────────────────────────▶ it passes
+    not even all unsettled money would be enough ─────▶ it is rejected
+    those transfers ended, and too little came back ──▶ it is rejected, as of its arrival
+    enough came back, but later debits took it ───────▶ it waits again, and now they queue behind it
+
+So later debits neither cause a phantom rejection nor postpone the decision forever. None of this is
+journaled: a waiting debit is undecided, and its sender resends it.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.limits import RESEND_TICKS_MAX
+from writer.core.rules import AwaitsFunds
+
+_IDLE_TICKS_MAX: Final = RESEND_TICKS_MAX + 2
+"""Ticks after which a debit that nobody resends is forgotten."""
+_DEBITS_MAX: Final = 65_536
+"""Debits that are remembered. Any more still wait, but count as new each time they arrive."""
+
+Debit = tuple[str, int]
+"""(transaction id, amount in minor units)."""
+
+
+class _Wait(Struct):
+    sequence: int
+    """It waits for the debits up to this sequence."""
+    needed_minor: int
+    """The value of `returned_minor` at which it would have had the funds."""
+    idle_ticks: int = 0
+
+
+class _Payer(Struct):
+    waits: dict[Debit, _Wait] = {}
+    returned_minor: int = 0
+    """What has come back since its first debit began to wait."""
+    overtaken: Debit | None = None
+    """The debit behind which all others queue."""
+
+
+class Shortfalls:
+    """The waiting debits of one partition."""
+
+    def __init__(
+        self, has_debit: Callable[[int, int], bool], wake: Callable[[AwaitsFunds], None]
+    ) -> None:
+        """`has_debit(account, sequence)` says if a debit up to that sequence is still unsettled."""
+        self._has_debit = has_debit
+        self._wake = wake
+        self.payers: dict[int, _Payer] = {}
+        """By account number, the payers that have waiting debits."""
+        self._count = 0
+
+    @property
+    def reserved(self) -> list[int]:
+        """The accounts whose funds are reserved for an overtaken debit."""
+        return [number for number, payer in self.payers.items() if payer.overtaken]
+
+    def must_wait(
+        self, account: int, debit: Debit, lacking_minor: int, unsettled_minor: int, sequence: int
+    ) -> bool:
+        """Return whether a debit must wait; if not, the funds check stands.
+
+        `lacking_minor` is its amount minus the available funds, `unsettled_minor` what may come
+        back to the account, and `sequence` that of the partition's latest event.
+        """
+        payer = self.payers.get(account) or _Payer()
+        wait = payer.waits.get(debit)
+        if lacking_minor <= 0 and payer.overtaken not in {None, debit}:
+            return True
+        if not 0 < lacking_minor <= unsettled_minor:
+            self._forget(account, debit)
+            return False
+        if wait is not None:
+            wait.idle_ticks = 0
+            if self._has_debit(account, wait.sequence):
+                return True
+            if payer.returned_minor < wait.needed_minor:
+                self._forget(account, debit)
+                return False
+            payer.overtaken = payer.overtaken or debit
+        if wait is not None or self._count < _DEBITS_MAX:
+            self._count += wait is None
+            payer.waits[debit] = _Wait(sequence, payer.returned_minor + lacking_minor)
+            self.payers[account] = payer
+        return True
+
+    def resolved(self, account: int, returned_minor: int = 0) -> None:
+        """Note that unsettled money of an account came back or is gone for good."""
+        payer = self.payers.get(account)
+        if payer is not None:
+            payer.returned_minor += returned_minor
+            self._wake(AwaitsFunds(account))
+
+    def tick(self) -> None:
+        """Forget the debits that are no longer resent."""
+        for account, payer in [*self.payers.items()]:
+            for debit, wait in [*payer.waits.items()]:
+                wait.idle_ticks += 1
+                if wait.idle_ticks > _IDLE_TICKS_MAX:
+                    self._forget(account, debit)
+
+    def _forget(self, account: int, debit: Debit) -> None:
+        payer = self.payers.get(account)
+        if payer is None or payer.waits.pop(debit, None) is None:
+            return
+        self._count -= 1
+        if payer.overtaken == debit:
+            payer.overtaken = None
+            self._wake(AwaitsFunds(account))
+        if not payer.waits:
+            del self.payers[account]
