@@ -17,6 +17,11 @@ CREDIT_RETURNED: Final = "credit rejected and returned"
 CREDIT_WHILE_LOCKED: Final = "credit to a locked account"
 UNSETTLED_TAKEOVER: Final = "new leader with an unsettled outbox"
 ROW_DEFERRED: Final = "transfer of a batch deferred"
+DUPLICATE_CREDIT: Final = "duplicate credit or range"
+CREDIT_GAP: Final = "credit or range after a gap"
+COLUMNS_RECEIVED: Final = "credits received as columns"
+SHORT_WHILE_IN_TRANSIT: Final = "payer short while money could come back"
+BATCH_RETRIED: Final = "partly decided batch retried"
 STALE_FRAME: Final = "stored frame that does not chain"
 FORBIDDEN: Final = "debit by a non-owner rejected"
 FORMER_OWNER: Final = "retry by a former owner"
@@ -59,6 +64,15 @@ REQUIRED: Final = (
     SUSPENDED_TRY,
     DUPLICATE_CONFIRM,
     HOLD_EXPIRED,
+    CREDIT_RETURNED,
+    CREDIT_WHILE_LOCKED,
+    UNSETTLED_TAKEOVER,
+    ROW_DEFERRED,
+    DUPLICATE_CREDIT,
+    CREDIT_GAP,
+    COLUMNS_RECEIVED,
+    SHORT_WHILE_IN_TRANSIT,
+    BATCH_RETRIED,
     STALE_FRAME,
     FORBIDDEN,
     FORMER_OWNER,

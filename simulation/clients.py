@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,7 +19,8 @@ from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
 from simulation.audit.books import InvariantError, check
 from simulation.audit.queries import Queries
-from simulation.processes import ProxyProcess
+from simulation.batches import BatchClient
+from simulation.processes import unless_gone
 from simulation.workload import Workload
 from simulation.world import World
 
@@ -59,12 +60,13 @@ class Clients:
         """The commands that must have had no effect, because all their requests were rejected."""
         return [command for command, count in self._not_rejected.items() if not count]
 
-    async def run(self, count: int) -> None:
+    async def run(self, count: int, batches: BatchClient) -> None:
         """Open the accounts, then let clients work until all commands have outcomes."""
         async with asyncio.TaskGroup() as openings:
-            for opening in self._workload.openings():
+            for opening in (*self._workload.openings(), *batches.openings()):
                 openings.create_task(self._settle(opening))
         async with asyncio.TaskGroup() as clients:
+            clients.create_task(batches.run())
             for _ in range(count):
                 clients.create_task(self.work())
 
@@ -145,7 +147,7 @@ class Clients:
         proxy_id = proxy.proxy_id
         try:
             waiting = self._submit(proxy.gateway, command, self._rng.choice(_WAITS_MS))
-            result = await _unless_gone(asyncio.ensure_future(waiting), proxy)
+            result = await unless_gone(asyncio.ensure_future(waiting), proxy)
         except Problem:
             return False
         if result is None:
@@ -184,16 +186,3 @@ class Clients:
         result = await gateway.submit(command, wait_ms=wait_ms)
         self._not_rejected[command] -= code_of(result) in PROVISIONAL
         return result
-
-
-async def _unless_gone(waiter: asyncio.Future[Result | None], proxy: ProxyProcess) -> Result | None:
-    """Return the proxy's response, or None if the proxy dies first."""
-    life = proxy.gone
-    gone = asyncio.ensure_future(life.wait())
-    awaited: list[asyncio.Future[Any]] = [waiter, gone]
-    await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
-    gone.cancel()
-    if life.is_set():
-        waiter.cancel()
-        return None
-    return waiter.result()

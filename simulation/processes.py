@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Any, Final, TypeVar
 
 from contracts.slot_map import SlotMap
 from infra.broker.archive import Archive
@@ -33,6 +33,8 @@ from writer.service.partition_writer import PartitionWriter
 
 PARTITION_COUNT: Final = 4
 SLOTS: Final = SlotMap(PARTITION_COUNT)
+
+_T = TypeVar("_T")
 
 
 class Process(ABC):
@@ -220,6 +222,19 @@ class ProxyProcess(Process):
         )
         self.gateway = Gateway(connection, self.proxy_id, slots)
         await run_until(asyncio.Event(), until_closed(connection), self.gateway.run())
+
+
+async def unless_gone(waiter: asyncio.Future[_T], proxy: ProxyProcess) -> _T | None:
+    """Return the proxy's response, or None if the proxy dies first."""
+    life = proxy.gone
+    gone = asyncio.ensure_future(life.wait())
+    awaited: list[asyncio.Future[Any]] = [waiter, gone]
+    await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+    gone.cancel()
+    if life.is_set():
+        waiter.cancel()
+        return None
+    return waiter.result()
 
 
 def _steady_ns() -> int:

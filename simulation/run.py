@@ -21,6 +21,7 @@ from simulation.audit.books import InvariantError, check
 from simulation.audit.finish import FinalChecks
 from simulation.audit.queries import Queries
 from simulation.audit.responses import Responses
+from simulation.batches import BatchClient
 from simulation.clients import Clients
 from simulation.fault_schedule import FaultSchedule
 from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
@@ -98,7 +99,7 @@ class _Run:
         self._world = world = World(seed, folder, loop)
         rng = self._rng = Random(f"{seed} run")
         self._workload = workload = Workload(
-            Random(f"{seed} workload"), SLOTS, transfers=rng.choice((60, 120, 240))
+            Random(f"{seed} workload"), SLOTS, transfers=rng.choice((40, 80, 160))
         )
         self._fault_schedule = FaultSchedule(world, Random(f"{seed} trouble"))
         self._auditor = Auditor(SLOTS, world.cases)
@@ -128,15 +129,16 @@ class _Run:
 
     async def _play(self) -> None:
         self._world.start()
-        working = asyncio.create_task(self._clients.run(self._rng.choice((4, 12))))
+        batches = BatchClient(self._world, self._auditor.books, Random(f"{self._seed} batches"))
+        working = asyncio.create_task(self._clients.run(self._rng.choice((4, 12)), batches))
         await self._fault_schedule.run(self._rng.choice((5.0, 15.0, 40.0)))
         try:
             async with asyncio.timeout(_SETTLING_S_MAX):
                 await working
         except TimeoutError:
             raise InvariantError(
-                f"{self._clients.waiting} commands have no outcome {_SETTLING_S_MAX} s after the "
-                "faults"
+                f"{self._clients.waiting} commands or a batch have no outcome {_SETTLING_S_MAX} s "
+                "after the faults"
             ) from None
         await self._reach_cases()
         finish = FinalChecks(

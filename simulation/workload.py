@@ -51,7 +51,7 @@ class Workload:
         self._ids = dict[tuple[int, str], str]()
         for partition in range(slots.partition_count):
             for kind in ("issuer", "a", "b", "c", "other", "full", "rich", "nobody"):
-                self._ids[partition, kind] = _id_in(slots, partition, kind)
+                self._ids[partition, kind] = id_in(slots, partition, kind)
         self._partitions = range(slots.partition_count)
         self._cross_share = rng.choice((0.3, 0.7, 1.0))
         self._protocols = rng.choice(
@@ -158,7 +158,7 @@ class Workload:
         )
 
 
-def _id_in(slots: SlotMap, partition: int, kind: str) -> str:
+def id_in(slots: SlotMap, partition: int, kind: str) -> str:
     """Return the first id with this prefix that lives in the partition."""
     return next(
         account_id

@@ -9,8 +9,6 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from msgspec.structs import replace
-
 from contracts.coordination import Coordination
 from contracts.messages.batches import TransferBatch, transfers_of
 from contracts.messages.commands import (
@@ -50,8 +48,14 @@ from contracts.messages.events import (
     TransferSent,
     TransferStarted,
 )
-from contracts.messages.frames import STEP_FRAME, decode_commands, decode_event_frame
-from contracts.messages.steps import StepResponse, TakeStep
+from contracts.messages.frames import (
+    STEP_FRAME,
+    EventFrame,
+    ReceivedBatch,
+    decode_commands,
+    decode_events,
+)
+from contracts.messages.steps import Credit, CreditRange, StepResponse, TakeStep
 from contracts.partitions import all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
@@ -69,7 +73,9 @@ from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
+from simulation.audit.phantoms import Phantoms
 from simulation.cases import (
+    COLUMNS_RECEIVED,
     DUPLICATE_CONFIRM,
     FORBIDDEN,
     FORMER_OWNER,
@@ -96,6 +102,7 @@ class Auditor:
         """Partition and sequence to the time at which the event was durable."""
         self.effective: set[Command] = set()
         """The commands that have started a transfer, moved money or changed an account."""
+        self.phantoms = Phantoms(self.books, cases)
         self._slots = slots
         coordinations = Coordinations(self.books, cases)
         self._legs = Legs(self.books, coordinations, slots, cases)
@@ -142,16 +149,22 @@ class Auditor:
         partition = self._by_queue[appended.stream]
         if appended.message.subject == step_subject(partition):
             for step in STEP_FRAME.decode(appended.message.data).steps:
-                self._note_step(step)
+                self._note_step(partition, step)
         elif appended.message.subject == command_subject(partition):
             frame = decode_commands(appended.message.data)
             commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
+                if isinstance(command, TransferCommand):
+                    self.phantoms.requested((command.from_account_id, command.transaction_id))
 
-    def _note_step(self, step: object) -> None:
+    def _note_step(self, partition: int, step: object) -> None:
         """Count late and duplicate steps as hard cases."""
-        if isinstance(step, StepResponse):
+        if isinstance(step, Credit):
+            self._outboxes.queued(step.sender, partition, step.offset, 1)
+        elif isinstance(step, CreditRange):
+            self._outboxes.queued(step.sender, partition, step.first_offset, step.transfers.count)
+        elif isinstance(step, StepResponse):
             self.cases[SUSPENDED_TRY] += step.reason is Rejection.CANCELLED
         elif isinstance(step, TakeStep) and step.step in CONFIRMS:
             transfer = self.books.transfers.get((step.from_account_id, step.transaction_id))
@@ -160,10 +173,12 @@ class Auditor:
 
     def _take_frame(self, journal: Journal, appended: Appended) -> None:
         data = appended.message.data
-        frame = decode_event_frame(data)
+        stored = decode_events(data)
+        frame = stored if isinstance(stored, EventFrame) else stored.expanded()
         if not journal.accepts(frame):
             self.cases[STALE_FRAME] += 1
             return
+        self.cases[COLUMNS_RECEIVED] += isinstance(stored, ReceivedBatch)
         events = zip(frame.events, frame.callers_of_events(), strict=True)
         sequence = journal.sequence
         for source in frame.sources:
@@ -233,6 +248,7 @@ class Auditor:
             expected = opened
             settings = AccountSettings(position.sequence, owner, limit_minor)
             self.books.accounts[command.account_id] = Account(opened, position.at_ms, [settings])
+            self.books.accounts[command.account_id].note_funds(position.sequence)
         elif known.opened == opened:
             expected = AccountOpenDeduplicated(command.account_id, known.history[0].sequence)
         else:
@@ -255,21 +271,13 @@ class Auditor:
         )
         _compare(event, AccountChanged(command.account_id, owner, limit_minor, status))
         account.history.append(AccountSettings(position.sequence, owner, limit_minor, status))
+        account.note_funds(position.sequence)
         self.cases[SETTINGS_CHANGED] += 1
 
     def _transfer(self, event: Event, position: Position) -> None:
         command = self._command(position)
         assert isinstance(command, TransferCommand)
         expected, content = self._expected(command), content_of(command)
-        if isinstance(event, TransferSent) and isinstance(expected, TransferStarted):
-            check(expected.coordination is Coordination.CHOREOGRAPHY, f"expected {expected}")
-            expected = self._outboxes.expected_debit(content)
-        if (
-            isinstance(event, TransferDeduplicated)
-            and isinstance(expected, TransferDeduplicated)
-            and expected.first_sequence < event.first_sequence <= position.sequence
-        ):  # any sequence will do at which readers know the outcome
-            expected = replace(expected, first_sequence=event.first_sequence)
         _compare(event, expected)
         if isinstance(expected, TransferCompleted):
             self._legs.complete(content, position)
@@ -299,6 +307,8 @@ class Auditor:
         if transfer is not None and transfer.ending is not None:
             return TransferDeduplicated(content[0], content[4], transfer.ending.decided_sequence)
         if transfer is not None:
+            is_sent = transfer.coordination is Coordination.CHOREOGRAPHY
+            check(not is_sent, "a duplicate of an unsettled transfer must wait")
             return TransferAwaited(content[0], content[4])
         if self._is_here(content):
             self._check_unlocked(content[0], content[1])
@@ -312,6 +322,8 @@ class Auditor:
             self._check_unlocked(content[0])
         if reason is not None:
             return _rejected(content, reason)
+        if protocol is Coordination.CHOREOGRAPHY:
+            return self._outboxes.expected_debit(content)
         return TransferStarted(*content[:5], protocol, content[5])
 
     def _check_unlocked(self, *account_ids: str) -> None:

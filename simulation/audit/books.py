@@ -13,7 +13,7 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
 from contracts.messages.events import AccountOpened
 from contracts.rejections import Rejection
-from simulation.audit.lifecycles import ENDED, MONEY_HAS_LEFT, Effect
+from simulation.audit.lifecycles import ENDED, MAY_COME_BACK, MONEY_HAS_LEFT, Effect
 
 Content = tuple[str, str, int, str, str, str]
 """Payer, payee, amount in minor units, currency, transaction id, reference."""
@@ -52,6 +52,16 @@ class AccountSettings:
     status: AccountStatus = AccountStatus.OPEN
 
 
+@dataclass(frozen=True)
+class Funds:
+    """What an account can pay, from `sequence` on."""
+
+    sequence: int
+    available_minor: int
+    undecided: tuple["Transfer", ...]
+    """Its debits and holds that may still be undone."""
+
+
 @dataclass
 class Account:
     """One account."""
@@ -67,6 +77,9 @@ class Account:
     lines: list[Line] = field(default_factory=list)
     holdings: list[tuple[int, int]] = field(default_factory=list)
     """Pairs of a sequence and the held amount from there on."""
+    funds: list[Funds] = field(default_factory=list)
+    """Every version of the account's funds."""
+    undecided: dict[IdempotencyKey, "Transfer"] = field(default_factory=dict)
 
     @property
     def account_id(self) -> str:
@@ -77,6 +90,10 @@ class Account:
     def settings(self) -> AccountSettings:
         """Return the current settings."""
         return self.history[-1]
+
+    def note_funds(self, sequence: int) -> None:
+        """Add the current funds to their history."""
+        self.funds.append(Funds(sequence, self.available_minor, (*self.undecided.values(),)))
 
     def settings_at(self, sequence: int) -> AccountSettings:
         """Return the settings as of a sequence in the account's partition."""
@@ -201,6 +218,11 @@ class Books:
             account.lines.append(line)
         if effect.held:
             account.holdings.append((line.sequence, account.held_minor))
+        if account_id == transfer.content[0] and effect.to in MAY_COME_BACK:
+            account.undecided[transfer.key] = transfer
+        else:
+            account.undecided.pop(transfer.key, None)
+        account.note_funds(line.sequence)
         self.check_limits(account)
 
     def lock(self, account_id: str, transfer: Transfer) -> None:
@@ -287,8 +309,14 @@ class Books:
             reasons[Rejection.TO_ACCOUNT_CLOSED] = account.settings.status == AccountStatus.CLOSED
             mismatch = reasons.get(Rejection.CURRENCY_MISMATCH, False)
             reasons[Rejection.CURRENCY_MISMATCH] = mismatch or account.opened.currency != currency
-            reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > account.headroom_minor
+            reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > self._unpromised_headroom(account)
         return min((reason for reason, holds in reasons.items() if holds), default=None)
+
+    def _unpromised_headroom(self, account: Account) -> int:
+        """Return an account's headroom, less what its 2PC vote as a payee has promised."""
+        voter = None if account.locked_by is None else self.transfers[account.locked_by]
+        is_payee = voter is not None and voter.content[1] == account.account_id
+        return account.headroom_minor - (voter.content[2] if voter and is_payee else 0)
 
     def balance_minor(self, account_id: str) -> int:
         """Return the posted balance, or 0 for an unknown account."""

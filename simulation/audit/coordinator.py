@@ -92,15 +92,12 @@ class Coordinations:
 
     def check_step(self, transfer: Transfer, step: Step) -> None:
         """Check that the coordinator could have requested this step by now."""
-        protocol = transfer.coordination
-        if protocol is not Coordination.CHOREOGRAPHY:
-            check(transfer.begun_at_ms is not None, "it is not coordinated yet")
+        check(transfer.begun_at_ms is not None, "it is not coordinated yet")
         if step is Step.CREDIT:
             check(
                 transfer.payer == "debited", f"credited while the payer's leg is {transfer.payer}"
             )
-            if protocol is Coordination.ORCHESTRATION:
-                check(Step.DEBIT in transfer.responses, "credited before the debit was recorded")
+            check(Step.DEBIT in transfer.responses, "credited before the debit was recorded")
         elif step is Step.CONFIRM_CREDIT:
             check(
                 transfer.payer == "captured",

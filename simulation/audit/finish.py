@@ -43,6 +43,7 @@ class FinalChecks:
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
         for transfer in self._books.transfers.values():
             check(not transfer.legs_disagree, f"{transfer.key}: the legs disagree")
+        self._auditor.phantoms.check()
         await self._until(self._not_ready, _READY_S_MAX)
         self._check_replay()
         for writer in self._world.writers:

@@ -37,7 +37,7 @@ FIRST_STEPS: Final = {
     Step.PREPARE_DEBIT: _C.TWO_PHASE_COMMIT,
     Step.PREPARE_CREDIT: _C.TWO_PHASE_COMMIT,
 }
-"""First steps, which validate an account, by protocol. In both sagas a credit validates too."""
+"""First steps, which validate an account, by protocol. In an orchestration a credit does too."""
 
 PAYER: Final[dict[tuple[str, Step], Effect]] = {
     ("started", Step.DEBIT): Effect("debited", posted=-1, incoming=1),
@@ -77,12 +77,14 @@ CONFIRMS: Final = frozenset(
 MONEY_HAS_LEFT: Final = frozenset({"debited", "captured", "paid"})
 """States of the payer's leg in which the amount is not on its account."""
 
+MAY_COME_BACK: Final = frozenset({"debited", "held"})
+"""States of the payer's leg in which the amount is unavailable, but the transfer may still fail."""
+
 ENDED: Final = frozenset({"paid", "kept", "credited", "rejected"})
 """Terminal states of a leg."""
 
-_SAGAS: Final = frozenset({_C.CHOREOGRAPHY, _C.ORCHESTRATION})
 _STEPS_OF_ONE_PROTOCOL: Final = {
-    _C.ORCHESTRATION: (Step.DEBIT,),
+    _C.ORCHESTRATION: (Step.DEBIT, Step.CREDIT, Step.REFUND),
     _C.TCC: (
         Step.TRY_DEBIT,
         Step.TRY_CREDIT,
@@ -103,9 +105,7 @@ _STEPS_OF_ONE_PROTOCOL: Final = {
 }
 
 PROTOCOLS_OF_STEP: Final[dict[Step, frozenset[Coordination]]] = {
-    Step.CREDIT: _SAGAS,
-    Step.COMPLETE: _SAGAS | {_C.TCC},
-    Step.REFUND: _SAGAS,
+    Step.COMPLETE: frozenset({_C.ORCHESTRATION, _C.TCC}),
     **{
         step: frozenset({protocol})
         for protocol, steps in _STEPS_OF_ONE_PROTOCOL.items()

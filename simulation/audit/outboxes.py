@@ -20,7 +20,13 @@ from contracts.slot_map import SlotMap
 from simulation.audit.books import AuditedStep, Books, Content, Transfer, check
 from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
-from simulation.cases import CREDIT_RETURNED, CREDIT_WHILE_LOCKED, UNSETTLED_TAKEOVER
+from simulation.cases import (
+    CREDIT_GAP,
+    CREDIT_RETURNED,
+    CREDIT_WHILE_LOCKED,
+    DUPLICATE_CREDIT,
+    UNSETTLED_TAKEOVER,
+)
 
 
 @dataclass
@@ -39,6 +45,8 @@ class Outbox:
     """Everything that one partition has sent to another."""
 
     sent: list[Sent] = field(default_factory=list)
+    queued_count: int = 0
+    """How far the credits in the receiver's queue reach without a gap."""
     received_count: int = 0
     settled_count: int = 0
     has_open_returns: bool = False
@@ -136,6 +144,16 @@ class Outboxes:
         )
 
     # --- the payee's journal ---
+
+    def queued(self, sender: int, receiver: int, offset: int, count: int) -> None:
+        """Check that queued credits have durable debits, and count duplicates and gaps."""
+        outbox = self.by_route[sender, receiver]
+        check(offset + count <= len(outbox.sent), "a credit was sent before its debit was durable")
+        expected = max(outbox.queued_count, outbox.received_count)
+        self._cases[DUPLICATE_CREDIT] += offset < expected
+        self._cases[CREDIT_GAP] += offset > expected
+        if offset == expected:
+            outbox.queued_count = offset + count
 
     def received(self, event: CreditApplied | CreditRejected, position: Position) -> None:
         """Check that a credit is the next of its outbox and has the predicted outcome."""

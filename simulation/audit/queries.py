@@ -10,6 +10,9 @@ from contextlib import suppress
 from typing import Final
 
 from contracts.limits import PAGE_ENTRIES_MAX
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -21,6 +24,7 @@ from contracts.messages.queries import (
     Entry,
     Missing,
     NotFound,
+    Rank,
     Response,
     StepRecord,
     TransferQuery,
@@ -213,7 +217,11 @@ class Queries:
             reference=reference,
             from_account_id=payer_id,
             transaction_id=transaction_id,
+            to_sequence=ending.to_sequence,
         )
+        if transfer.coordination is Coordination.CHOREOGRAPHY:
+            debit = Rank(transfer.started_at_ms, expected.partition, transfer.started_sequence)
+            expected = replace(expected, debit=debit)
         check(response == expected, f"{transfer.key} returned {response}, not {expected}")
         if transfer.payer_steps:
             await self._credit_steps(gateway, transfer)

@@ -6,9 +6,7 @@ therefore exactly one correct response, or several if the request's frame was du
 
 from collections.abc import Iterable, Iterator
 
-from msgspec.structs import replace
-
-from contracts.messages.commands import Command, Transfer
+from contracts.messages.commands import Command
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
@@ -53,12 +51,7 @@ class Responses:
         caused = self._auditor.events.get((response.proxy_id, number), [])
         expected = [result for pair in caused for result in self._results(number, *pair)]
         context = f"{response.command} returned {response.result}"
-        # The sequence of the payee's credit may be missing, but must never be wrong.
-        check(
-            replace(response.result, to_sequence=0) in expected,
-            f"{context}, expected one of {expected}",
-        )
-        self._check_payment(response, context)
+        check(response.result in expected, f"{context}, expected one of {expected}")
         partition = self._partition(response, caused)
         stored_at_s = self._auditor.stored_at_s[partition, response.result.sequence]
         check(stored_at_s <= response.at_s, f"{context} before it was durable")
@@ -67,15 +60,6 @@ class Responses:
         """Raise InvariantError if a command took effect although all its requests were rejected."""
         for command in commands:
             check(command not in self._auditor.effective, f"{command} was rejected and took effect")
-
-    def _check_payment(self, response: ClientResponse, context: str) -> None:
-        sequence, command = response.result.to_sequence, response.command
-        if sequence:
-            assert isinstance(command, Transfer), "only transfers have a payee"
-            payment = (sequence, command.transaction_id, command.amount_minor)
-            lines = self._auditor.books.accounts[command.to_account_id].lines
-            paid = [(line.sequence, line.transaction_id, line.amount_minor) for line in lines]
-            check(payment in paid, f"{context}, but the payee has no credit at that sequence")
 
     def _partition(self, response: ClientResponse, caused: list[tuple[Position, Event]]) -> int:
         if not caused:
@@ -116,6 +100,7 @@ class Responses:
                 ending.at_ms,
                 duplicate,
                 ending.coordination,
+                ending.to_sequence,
             )
 
     def _at(

@@ -17,15 +17,17 @@ from contracts.coordination import Coordination, Step
 from contracts.messages.commands import Transfer
 from contracts.messages.events import (
     Event,
+    TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
     TransferFinished,
     TransferRejected,
     TransferStarted,
 )
-from contracts.messages.frames import DECIDED_BATCH, FrameDecodeError
-from contracts.partitions import COORDINATOR
+from contracts.messages.frames import DECIDED_BATCH, FrameDecodeError, decode_event_frame
+from contracts.partitions import COORDINATOR, all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from tests.ewallet.backup.backup_world import by_partition, cut_of, restored
 from tests.journals.record import results_of
 from tests.journals.recorded import CODECS, FOLDER, Recording, describe, read
 from tests.reader.desk import Desk
@@ -90,6 +92,41 @@ def test_a_retry_of_a_recorded_transfer_gets_its_original_outcome(recording: Rec
                     assert _retry(world, event) == sequence
                 case _:
                     pass
+
+
+@pytest.mark.parametrize("transaction_id", ["paid-1", "refused-1"])
+async def test_a_choreography_that_an_old_journal_left_unfinished_ends_exactly_once(
+    transaction_id: str,
+) -> None:
+    """The journals are cut after the debit, and again after the payee's step."""
+    recording = RECORDINGS["format-6"]
+    journals = {number: recording.journal(number) for number in all_partitions(2)}
+    expected = [_of_transfer(journals[number], transaction_id) for number in (0, 1)]
+    debit, step = (
+        next(at for at, data in enumerate(journals[number]) if _of_transfer([data], transaction_id))
+        for number in (0, 1)
+    )
+    for end in (step, step + 1):
+        frames = await cut_of({**journals, 0: journals[0][: debit + 1], 1: journals[1][:end]})
+        world = restored(by_partition(frames, 2))
+        assert not world.is_settled()
+        world.bag *= 2
+        world.settle()
+        world.check_settled()
+        assert [
+            _of_transfer(world.journals[number], transaction_id) for number in (0, 1)
+        ] == expected
+
+
+def _of_transfer(journal: list[bytes], transaction_id: str) -> list[Event]:
+    """Return a transfer's events, without those of its duplicates."""
+    return [
+        event
+        for data in journal
+        for event in decode_event_frame(data).events
+        if getattr(event, "transaction_id", None) == transaction_id
+        and not isinstance(event, TransferAwaited | TransferDeduplicated)
+    ]
 
 
 def test_the_newest_recording_matches_the_current_format() -> None:

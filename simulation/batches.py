@@ -1,0 +1,144 @@
+"""A client that sends batches, and compares their outcomes with those of their serial order.
+
+A batch must have the outcomes of sending its transfers one after the other, as long as no other
+request touches its accounts. This client therefore has accounts of its own, and sends one batch at
+a time. Most of the accounts have no overdraft, so transfers depend on earlier ones.
+"""
+
+import asyncio
+from collections import Counter
+from itertools import count
+from random import Random
+from typing import Final
+
+from contracts.coordination import Coordination
+from contracts.messages.batches import COMPLETED
+from contracts.messages.commands import OpenAccount, Transfer
+from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
+from proxy.requests.columns import columns_of
+from proxy.responses.outcomes import PENDING
+from simulation.audit.books import Books, InvariantError, check
+from simulation.cases import BATCH_RETRIED
+from simulation.processes import PARTITION_COUNT, SLOTS, unless_gone
+from simulation.workload import id_in
+from simulation.world import World
+
+_WAITS_MS: Final = (300, 1_500, 10_000)
+_PAYROLL_LIMIT_MINOR: Final = 1_000_000
+
+
+class BatchClient:
+    """Sends batches through any proxy, and retries each until all of its outcomes are known."""
+
+    def __init__(self, world: World, books: Books, rng: Random) -> None:
+        self._world = world
+        self._books = books
+        self._rng = rng
+        self._numbers = count(1)
+        home, away, third = rng.sample(range(PARTITION_COUNT), 3)
+        self._employer = id_in(SLOTS, home, "employer")
+        self._shop = id_in(SLOTS, home, "shop")
+        self._staff = [id_in(SLOTS, away, "clerk"), id_in(SLOTS, third, "driver")]
+        self._nobody = id_in(SLOTS, away, "unknown")
+        self._limits = dict.fromkeys([self._shop, *self._staff], 0)
+        self._limits[self._employer] = _PAYROLL_LIMIT_MINOR
+        self._balances = Counter[str]()
+        """The balances of the serial model."""
+
+    def openings(self) -> list[OpenAccount]:
+        """Return the commands that open this client's accounts."""
+        return [OpenAccount(name, "USD", limit) for name, limit in self._limits.items()]
+
+    async def run(self) -> None:
+        """Send a few batches. Report a wrong outcome as a violation."""
+        kinds = [self._chain, self._payroll, self._spree]
+        try:
+            for kind in self._rng.sample(kinds, 2):
+                await asyncio.sleep(2 * self._rng.random())
+                transfers = [
+                    Transfer(payer, payee, amount, "USD", f"b{next(self._numbers)}")
+                    for payer, payee, amount in kind()
+                ]
+                await self._settle({transfer: self._serial(transfer) for transfer in transfers})
+        except InvariantError as violation:
+            self._world.on_violation(violation)
+
+    # --- batches, as (payer, payee, amount) ---
+
+    def _chain(self) -> list[tuple[str, str, int]]:
+        """Return a few transfers that spend what earlier ones paid in, or failed to pay out."""
+        rng, tight = self._rng, [self._shop, *self._staff]
+        rows = [(self._employer, rng.choice(tight), 10)]
+        for _ in range(rng.choice((4, 8))):
+            payer = rows[-1][1] if rows[-1][1] in tight and rng.random() < 0.7 else rows[-1][0]
+            payees = [name for name in (*tight, self._nobody) if name != payer]
+            rows.append((payer, rng.choice(payees), rng.choice((4, 10))))
+        return rows
+
+    def _payroll(self) -> list[tuple[str, str, int]]:
+        """Return independent transfers, enough for columnar frames in both partitions."""
+        payees = [*[self._staff[0]] * 12, self._staff[1], self._shop, self._nobody]
+        return [
+            (self._employer, self._rng.choice(payees), 1)
+            for _ in range(BATCH_FRAME_TRANSFERS_MIN * 3 // 2)
+        ]
+
+    def _spree(self) -> list[tuple[str, str, int]]:
+        """Return a columnar frame whose payer runs short while some of its money may come back."""
+        payees = [*self._staff * 3, self._employer, self._nobody]
+        rows = [(self._shop, self._rng.choice(payees), 2) for _ in range(BATCH_FRAME_TRANSFERS_MIN)]
+        funds = max(1, 2 * (BATCH_FRAME_TRANSFERS_MIN - 6) - self._balances[self._shop])
+        return [(self._employer, self._shop, funds), *rows]
+
+    # --- sending and checking ---
+
+    def _serial(self, transfer: Transfer) -> bool:
+        """Apply a transfer to the serial model, and return whether it completes."""
+        payer, payee, amount = (
+            transfer.from_account_id,
+            transfer.to_account_id,
+            transfer.amount_minor,
+        )
+        if payee not in self._limits or amount > self._balances[payer] + self._limits[payer]:
+            return False
+        self._balances[payer] -= amount
+        self._balances[payee] += amount
+        return True
+
+    async def _settle(self, completes: dict[Transfer, bool]) -> None:
+        """Retry the whole batch, or only what is pending, until every outcome is known."""
+        pending = batch = list(completes)
+        while True:
+            codes = await self._attempt(batch)
+            for transfer, code in codes.items():
+                self._check(transfer, code, completes=completes[transfer])
+            pending = [transfer for transfer in pending if transfer not in codes]
+            if not pending:
+                return
+            self._world.cases[BATCH_RETRIED] += len(pending) < len(completes)
+            batch = self._rng.choice((pending, list(completes)))
+            await asyncio.sleep(0.2 * self._rng.random())
+
+    async def _attempt(self, batch: list[Transfer]) -> dict[Transfer, int]:
+        """Send a batch to one proxy, and return the outcome codes that it reports."""
+        proxy = self._rng.choice(self._world.proxies)
+        if not proxy.is_alive or proxy.gateway is None:
+            return {}
+        amounts = [transfer.amount_minor for transfer in batch]
+        columns = columns_of(batch, amounts, Coordination.CHOREOGRAPHY, None)
+        waiting = proxy.gateway.submit_all(columns, wait_ms=self._rng.choice(_WAITS_MS))
+        result = await unless_gone(asyncio.ensure_future(waiting), proxy)
+        if result is None:
+            return {}
+        codes = zip(batch, result.codes.tolist(), strict=True)
+        return {transfer: code for transfer, code in codes if code != PENDING}
+
+    def _check(self, transfer: Transfer, code: int, *, completes: bool) -> None:
+        context = f"{transfer} returned {code} in a batch"
+        recorded = self._books.transfers.get((transfer.from_account_id, transfer.transaction_id))
+        ending = None if recorded is None else recorded.ending
+        check(
+            ending is not None and code == (ending.reason or COMPLETED),
+            f"{context}, but the journals have {ending}",
+        )
+        check((code == COMPLETED) == completes, f"{context}, unlike in serial order")
