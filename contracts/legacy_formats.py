@@ -8,7 +8,7 @@ a recording of each format.
                  appended with defaults, so they need no code here.
     format 3     A decided batch lacks the numbers of its accounts: `look_up_account_numbers`.
     formats 3-4  A batch has its account ids as an array: `join_account_ids`.
-    any early    Choreography takes steps per transfer. Transfers left unfinished complete by those
+    formats 1-6  Choreography takes steps per transfer. Transfers left unfinished complete by those
                  steps (`protocols.saga.CHOREOGRAPHY`); an outbox could credit them twice.
     any early    `RETIRED_REJECTIONS`, and unchecked account ids: `blank_unchecked_ids`.
     archive      An early part, the only copy of its frames, lacks a name: `name_archived_part`.

@@ -9,10 +9,10 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from contracts.limits import PAGE_ENTRIES_MAX
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
+from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,

@@ -11,10 +11,14 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME
+from contracts.messages.frames import DECIDED_BATCH, EVENT_FRAME, RECEIVED_BATCH
 
 FOLDER: Final = Path(__file__).parent
-CODECS: Final[dict[str, Any]] = {"DecidedBatch": DECIDED_BATCH, "EventFrame": EVENT_FRAME}
+CODECS: Final[dict[str, Any]] = {
+    "DecidedBatch": DECIDED_BATCH,
+    "EventFrame": EVENT_FRAME,
+    "ReceivedBatch": RECEIVED_BATCH,
+}
 """The frames that journals store. The bytes of other recorded messages are never decoded."""
 
 

@@ -34,6 +34,7 @@ def play_scenario() -> World:
     _pay_with_authentication(world, ids)
     _change_accounts(world, ids)
     _pay_batches(world, ids)
+    _pay_a_batch_across_partitions(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -138,6 +139,19 @@ def _pay_batches(world: World, ids: dict[str, str]) -> None:
     world.transfer_batch(replace(own, caller=ANN))
 
 
+def _pay_a_batch_across_partitions(world: World, ids: dict[str, str]) -> None:
+    """Send a range of credits as columns, with two returns, a local and a deferred transfer."""
+    payees = [ids["bob"], ids["dave"]] * 8 + [world.account("nobody", 1), ids["euro"], ids["carol"]]
+    wages = [
+        transfer(ids["frank"], payee_id, 1 + number, f"wage-{number}", reference="June")
+        for number, payee_id in enumerate(payees)
+    ]
+    world.transfer_batch(*wages, wages[0])
+    world.now_ms += 2
+    world.deliver_all()
+    world.transfer_batch(wages[0], wages[-2])
+
+
 def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
     """Append rejections of a proxy that routed wrongly, and of versions without coordination."""
     reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
@@ -154,7 +168,14 @@ def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
 
 
 def _leave_open(world: World, ids: dict[str, str]) -> None:
-    """Stop each protocol midway: in transit (twice), held and reserved, and locked."""
+    """Stop each protocol midway: in transit (twice), held and reserved, and locked.
+
+    One more range is credited, but its acknowledgement is lost.
+    """
+    tips = [transfer(ids["bob"], ids["frank"], 1, f"tip-{number}") for number in range(16)]
+    world.transfer_batch(*tips)
+    world.deliver()
+    world.lose_all()
     for protocol, payer, arrive in zip(
         PROTOCOLS, ("alice", "frank", "carol", "alice"), (0, 2, 3, 4), strict=True
     ):

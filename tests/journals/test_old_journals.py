@@ -20,11 +20,16 @@ from contracts.messages.events import (
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
-    TransferFinished,
     TransferRejected,
+    TransferSent,
     TransferStarted,
 )
-from contracts.messages.frames import DECIDED_BATCH, FrameDecodeError, decode_event_frame
+from contracts.messages.frames import (
+    DECIDED_BATCH,
+    FrameDecodeError,
+    JournalFrame,
+    decode_event_frame,
+)
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from tests.ewallet.backup.backup_world import by_partition, cut_of, restored
@@ -34,7 +39,9 @@ from tests.reader.desk import Desk
 from tests.writer.world import World
 
 RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("format-*.jsonl"))}
-_NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE)
+_NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAPHY)
+"""A choreography has events of its own, which name no protocol."""
+_FirstEvent = TransferCompleted | TransferRejected | TransferSent | TransferStarted
 of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=RECORDINGS)
 
 
@@ -77,21 +84,14 @@ def test_readers_report_the_same_balances_and_results(recording: Recording, tmp_
 def test_a_retry_of_a_recorded_transfer_gets_its_original_outcome(recording: Recording) -> None:
     world = _replayed(recording)
     world.settle()
-    for partition in (0, 1):
-        started: dict[tuple[str, str], TransferStarted] = {}
-        for sequence, event in enumerate(world.events(partition), 1):
-            match event:
-                case TransferStarted():
-                    started[event.from_account_id, event.transaction_id] = event
-                case TransferFinished():
-                    content = started[event.from_account_id, event.transaction_id]
-                    assert _retry(world, content) == sequence
-                case TransferCompleted():
-                    assert _retry(world, event) == sequence
-                case TransferRejected() if event.reason not in KEY_NOT_CONSUMED:
-                    assert _retry(world, event) == sequence
-                case _:
-                    pass
+    decided = world.decided()
+    for event in [*world.events(0), *world.events(1)]:
+        if (
+            isinstance(event, _FirstEvent)
+            and getattr(event, "reason", None) not in KEY_NOT_CONSUMED
+        ):
+            sequence, _ = decided[event.from_account_id, event.transaction_id]
+            assert _retry(world, event) == sequence
 
 
 @pytest.mark.parametrize("transaction_id", ["paid-1", "refused-1"])
@@ -137,7 +137,8 @@ def test_the_newest_recording_matches_the_current_format() -> None:
         codec = CODECS[message.says["is"]]
         frames.append(codec.decode(message.data))
         assert codec.encode(frames[-1]) == message.data
-    kinds = get_args(Event)
+        frames.append(decode_event_frame(message.data))
+    kinds = get_args(Event) + get_args(JournalFrame)
     wanted = {kind.__name__ for kind in kinds} | {*map(repr, (*Coordination, *Step, *Rejection))}
     assert wanted - set(_names_in(frames)) == {*map(repr, _NEVER_STORED)}
 
@@ -161,7 +162,7 @@ def _replayed(recording: Recording) -> World:
     return world
 
 
-def _retry(world: World, of: TransferStarted | TransferCompleted | TransferRejected) -> int:
+def _retry(world: World, of: _FirstEvent) -> int:
     """Retry a transfer, and return the sequence of its original outcome."""
     payer, payee = of.from_account_id, of.to_account_id
     again = Transfer(payer, payee, of.amount_minor, of.currency, of.transaction_id)
