@@ -5,7 +5,7 @@ balances here, and change them only by applying double-entry postings (`contract
 """
 
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, count
 from typing import Final
 
@@ -89,6 +89,9 @@ class Accounts:
         self.opened_at_ms = array("q")
         self.changed: dict[int, AccountSettings] = {}
         """Current settings of the accounts that have changed since they were opened."""
+        self._limit_minor = array("q")
+        """Current overdraft limits. With `_statuses`, this is `changed` as columns, for batches."""
+        self._statuses = array("B")
         self.in_transit_minor: dict[str, int] = {}
         """Balance of the clearing account by currency. With all posted balances it sums to 0."""
 
@@ -106,6 +109,8 @@ class Accounts:
         self.held_minor.append(0)
         self.incoming_minor.append(0)
         self.overdraft_limit_minor.append(opened.overdraft_limit_minor)
+        self._limit_minor.append(opened.overdraft_limit_minor)
+        self._statuses.append(AccountStatus.OPEN)
         self.opened_sequence.append(sequence)
         self.opened_at_ms.append(at_ms)
 
@@ -114,7 +119,12 @@ class Accounts:
         settings = AccountSettings(
             changed.owner, changed.overdraft_limit_minor, changed.status, sequence
         )
-        self.changed[self.numbers[changed.account_id]] = settings
+        self._set(self.numbers[changed.account_id], settings)
+
+    def _set(self, number: int, settings: AccountSettings) -> None:
+        self.changed[number] = settings
+        self._limit_minor[number] = settings.overdraft_limit_minor
+        self._statuses[number] = settings.status
 
     def currency(self, number: int) -> str:
         """Return the currency of an account."""
@@ -152,10 +162,7 @@ class Accounts:
 
         The funds check (`writer.core.checks`) compares against this. It can be up to 2^64 - 2.
         """
-        limit_minor = self.overdraft_limit_minor[number]
-        if number in self.changed:
-            limit_minor = self.changed[number].overdraft_limit_minor
-        return self.posted_minor[number] - self.held_minor[number] + limit_minor
+        return self.posted_minor[number] - self.held_minor[number] + self._limit_minor[number]
 
     def allows_settings(
         self, number: int, overdraft_limit_minor: int, status: AccountStatus
@@ -279,8 +286,7 @@ class Accounts:
         """
         is_wanted = np.array([code == currency for code in self.currencies], np.bool_)
         is_usable = is_wanted[np.frombuffer(self.currency_numbers, np.uint16)[numbers]]
-        for index in self._changed_indexes(numbers):
-            is_usable[index] &= self.status(int(numbers[index])) is AccountStatus.OPEN
+        is_usable &= np.frombuffer(self._statuses, np.uint8)[numbers] == AccountStatus.OPEN.value
         return self._within_limits(numbers, paid_minor, received_minor) & is_usable
 
     def funds_and_headroom(self, numbers: Numbers) -> tuple[Numbers, Numbers]:
@@ -345,18 +351,10 @@ class Accounts:
                 self.posted_minor,
                 self.held_minor,
                 self.incoming_minor,
-                self.overdraft_limit_minor,
+                self._limit_minor,
             )
         )
-        for index in self._changed_indexes(numbers):
-            limit[index] = self.changed[int(numbers[index])].overdraft_limit_minor
         return posted, held, incoming, limit
-
-    def _changed_indexes(self, numbers: Numbers) -> Iterable[int]:
-        """Return the indexes into `numbers` of accounts whose settings have been changed."""
-        if not self.changed:
-            return ()
-        return [index for index, number in enumerate(numbers.tolist()) if number in self.changed]
 
     # --- snapshots ---
 
@@ -413,7 +411,10 @@ class Accounts:
             self.opened_sequence.frombytes(columns.opened_sequence)
             self.opened_at_ms.frombytes(columns.opened_at_ms)
             self.owner += columns.owners
-            self.changed.update(columns.changed)
+            self._limit_minor.frombytes(columns.overdraft_limit_minor)
+            self._statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
+            for number, settings in columns.changed.items():
+                self._set(number, settings)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"
         if self._keeps_totals:
             posted = np.frombuffer(self.posted_minor, np.int64)

@@ -6,8 +6,8 @@ together, and duplicates of earlier transfers are detected together. The partiti
 decide the rest one by one. The outcomes are the same as if those rules had decided the whole batch.
 
 Where those rules would make a transfer wait for a settlement, it is DEFERRED, and so is every later
-transfer whose outcome may depend on it. Ranges of credits from other partitions work the same way,
-but never wait.
+transfer whose outcome may depend on it, and any that has the key of an unfinished transfer. Ranges
+of credits from other partitions work the same way, but never wait.
 """
 
 from collections.abc import Iterator
@@ -36,7 +36,6 @@ from contracts.messages.batches import (
     subset_of,
 )
 from contracts.messages.commands import Transfer
-from contracts.messages.events import TransferRejected
 from contracts.messages.frames import DecidedBatch, ReceivedBatch
 from contracts.messages.steps import CreditRange
 from contracts.postings import batch_postings, net_changes
@@ -124,19 +123,23 @@ def decide(partition: Partition, batch: Batch) -> tuple[Outcomes, list[Range]] |
         return None
     if not _may_be_debited(partition, batch)[payers].all():
         return None
-    is_used = _are_used(partition, batch.records)
-    codes, first_sequences, first_codes = _find_duplicates(partition, batch, is_used)
+    is_decided, is_unfinished = _are_used(partition, batch.records)
+    is_used = is_decided | is_unfinished
+    codes, first_sequences, first_codes = _find_duplicates(partition, batch, is_decided)
+    codes[is_decided & (codes != DUPLICATE)] = Rejection.IDEMPOTENCY_CONFLICT
+    codes[is_unfinished] = DEFERRED
     leaves = is_remote[payees]
     receivers = batch.homes[payees]
     is_full = _exceed_capacity(partition, receivers, leaves & ~is_used)
     is_sufficient = _are_sufficient(partition, batch) | is_remote
-    done = is_sufficient[payers] & is_sufficient[payees] & (payers != payees)
-    done &= _are_unique(batch.records) & ~(is_used | is_full)
+    is_independent = is_sufficient[payers] & is_sufficient[payees] & (payers != payees)
+    is_independent &= _are_unique(batch.records) & ~is_used
+    done = is_independent & ~is_full
     _post(partition.accounts, batch, done & ~leaves, done & leaves)
-    rest = ~done & (codes == COMPLETED)
-    codes[done & leaves] = SENT
+    codes[done & leaves], codes[is_independent & is_full] = SENT, DEFERRED
+    rest = ~(is_independent | is_used)
     if rest.any():
-        one_by_one = _OneByOne(partition, batch, is_sufficient, is_used, is_full)
+        one_by_one = _OneByOne(partition, batch, is_sufficient, is_full)
         for index, command in batch.select(rest):
             codes[index], first_sequences[index], first_codes[index] = one_by_one.decide(
                 index, command
@@ -158,12 +161,11 @@ class _OneByOne:
     """Decides and posts, in order, the transfers of a batch for which order matters."""
 
     def __init__(
-        self, partition: Partition, batch: Batch, is_sufficient: Mask, is_used: Mask, is_full: Mask
+        self, partition: Partition, batch: Batch, is_sufficient: Mask, is_full: Mask
     ) -> None:
         self._partition = partition
         self._batch = batch
         self._is_sufficient = is_sufficient
-        self._is_used = is_used
         self._is_full = is_full
         self._keys: list[bytes] = batch.records["key"].tolist()
         self._firsts: dict[bytes, tuple[int, int]] = {}
@@ -173,9 +175,6 @@ class _OneByOne:
 
     def decide(self, index: int, command: Transfer) -> tuple[int, int, int]:
         """Return a transfer's code and, for a duplicate, the sequence and code of the original."""
-        if self._is_used[index]:  # exact duplicates of settled transfers never get here
-            is_conflict = isinstance(self._partition.decide_duplicate(command), TransferRejected)
-            return Rejection.IDEMPOTENCY_CONFLICT if is_conflict else DEFERRED, 0, 0
         if self._keys[index] not in self._firsts:
             code = self._decide_new(index, command)
             self._firsts[self._keys[index]] = index, code
@@ -238,15 +237,19 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
     _record(partition, batch, codes, decided.outcomes)
 
 
-def _are_used(partition: Partition, records: Records) -> Mask:
-    """Return which keys have an outcome or belong to an unfinished transfer."""
+def _are_used(partition: Partition, records: Records) -> tuple[Mask, Mask]:
+    """Return which keys have an outcome, and which belong to an unfinished transfer."""
     outcomes, unsettled = partition.outcomes, partition.outboxes.unsettled
-    used = {*outcomes.known, *map(outcomes.key_fingerprint, partition.legs.payers.values())}
-    keys = records["key"].tolist() if used or unsettled else []
-    used |= unsettled.keys() & keys
-    if not used:
-        return np.zeros(len(records), np.bool_)
-    return np.fromiter(map(used.__contains__, keys), np.bool_, len(records))
+    unfinished = {*map(outcomes.key_fingerprint, partition.legs.payers.values())}
+    keys = records["key"].tolist() if outcomes.known or unfinished or unsettled else []
+    unfinished |= unsettled.keys() & keys
+    is_decided, is_unfinished = (
+        np.fromiter(map(used.__contains__, keys), np.bool_, len(records))
+        if used
+        else np.zeros(len(records), np.bool_)
+        for used in (outcomes.known, unfinished)
+    )
+    return is_decided, is_unfinished
 
 
 def _exceed_capacity(partition: Partition, receivers: Numbers, leaves: Mask) -> Mask:

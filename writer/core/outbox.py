@@ -151,9 +151,8 @@ class _Outbox:
             start = max(self.settled - entry.first_offset, 0)
             payers, firsts = np.unique(entry.payers[start:], return_index=True)
             sequences = entry.sequences[start:][firsts]
-            self._oldest = (
-                dict(zip(payers.tolist(), sequences.tolist(), strict=True)) | self._oldest
-            )
+            for number, debited in zip(payers.tolist(), sequences.tolist(), strict=True):
+                self._oldest.setdefault(number, debited)
         self._indexed = len(self.entries)
         return self._oldest.get(payer, sequence + 1) <= sequence
 

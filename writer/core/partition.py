@@ -383,10 +383,10 @@ class Partition:
         caller = command.caller
         if caller is not None and not self.may_debit(caller, command.from_account_id):
             duplicate = (
-                self.decide_duplicate(command) if self._owned_when_made(caller, command) else None
+                self._decide_duplicate(command) if self._owned_when_made(caller, command) else None
             )
             return duplicate or TransferForbidden()
-        duplicate = self.decide_duplicate(command)
+        duplicate = self._decide_duplicate(command)
         if duplicate is not None:
             return duplicate
         receiver = self.slots.partition_of(command.to_account_id)
@@ -461,7 +461,7 @@ class Partition:
             return TransferStarted(*content_of(command), command.coordination, command.reference)
         return _rejected(command, reason)
 
-    def decide_duplicate(self, command: Transfer) -> Event | AwaitsOutcome | None:
+    def _decide_duplicate(self, command: Transfer) -> Event | AwaitsOutcome | None:
         """Return the event for an idempotency key that is already used, or None if it is free."""
         key = key_of(command)
         leg = self.legs.payers.get(key)

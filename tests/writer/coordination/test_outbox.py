@@ -78,14 +78,18 @@ def test_a_credit_is_applied_or_returned_and_a_retry_gets_the_same_outcome(
     assert send(world, transfers) == first
 
 
-def test_a_retry_of_an_unsettled_batch_is_deferred_and_a_conflict_is_rejected() -> None:
+def test_a_retry_of_an_unsettled_batch_is_deferred_until_it_settles() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     first, second, *_ = transfers = payments(ids["alice"], ids["bob"], 20)
     conflict = transfer(ids["alice"], ids["bob"], 2, second.transaction_id)
     again = ["deferred", "idempotency_conflict"]
     assert send(world, [*transfers, first, conflict]) == ["sent"] * 20 + again
-    assert send(world, [first, conflict]) == again
+    assert send(world, [first, conflict]) == ["deferred"] * 2
+    assert send(world, [conflict]) == ["idempotency_conflict"]
+    world.deliver_all()
+    sequence, _ = world.decided()[first.from_account_id, first.transaction_id]
+    assert send(world, [first, conflict]) == [f"repeated@{sequence}", "idempotency_conflict"]
 
 
 def test_a_retry_in_the_group_that_settles_its_batch_is_not_paid_again() -> None:

@@ -250,7 +250,9 @@ def test_an_unfinished_transfer_has_consumed_its_idempotency_key() -> None:
     ids = opened(world, payer=0, payee=0, other=1)
     world.command(transfer(ids["payer"], ids["other"], 1, "t1"))
     transfers = [transfer(ids["payer"], ids["payee"], 1, name) for name in ("t1", "t2")]
-    assert decided_batch(world, *transfers) == ["idempotency_conflict", "accepted"]
+    assert decided_batch(world, *transfers) == ["deferred", "accepted"]
+    world.deliver_all()
+    assert decided_batch(world, transfers[0]) == ["idempotency_conflict"]
 
 
 def test_a_batch_is_decided_whole_if_its_payers_are_local_and_no_account_is_locked() -> None:
