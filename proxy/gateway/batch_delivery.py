@@ -32,7 +32,7 @@ is per route, so that a partition without a leader can't use up the capacity of 
 """
 
 _RESEND_AFTER_S: Final = RESEND_AFTER_MS / 1_000
-_DEFERRED_BACKOFF_S: Final = 0.01
+_DEFERRED_BACKOFF_S: Final = 0.05
 """First delay before deferred transfers are resent. It doubles while nothing is decided."""
 
 

@@ -90,8 +90,6 @@ class _Submission:
         self._lanes = lanes
         self._delivery = delivery
         self._query = query
-        caller = transfers.caller
-        self._owner = None if caller is None or caller.may_debit_any else caller.name
         self._changed = asyncio.Event()
         """Set when an outcome arrives or a task ends."""
         self.outcomes: Final = BatchOutcomes(len(transfers), self._changed.set)
@@ -99,7 +97,7 @@ class _Submission:
         self._running = 0
         self._reads: dict[int, asyncio.Task[None]] = {}
         """The latest read of each partition."""
-        self._is_visible = np.full(len(transfers.account_ids), self._owner is None)
+        self._is_visible = np.full(len(transfers.account_ids), transfers.owner is None)
         """Accounts that the caller is known to be allowed to read."""
         self._is_probed = np.zeros(len(transfers), np.bool_)
 
@@ -108,7 +106,7 @@ class _Submission:
         count, sent = len(self._transfers), np.empty(0, np.int64)
         async with self._tasks:
             if self._lanes.fit_one_frame and not self._delivery.admission:
-                sent, _ = self._send(Wave(np.arange(count), np.ones(count, np.bool_)))
+                sent, _ = self._send(Wave(np.arange(count), np.arange(count) > 0))
             if len(sent) < count:
                 planner = Planner(self._transfers, self._lanes)
                 planner.is_sent[sent] = True
@@ -193,11 +191,12 @@ class _Submission:
     async def _read_funds(self, planner: Planner, partition: int, accounts: Numbers) -> None:
         account_ids = " ".join(self._transfers.account_ids[accounts].tolist())
         reading = planner.begin_reading(accounts)
-        response = await self._query(partition, FundsQuery(account_ids, self._owner))
+        response = await self._query(partition, FundsQuery(account_ids, self._transfers.owner))
         if isinstance(response, FundsResponse):
             available_minor = np.frombuffer(response.available_minor, "<i8")
             headroom_minor = np.frombuffer(response.headroom_minor, "<i8")
             self._is_visible[accounts] |= available_minor >= 0
+            self._lanes.trust(self._is_visible)
             planner.end_reading(reading, available_minor, headroom_minor)
 
     async def _probe(self, planner: Planner, partition: int) -> bool:

@@ -7,6 +7,7 @@ They have one currency, and their payers are in one partition.
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
+from math import ceil
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -41,6 +42,8 @@ FRAME_TRANSFERS_MAX: Final = COMMAND_FRAME_COMMANDS_MAX // 4
 
 _FRAME_BYTES_MAX: Final = BATCH_FRAME_BYTES_MAX - 9
 """Leaves 1 byte for the message prefix, and up to 8 for the first request number."""
+_FILL_FACTOR: Final = 0.95
+"""Leaves slack in a frame whose size is estimated, because transfers differ in size."""
 _ENCODER: Final = Encoder()
 
 _CODES: Final = bytes((COMPLETED, SENT, DEFERRED, *BY_REJECTION))
@@ -61,7 +64,11 @@ class Lane(NamedTuple):
 
 
 class Lanes:
-    """The lanes of one batch. Cross-partition transfers have a lane per route, as commands."""
+    """The lanes of one batch: one per partition of the payer and currency.
+
+    Only the default protocol has a columnar form. The cross-partition transfers of the others are
+    individual commands, with one lane per route.
+    """
 
     def __init__(self, transfers: Transfers, slots: SlotMap, sender_id: str) -> None:
         self._transfers = transfers
@@ -70,13 +77,13 @@ class Lanes:
         self.partitions = np.zeros(len(transfers.account_ids), np.int64)
         """The partition of each account."""
         if slots.partition_count > 1:
-            self.partitions[:] = [*map(slots.partition_of, transfers.account_ids)]
+            self.partitions = slots.partitions_of(transfers.account_ids.astype(np.bytes_))
         self._payers = self.partitions[transfers.payers]
         self._payees = self.partitions[transfers.payees]
         self.is_local: Final[Mask] = self._payers == self._payees
         """For each transfer, whether its payer and payee are in one partition."""
-        self._is_individual = ~self.is_local
-        self.is_ordered: Final[Mask] = ~self._is_individual
+        self._is_individual = ~self.is_local & (transfers.coordination in COORDINATED)
+        self.is_ordered: Mask = ~self._is_individual
         """For each transfer, whether a writer keeps its order within a frame."""
         if transfers.coordination is Coordination.TWO_PHASE_COMMIT and not self.is_local.all():
             self.is_ordered[:] = False  # transfers that wait for a lock are overtaken
@@ -84,8 +91,26 @@ class Lanes:
         within = np.where(
             self._is_individual, self._payees, slots.partition_count + transfers.currencies
         )
-        self.keys: Final[Numbers] = self._payers * width + within
-        """For each transfer, a number that identifies its lane."""
+        self.keys: Numbers = 2 * (self._payers * width + within)
+        """For each transfer, a number that identifies its lane. It is odd while it is suspect."""
+        self._would_be_ordered = self.is_ordered
+        self._has_suspects = (
+            transfers.owner is not None
+            and not self.is_local.all()
+            and bool((transfers.payers != transfers.payers[0]).any())
+        )
+        self.trust(np.zeros(len(transfers.account_ids), np.bool_))
+
+    def trust(self, is_owned: Mask) -> None:
+        """Say which accounts the caller is known to own. Debits of others have separate lanes.
+
+        A writer splits a frame with a forbidden transfer into individual commands. Among those, one
+        that waits for a cross-partition transfer to settle can be overtaken.
+        """
+        if self._has_suspects:
+            is_suspect = ~is_owned[self._transfers.payers]
+            self.keys = self.keys & ~1 | is_suspect
+            self.is_ordered = self._would_be_ordered & (self.is_local | ~is_suspect)
 
     @property
     def fit_one_frame(self) -> bool:
@@ -112,7 +137,9 @@ class Lanes:
 
     def _lane(self, rows: Numbers, is_chained: Mask) -> Lane:
         is_individual = self._is_individual[rows[0]]
-        is_batch = not is_individual and len(rows) >= BATCH_FRAME_TRANSFERS_MIN
+        # An individual command that waits for a settlement can be overtaken.
+        needs_batch = is_chained.any() and not self.is_local[rows].all()
+        is_batch = not is_individual and (needs_batch or len(rows) >= BATCH_FRAME_TRANSFERS_MIN)
         parts_of = batch_frames_of if is_batch else command_frames_of
         frame_of = batch_frame_of if is_batch else command_frame_of
         transfers, sender_id = self._transfers, self._sender_id
@@ -170,15 +197,14 @@ def batch_frames_of(
     """Yield batch frames, each with the indexes of its transfers.
 
     Transfers are spread evenly over as few frames as possible, because single requests wait for the
-    longest one. If a frame exceeds the byte limit, the length is halved from then on.
+    longest one. If a frame exceeds the byte limit, the length is reduced in proportion.
     """
-    if not len(indexes):
-        return
-    length = -(-len(indexes) // -(-len(indexes) // BATCH_FRAME_TRANSFERS_MAX))
+    length_max = BATCH_FRAME_TRANSFERS_MAX
     while len(indexes):
+        length = ceil(len(indexes) / ceil(len(indexes) / length_max))
         frame = batch_frame_of(transfers, indexes[:length], sender_id)
-        if len(_ENCODER.encode(frame)) > _FRAME_BYTES_MAX:
-            length = min(length, len(indexes)) // 2
+        if (size := len(_ENCODER.encode(frame))) > _FRAME_BYTES_MAX:
+            length_max = int(_FILL_FACTOR * length * _FRAME_BYTES_MAX / size)
             continue
         yield indexes[:length], frame
         indexes = indexes[length:]
@@ -190,10 +216,8 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
     is_involved = np.zeros(len(transfers.account_ids), np.bool_)
     is_involved[legs] = True
     legs = (np.cumsum(is_involved) - 1)[legs].astype("<u4")
-    ids = transfers.transaction_ids[indexes]
-    references = (
-        () if transfers.references is None else tuple(transfers.references[indexes].tolist())
-    )
+    ids = transfers.transaction_ids.take(indexes)
+    references = [] if transfers.references is None else transfers.references[indexes].tolist()
     return TransferBatch(
         sender_id=sender_id,
         first_number=0,
@@ -205,7 +229,7 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
         amounts_minor=transfers.amounts_minor[indexes].astype("<i8").tobytes(),
         transaction_ids=ids.tobytes().replace(b"\0", b"").decode(),
         id_ends=np.cumsum(np.strings.str_len(ids)).astype("<u4").tobytes(),
-        references=references if any(references) else (),
+        references=tuple(references) if any(references) else (),
     )
 
 

@@ -116,12 +116,14 @@ def _currencies(texts: Any) -> Any:
 def _references(texts: Any) -> tuple[Strings, NDArray[np.bool_]]:
     """Return each row's reference (empty for null), and whether it is valid.
 
-    Rows with the same reference share one `str`, because a dictionary-encoded row may take one byte
-    of the body and stand for 560.
+    Dictionary-encoded rows with the same reference share one `str`, because such a row may take one
+    byte of the body and stand for 560.
     """
-    encoded = texts.dictionary_encode()
-    distinct = np.append(_strings(encoded.dictionary.fill_null("")), np.array([""], object))
-    indices = encoded.indices.cast(pa.int64()).fill_null(len(distinct) - 1).to_numpy()
+    if isinstance(texts, pa.DictionaryArray):
+        distinct = np.append(_strings(texts.dictionary.fill_null("")), np.array([""], object))
+        indices = texts.indices.cast(pa.int64()).fill_null(len(distinct) - 1).to_numpy()
+    else:
+        distinct, indices = _strings(texts.fill_null("")), np.arange(len(texts))
     if are_references(distinct.tolist()):
         return distinct[indices], np.ones(len(indices), np.bool_)
     return distinct[indices], np.array([*map(is_reference, distinct)])[indices]

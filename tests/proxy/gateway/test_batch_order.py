@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from itertools import count, pairwise
+from itertools import count, islice, pairwise
 from pathlib import Path
 from random import Random
 
@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
-from contracts.limits import BATCH_FRAME_TRANSFERS_MAX
+from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, OUTBOX_TRANSFERS_MAX
 from contracts.messages.batches import COMPLETED
 from contracts.messages.commands import Caller, OpenAccount, Transfer
 from contracts.messages.queries import FundsQuery, FundsResponse
@@ -146,6 +146,38 @@ async def test_a_partition_without_a_leader_delays_only_its_transfers_and_their_
             assert await pay(gateway, lines, protocol, wait_ms=3_000) == expected
         async with world.writer():
             assert set(await pay(gateway, lines, protocol)) == {COMPLETED}
+
+
+async def test_a_line_waits_for_money_that_may_come_back_and_other_lines_of_its_frame_do_not(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path, 3)
+    payer, near, other = islice(ids_in(0, world.slots), 3)
+    far, missing = next(ids_in(1, world.slots)), next(ids_in(2, world.slots))
+    lines: list[Line] = [(payer, missing, 10), (payer, near, 10), (near, payer, 1), (other, far, 1)]
+    async with world.gateway() as gateway, world.reader():
+        async with world.writer(2):
+            await open_with(gateway, {payer: 10, near: 0, other: 1, far: 0})
+            assert await pay(gateway, lines, wait_ms=5_000) == [PENDING] * 3 + [COMPLETED]
+        async with world.writer():
+            assert await pay(gateway, lines) == [Rejection.TO_ACCOUNT_NOT_FOUND] + [COMPLETED] * 3
+
+
+async def test_a_full_outbox_delays_only_the_transfers_to_its_partition(tmp_path: Path) -> None:
+    world = World(tmp_path, 3)
+    payer, far, down = (next(ids_in(partition, world.slots)) for partition in range(3))
+    size = OUTBOX_TRANSFERS_MAX + 100
+    lines: list[Line] = [*[(payer, down, 1)] * size, (payer, far, 1)]
+    async with world.gateway() as gateway, world.reader():
+        async with world.writer():
+            await open_with(gateway, {payer: size + 1, far: 0, down: 0})
+        async with world.writer(2):
+            assert await pay(gateway, lines, wait_ms=800) == [PENDING] * size + [COMPLETED]
+        async with world.writer():
+            for _ in range(2):  # the first attempt may find that the route is still reported full
+                await gateway.status()
+                codes = await pay(gateway, lines)
+            assert set(codes) == {COMPLETED}
 
 
 async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) -> None:

@@ -64,10 +64,16 @@ class Ledger:
 class Request:
     """One attempt at a batch, against a ledger."""
 
-    def __init__(self, transfers: list[Transfer], ledger: Ledger, slots: SlotMap = SLOTS) -> None:
+    def __init__(
+        self,
+        transfers: list[Transfer],
+        ledger: Ledger,
+        slots: SlotMap = SLOTS,
+        protocol: Coordination = Coordination.TCC,
+    ) -> None:
         self.transfers, self.ledger = transfers, ledger
         amounts = [each.amount_minor for each in transfers]
-        self.columns = columns_of(transfers, amounts, Coordination.TCC, None)
+        self.columns = columns_of(transfers, amounts, protocol, None)
         self.lanes = Lanes(self.columns, slots, "p")
         self.planner = Planner(self.columns, self.lanes)
         self.outcomes = BatchOutcomes(len(transfers))
@@ -92,19 +98,38 @@ class Request:
         return runs
 
     def execute(self, rows: list[int]) -> Iterator[None]:
-        """Decide transfers in order, and yield wherever something else may happen."""
+        """Decide transfers in order, and yield wherever something else may happen.
+
+        Like a writer, it leaves cross-partition credits for later, unless a transfer depends on one
+        of them: by its key, or because it lacks money that may come back.
+        """
+        outbox: list[int] = []
         for row in rows:
             transfer = self.transfers[row]
-            is_replay = (transfer.from_account_id, transfer.transaction_id) in self.ledger.decided
-            code = self.ledger.debit(transfer)
-            if code is None:
-                if not self.lanes.is_local[row]:
-                    yield
-                code = self.ledger.credit(transfer)
+            key = transfer.from_account_id, transfer.transaction_id
+            lacks_funds = self.ledger.balances.get(key[0], 0) < transfer.amount_minor
+            if lacks_funds or key in self.columns.names(np.array(outbox, np.int64)):
+                yield from self._settle(outbox)
+            is_replay, code = key in self.ledger.decided, self.ledger.debit(transfer)
+            if code is None and not self.lanes.is_local[row]:
+                outbox.append(row)
+                continue
+            code = self.ledger.credit(transfer) if code is None else code
             yield
-            result = BatchResult(1, bytes([code]), bytes([is_replay]))
-            self.outcomes.record_batch(np.array([row]), result)
-            self.planner.record(np.array([row]), self.outcomes)
+            self._report(row, code, is_replay=is_replay)
+        yield from self._settle(outbox)
+
+    def _settle(self, outbox: list[int]) -> Iterator[None]:
+        while outbox:
+            yield
+            code = self.ledger.credit(self.transfers[outbox[0]])
+            yield
+            self._report(outbox.pop(0), code, is_replay=False)
+
+    def _report(self, row: int, code: int, *, is_replay: bool) -> None:
+        result = BatchResult(1, bytes([code]), bytes([is_replay]))
+        self.outcomes.record_batch(np.array([row]), result)
+        self.planner.record(np.array([row]), self.outcomes)
 
     def run(self, random: Random, steps: int) -> None:
         """Interleave reads, waves and frames at random. After `steps`, send nothing new."""
@@ -174,6 +199,12 @@ def test_only_transfers_whose_order_matters_wait(
     assert waves_of(lines, SLOTS, **balances) == waves
 
 
+def test_the_default_protocol_takes_a_payroll_in_one_frame_even_if_it_runs_short() -> None:
+    request = Request(parse("ab1 ad1 " * 50), Ledger({"a": 9}), SLOTS, Coordination.CHOREOGRAPHY)
+    list(request.read())
+    assert request.release(100) == [[*range(100)]]
+
+
 def test_one_partition_takes_a_chain_in_full_frames() -> None:
     request = Request(parse("ad1 da1 " * 14_000), Ledger({"a": 1}), SlotMap(1))
     list(request.read())
@@ -197,12 +228,14 @@ funds = st.integers(0, 12) | st.integers(0, 12) | st.integers(-6, 0).map(AMOUNT_
     lines=st.lists(st.tuples(accounts, accounts, amounts, st.integers(0, 9)), min_size=1),
     balances=st.fixed_dictionaries(dict.fromkeys("abecd", funds)),
     partition_count=st.integers(1, 4),
+    protocol=st.sampled_from([Coordination.CHOREOGRAPHY, Coordination.TCC]),
     seed=st.integers(),
 )
 def test_any_schedule_and_any_retries_give_the_serial_outcomes(
     lines: list[tuple[str, str, int, int]],
     balances: dict[str, int],
     partition_count: int,
+    protocol: Coordination,
     seed: int,
 ) -> None:
     transfers = [
@@ -212,7 +245,7 @@ def test_any_schedule_and_any_retries_give_the_serial_outcomes(
     serial, ledger, random = Ledger(balances), Ledger(balances), Random(seed)
     expected = [*map(serial.decide, transfers)]
     for steps in (random.randrange(20), random.randrange(40), 10**6):
-        request = Request(transfers, ledger, SlotMap(partition_count))
+        request = Request(transfers, ledger, SlotMap(partition_count), protocol)
         request.run(random, steps)
         known = zip(request.outcomes.codes.tolist(), expected, strict=True)
         assert all(code in {wanted, PENDING} for code, wanted in known)

@@ -72,10 +72,13 @@ drawn = st.builds(
 )
 
 
-@given(st.lists(drawn, max_size=8), st.integers(1, BATCH_FRAME_TRANSFERS_MIN))
-def test_each_transfer_is_in_one_lane_in_its_order(some: list[Transfer], times: int) -> None:
-    transfers, seen = some * times, []
-    lanes = Lanes(columns(transfers), SLOTS, "p")
+@pytest.mark.parametrize("protocol", [Coordination.CHOREOGRAPHY, Coordination.TCC])
+@given(st.lists(drawn, min_size=1, max_size=8), st.integers(1, BATCH_FRAME_TRANSFERS_MIN))
+def test_each_transfer_is_in_one_lane_in_its_order(
+    protocol: Coordination, some: list[Transfer], times: int
+) -> None:
+    transfers, seen = [replace(each, coordination=protocol) for each in some] * times, []
+    lanes = Lanes(columns(transfers, protocol), SLOTS, "p")
     for lane in lanes.split(np.arange(len(transfers)), np.zeros(len(transfers), np.bool_)):
         assert lane.rows.tolist() == sorted(lane.rows)
         for indexes, frame in lane.parts:
@@ -88,7 +91,8 @@ def test_each_transfer_is_in_one_lane_in_its_order(some: list[Transfer], times: 
             made = TRANSFER_BATCH.encode(replace(frame, first_number=1))
             expected = [replace(each, coordination=Coordination.CHOREOGRAPHY) for each in chosen]
             assert transfers_of(TRANSFER_BATCH.decode(made)) == expected
-            assert {SLOTS.partition_of(each.to_account_id) for each in chosen} == {lane.partition}
+            payees = {SLOTS.partition_of(each.to_account_id) for each in chosen}
+            assert protocol is Coordination.CHOREOGRAPHY or payees == {lane.partition}
             assert len(indexes) >= BATCH_FRAME_TRANSFERS_MIN
     assert sorted(seen) == list(range(len(transfers)))
 
