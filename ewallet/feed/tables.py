@@ -55,18 +55,18 @@ UNION ALL
 SELECT
     transaction_id, from_account_id, start.to_account_id,
     start.amount, start.currency, start.reference,
-    coalesce(outcome.status, if(settlement."at" IS NULL, 'pending', 'completed')), outcome.code,
-    start.coordination, start.caller, coalesce(outcome."at", settlement."at", start."at"),
-    start.partition, coalesce(outcome.sequence, start.sequence)
+    coalesce(outcome.status, if(start.outbox_offset < settled.end_offset, 'completed', 'pending')),
+    outcome.code, start.coordination, start.caller,
+    -- As in the API's listing, a transfer through an outbox keeps the position of its debit.
+    coalesce(if(start.outbox_offset IS NULL, outcome."at", NULL), start."at"), start.partition,
+    coalesce(if(start.outbox_offset IS NULL, outcome.sequence, NULL), start.sequence)
 FROM (FROM events WHERE type = 'transfer_started') AS start
 LEFT JOIN (FROM events WHERE type = 'transfer_finished') AS outcome
     USING (from_account_id, transaction_id)
--- A transfer that was not refunded completes with the first settlement beyond its offset.
-ASOF LEFT JOIN (
-    SELECT partition, to_partition, end_offset, "at" FROM events WHERE type = 'outbox_settled'
-) AS settlement
-    ON settlement.partition = start.partition AND settlement.to_partition = start.to_partition
-    AND settlement.end_offset > start.outbox_offset;
+LEFT JOIN (
+    SELECT partition, to_partition, max(end_offset) AS end_offset
+    FROM events WHERE type = 'outbox_settled' GROUP BY ALL
+) AS settled ON settled.partition = start.partition AND settled.to_partition = start.to_partition;
 
 CREATE OR REPLACE VIEW postings AS
 WITH rules (type, coordination, step, status, is_payer, factor, in_transit_factor) AS (

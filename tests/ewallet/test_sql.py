@@ -252,9 +252,9 @@ async def test_a_sent_transfer_is_pending_until_it_is_settled_or_returned(tmp_pa
     columns = "transaction_id, status, code, sequence, dense_rank() OVER (ORDER BY time)"
     _, *rows = run_query(tmp_path / "copy", f"SELECT {columns} FROM transfers ORDER BY 1")  # noqa: S608
     assert rows == [
-        ("a", "completed", None, 1, 2),
-        ("b", "rejected", "to_account_closed", 8, 3),
-        ("c", "completed", None, 3, 3),
+        ("a", "completed", None, 1, 1),
+        ("b", "rejected", "to_account_closed", 2, 1),
+        ("c", "completed", None, 3, 1),
         ("d", "pending", None, 4, 1),
         ("e", "pending", None, 5, 2),
         ("f", "pending", None, 6, 2),
