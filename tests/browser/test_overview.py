@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.browser, pytest.mark.server]
 
 expect.set_options(timeout=WAIT_MS)
 
-CHANGING: Final = {"": (8, ".figure strong"), "system": (3, "td.num + td.num")}
+CHANGING: Final = {"": (8, ".figure strong"), "system": (4, "td.num + td.num")}
 """Views with the rows of their tables, and a number that changes with every transfer."""
 
 

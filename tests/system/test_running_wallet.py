@@ -84,6 +84,10 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     assert re.search(rf"-2\.50 +-2\.50 +{payee} ", output_of(wallet, "entries bank"))
     assert document(wallet, f"balance {payee} --sequence {before['sequence']}") == before
     assert document(wallet, f"balance {payee} --at {before['as_of']}")["balance"] == "0.00"
+    totals = document(wallet, "totals")
+    shown = output_of(wallet, f"totals --at {totals['at']}")
+    assert re.search(rf"USD +([0-9.]+) +-\1 +0\.00 +{totals['at']}", shown)
+    assert re.search(r"bank +USD +-2\.50", output_of(wallet, f"accounts list --at {totals['at']}"))
     while _account_count(wallet) != accounts_before + 3:
         pass  # the status may be slightly stale
     while re.search(r"\bnone\b", status := output_of(wallet, "status")):
