@@ -291,12 +291,13 @@ class ReceivedRange(StrictStruct, frozen=True):
 
 def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
     """Split bytes into strings of the given lengths."""
-    size = 4 * -(-int(lengths.max(initial=1)) // 4)
-    if len(data) < size * len(lengths):  # some are shorter
-        padded = np.zeros((len(lengths), size), np.uint8)
-        padded[np.arange(size) < lengths[:, None]] = np.frombuffer(data, np.uint8)
-        data = padded.tobytes()
-    return np.frombuffer(data, f"S{size}")
+    longest = int(lengths.max(initial=1))
+    size = 4 * -(-longest // 4)
+    if len(data) == longest * len(lengths):  # generated ids usually have one length
+        return np.frombuffer(data, f"S{longest}").astype(f"S{size}", copy=False)
+    padded = np.zeros((len(lengths), size), np.uint8)
+    padded[np.arange(size) < lengths[:, None]] = np.frombuffer(data, np.uint8)
+    return padded.view(f"S{size}").ravel()
 
 
 def references_of(transfers: TransferBatch) -> tuple[Texts, Numbers]:

@@ -191,6 +191,18 @@ async def test_without_the_payees_reader_there_is_no_partial_response(apart: Wal
     assert (await apart.get(recorded("t2")))["status"] == 200
 
 
+async def test_with_choreography_retries_and_records_need_only_the_payers_reader(
+    apart: Wallet,
+) -> None:
+    first = await apart.transfer("t1", "1")
+    await apart.transfer("t2", "2")
+    apart.gateway.missing_readers = {apart.gateway.slots.partition_of("ann")}
+    again, found = await apart.transfer("t1", "1"), await apart.get(recorded("t1"))
+    assert (again["status"], again["body"]) == (201, first["body"])
+    assert [step["name"] for step in found["body"].pop("steps")] == ["start", "credit", "complete"]
+    assert found["body"] == first["body"]
+
+
 async def test_unfinished_transfers_are_listed_and_counted(unfinished: Wallet) -> None:
     for number in range(3):
         await start(unfinished, f"t{number}")
