@@ -15,6 +15,7 @@ from simulation.processes import PARTITION_COUNT, Process, WriterProcess
 from simulation.world import Appended, World
 
 _SPLIT_S: Final = (0.05, 0.5, 3.0, 9.0)
+_BLIP_S: Final = 0.1
 _BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
 _BEYOND_HOLD_S: Final = 1.2 * HOLD_MS / 1_000
@@ -42,6 +43,7 @@ class FaultSchedule:
             (2, self._lose_queue_leader),
             (2, self._jump_clock),
             (1, self._duplicate_frame),
+            (2, self._duplicate_steps),
             (3, self._damage_file),
         ]
         self._is_over = False
@@ -77,6 +79,9 @@ class FaultSchedule:
             return
         if kind < 0.3:  # while it is busy, so that some of its frames are in flight
             self._depose(self._busiest_writer())
+            return
+        if kind < 0.45:  # just long enough to lose a few credits, but not the ones after them
+            self._world.lose_queue_leader(self._rng.randrange(PARTITION_COUNT), _BLIP_S)
             return
         process: Process = self._writer()
         if not appended.stream.startswith("EVT_") or self._rng.random() < 0.3:
@@ -136,6 +141,9 @@ class FaultSchedule:
     def _duplicate_frame(self) -> None:
         partition = self._rng.choice(all_partitions(PARTITION_COUNT))
         self._world.duplicate_frame(partition, self._rng)
+
+    def _duplicate_steps(self) -> None:
+        self._world.duplicate_steps(self._rng.randrange(PARTITION_COUNT), self._rng)
 
     def _damage_file(self) -> None:
         self._world.damage_file(self._rng)

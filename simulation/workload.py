@@ -31,6 +31,7 @@ from contracts.slot_map import SlotMap
 _PROTOCOLS: Final = tuple(
     protocol for protocol in Coordination if protocol is not Coordination.NONE
 )
+_CREDITS_AND_LOCKS: Final = (Coordination.CHOREOGRAPHY, Coordination.TWO_PHASE_COMMIT)
 _OWNERS: Final = {"a": "ann", "b": "ben"}
 _CALLERS: Final = (
     *[Caller("bank", may_debit_any=True)] * 6,
@@ -55,7 +56,7 @@ class Workload:
         self._partitions = range(slots.partition_count)
         self._cross_share = rng.choice((0.3, 0.7, 1.0))
         self._protocols = rng.choice(
-            (_PROTOCOLS, _PROTOCOLS, *((protocol,) for protocol in _PROTOCOLS))
+            (_PROTOCOLS, _PROTOCOLS, _CREDITS_AND_LOCKS, *((protocol,) for protocol in _PROTOCOLS))
         )
         self._sent: list[Transfer] = []
 

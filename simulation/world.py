@@ -13,7 +13,13 @@ from random import Random
 from typing import Final
 
 from contracts.partitions import COORDINATOR, all_partitions, with_coordinator
-from contracts.subjects import LEASES_STREAM, journal_stream, journal_subject, queue_stream
+from contracts.subjects import (
+    LEASES_STREAM,
+    journal_stream,
+    journal_subject,
+    queue_stream,
+    step_subject,
+)
 from infra.broker.archive import Archive
 from infra.broker.memory.broker import MemoryServer
 from infra.broker.memory.jetstream import Stream
@@ -233,6 +239,17 @@ class World:
             self.faults["journal frame duplicated"] += 1
             self.trace.record(f"duplicate of an old frame in {stream.name}")
             self.server.publish(journal_subject(partition), rng.choice(stream.messages).data)
+
+    def duplicate_steps(self, partition: int, rng: Random) -> None:
+        """Queue a few earlier frames of steps, credits or acknowledgements again, out of order."""
+        stream, subject = self.server.streams.get(queue_stream(partition)), step_subject(partition)
+        if stream is None or self.is_server_down or stream.name in self.server.leaderless:
+            return
+        earlier = [message.data for message in stream.messages if message.subject == subject]
+        for data in rng.sample(earlier, min(len(earlier), 5)):
+            self.faults["frame of steps duplicated"] += 1
+            self.trace.record(f"duplicate of an old frame in {stream.name}")
+            self.server.publish(subject, data)
 
     def damage_file(self, rng: Random) -> None:
         """Corrupt an archive file and a writer's or reader's file; usually crash that process."""
