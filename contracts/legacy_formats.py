@@ -9,7 +9,9 @@ a recording of each format.
     format 3     A decided batch lacks the numbers of its accounts: `look_up_account_numbers`.
     formats 3-4  A batch has its account ids as an array: `join_account_ids`.
     formats 1-6  Choreography takes steps per transfer. Transfers left unfinished complete by those
-                 steps (`protocols.saga.CHOREOGRAPHY`); an outbox could credit them twice.
+                 steps; an outbox could credit them twice. This code is elsewhere:
+                 `protocols.saga.CHOREOGRAPHY`, `Protocol.requests` and `Protocol.reactions`, and
+                 the writer's `Legs.decide_response`.
     any early    `RETIRED_REJECTIONS`, and unchecked account ids: `blank_unchecked_ids`.
     archive      An early part, the only copy of its frames, lacks a name: `name_archived_part`.
 """

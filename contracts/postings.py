@@ -209,14 +209,6 @@ PAYER: Final = "payer"
 PAYEE: Final = "payee"
 
 
-def unit_outbox_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
-    """Yield the rows of `unit_postings` for transfers that go through an outbox."""
-    content = (PAYER, PAYEE, 1, currency, "unit")
-    returned = TransferReturned(*content, 0, 0, 1, Rejection.TO_ACCOUNT_CLOSED)
-    for event in (TransferSent(*content, 0, 0), returned, CreditApplied(*content, 0, 0)):
-        yield event, outbox_postings(event)
-
-
 def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
     """Yield each kind of event that can post, for one minor unit from PAYER to PAYEE.
 
@@ -225,6 +217,9 @@ def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
     content = (PAYER, PAYEE, 1, currency, "unit")
     completed = TransferCompleted(*content)
     yield completed, transfer_postings(completed)
+    returned = TransferReturned(*content, 0, 0, 1, Rejection.TO_ACCOUNT_CLOSED)
+    for moved in (TransferSent(*content, 0, 0), returned, CreditApplied(*content, 0, 0)):
+        yield moved, outbox_postings(moved)
     for coordination in PROTOCOLS:
         started = TransferStarted(*content, coordination)
         yield started, leg_postings(started, None)

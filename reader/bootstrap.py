@@ -11,8 +11,8 @@ from typing import Final
 
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import Broker
+from infra.runtime.coalescer import Coalescer
 from infra.runtime.connection import connect
-from infra.runtime.outbox import Outbox
 from infra.runtime.process import raise_open_file_limit, signal_ready, unless_stopped
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
@@ -58,7 +58,7 @@ async def serve_on(
     shared = Shared(
         broker,
         ResultSender(broker, unix_us),
-        Outbox(),
+        Coalescer(),
         asyncio.Lock(),
         Lookups(ThreadPoolExecutor(1, "past")),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),

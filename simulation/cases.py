@@ -6,8 +6,8 @@ from typing import Final
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.protocols import PROTOCOLS
 from simulation.processes import WriterProcess
-from writer.core.coordinator import Coordinator
 from writer.core.idempotency import IdempotencyStore
+from writer.core.protocols.coordinator import Coordinator
 
 EMPTY_CANCEL: Final = "empty cancel"
 SUSPENDED_TRY: Final = "suspended try"

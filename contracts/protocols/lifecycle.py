@@ -2,8 +2,8 @@
 
 A cross-partition transfer has two legs, the payer's and the payee's, each owned by its own
 partition. A step takes one leg to its next state and changes the account as its `Move` specifies.
-Steps are requested by a driver: either the payer's partition (`requests` and `reactions`) or the
-coordinator (`stages`).
+The coordinator requests the steps (`stages`). The payer's partition does so (`requests` and
+`reactions`) only for a choreography that an earlier version left unfinished.
 """
 
 from collections.abc import Mapping

@@ -4,8 +4,8 @@ While the amount is in transit, the payer's account reserves headroom, so a refu
 Source: Garcia-Molina and Salem, "Sagas" (1987).
 
 With choreography, each partition reacts to the other's event. Whole ranges of transfers make these
-moves through an outbox (`writer.core.outbox`). CHOREOGRAPHY has them as steps of one transfer, for
-those that an earlier version left unfinished.
+moves through an outbox (`writer.core.protocols.outbox`). CHOREOGRAPHY has them as steps of one
+transfer, for those that an earlier version left unfinished.
 
 payer   start: debit ──▶ DEBITED ──┬─ credit taken ───▶ complete
                                    └─ credit rejected ─▶ refund

@@ -31,7 +31,6 @@ _HEAD: Final = struct.Struct("<8sQQ")
 _MAGIC: Final = b"ids\0\0\0\0\4"
 _GROUP_RECORDS: Final = 32
 _FILTER_BITS: Final = 22
-_WORD_BYTES: Final = 8
 _RUNS_PER_TIER: Final = 8
 _PART_RECORDS: Final = 65_536
 """Records merged at a time, which bounds the memory that a compaction uses."""

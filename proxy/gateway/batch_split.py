@@ -132,8 +132,8 @@ class Lanes:
 
     def split(self, rows: Numbers, is_chained: Mask) -> Iterator[Lane]:
         """Split a wave into lanes. Omit chained transfers that don't fit their first frame."""
-        for _, places in group_by(self.keys[rows], np.arange(len(rows))):
-            yield self._lane(rows[places], is_chained[places])
+        for _, indexes in group_by(self.keys[rows], np.arange(len(rows))):
+            yield self._lane(rows[indexes], is_chained[indexes])
 
     def _lane(self, rows: Numbers, is_chained: Mask) -> Lane:
         is_individual = self._is_individual[rows[0]]
@@ -168,8 +168,8 @@ def group_by(keys: Numbers, values: Numbers) -> Iterator[tuple[int, Numbers]]:
         return
     # NumPy uses a radix sort for types of up to 16 bits.
     order = np.argsort(keys.astype(np.min_scalar_type(largest)), kind="stable")
-    for places in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
-        yield int(keys[places[0]]), values[places]
+    for indexes in np.split(order, np.flatnonzero(np.diff(keys[order])) + 1):
+        yield int(keys[indexes[0]]), values[indexes]
 
 
 def command_frames_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Iterator[Part]:

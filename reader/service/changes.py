@@ -8,7 +8,7 @@ from contracts.messages.changes import Change, ChangeFrame
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.subjects import change_subject, listen_subject
 from infra.broker.port import Broker, DisconnectedError, SubjectSubscription
-from infra.runtime.outbox import Outbox
+from infra.runtime.coalescer import Coalescer
 from reader.core.projection import Projection
 
 _log = logging.getLogger(__name__)
@@ -31,11 +31,11 @@ class Changes:
     """Publishes one partition's changes, and tracks whether any proxy is listening."""
 
     def __init__(
-        self, partition: int, projection: Projection, outbox: Outbox[int, ChangeFrame]
+        self, partition: int, projection: Projection, unsent: Coalescer[int, ChangeFrame]
     ) -> None:
         self._partition = partition
         self._projection = projection
-        self._outbox = outbox
+        self._unsent = unsent
         self._listened_until_s = 0.0
         self._pushed = 0
         """The sequence up to which changes were pushed."""
@@ -61,7 +61,7 @@ class Changes:
 
     def _push(self, changes: list[Change], tip: int) -> None:
         after, self._pushed = self._pushed, tip
-        self._outbox.add(self._partition, [ChangeFrame(self._partition, after, tip, changes)])
+        self._unsent.add(self._partition, [ChangeFrame(self._partition, after, tip, changes)])
 
     def _on_listen(self, _: bytes) -> None:
         """Record that a proxy is listening, and push the current sequence so it can detect gaps."""

@@ -14,8 +14,8 @@ from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, 
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
 from infra.broker.verifier import ChainVerifier, Link
+from infra.runtime.coalescer import Coalescer
 from infra.runtime.journal_check import check_journal, journal_end
-from infra.runtime.outbox import Outbox
 from infra.runtime.process import retry_until_success
 from infra.runtime.waits import PROGRESS_S, Progress, first_of, progress_bar
 from reader.core.memtable import Memtable
@@ -37,7 +37,7 @@ class Shared(Struct, frozen=True):
 
     broker: Broker
     results: ResultSender
-    changes: Outbox[int, ChangeFrame]
+    changes: Coalescer[int, ChangeFrame]
     compaction: asyncio.Lock
     """Allows one compaction at a time, because a compaction keeps the disk busy."""
     lookups: Lookups

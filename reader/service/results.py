@@ -13,7 +13,7 @@ from contracts.messages.frames import RESULT_FRAME, ResultFrame
 from contracts.messages.results import Result
 from contracts.subjects import result_subject
 from infra.broker.port import Broker, DisconnectedError
-from infra.runtime.outbox import Outbox
+from infra.runtime.coalescer import Coalescer
 from reader.core.context import Results
 
 _log = logging.getLogger(__name__)
@@ -27,8 +27,8 @@ class ResultSender:
         self._now_us = now_us
         self._journaled_us: dict[str, int] = {}
         """Proxy → when the newest journal frame with unsent results was stored, Unix µs."""
-        self._outbox: Outbox[str, Result] = Outbox()
-        self._batches: Outbox[str, ResultFrame] = Outbox()
+        self._singles: Coalescer[str, Result] = Coalescer()
+        self._batches: Coalescer[str, ResultFrame] = Coalescer()
 
     def push(self, results: Results, journaled_us: int) -> None:
         """Send the results of one journal frame at the end of this event loop iteration.
@@ -36,7 +36,7 @@ class ResultSender:
         `journaled_us` is when that frame was stored, Unix µs. Each batch gets a frame of its own.
         """
         for proxy_id, responses in results.singles.items():
-            self._outbox.add(proxy_id, responses)
+            self._singles.add(proxy_id, responses)
             self._journaled_us[proxy_id] = max(journaled_us, self._journaled_us.get(proxy_id, 0))
         for (proxy_id, _), result in results.batches.items():
             self._batches.add(proxy_id, [ResultFrame([], journaled_us, self._now_us(), [result])])
@@ -44,7 +44,7 @@ class ResultSender:
     async def run(self) -> None:
         """Send until cancelled."""
         async with asyncio.TaskGroup() as sending:
-            sending.create_task(self._outbox.run(self._send))
+            sending.create_task(self._singles.run(self._send))
             sending.create_task(self._batches.run(self._publish))
 
     async def _send(self, proxy_id: str, results: list[Result]) -> None:

@@ -28,11 +28,11 @@ from contracts.protocols import PROTOCOLS
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from tests.transfer_batches import queued
-from writer.core.coordinator import Coordinator
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.core.legs import key_of
 from writer.core.machine import Decision, Machine, QueuedCredits, QueuedFrame
 from writer.core.partition import Partition
+from writer.core.protocols.coordinator import Coordinator
+from writer.core.protocols.legs import key_of
 from writer.core.rules import Outgoing
 from writer.service.queue import queued_steps
 

@@ -44,8 +44,8 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from writer.core.checks import check_transfer
 from writer.core.fingerprints import Words
 from writer.core.idempotency import Records
-from writer.core.outbox import Range
 from writer.core.partition import Partition
+from writer.core.protocols.outbox import Range
 
 Mask = NDArray[np.bool_]
 Codes = NDArray[np.uint8]

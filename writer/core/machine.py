@@ -47,10 +47,10 @@ from contracts.messages.steps import (
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from writer.core import batches
-from writer.core.coordinator import Coordinator
 from writer.core.draft import Draft
 from writer.core.fencing import PROVISIONAL_EVENTS, Fences
 from writer.core.partition import Partition
+from writer.core.protocols.coordinator import Coordinator
 from writer.core.rules import (
     Awaits,
     AwaitsCapacity,
@@ -359,7 +359,7 @@ class Machine:
         event = rules.decide(message)
         if isinstance(event, _WAITS):
             if isinstance(event, Blocked):
-                self._defer(event.account, envelope)
+                self._await_unlock(event.account, envelope)
                 return None
             self._await(event, envelope)
             return event
@@ -398,7 +398,7 @@ class Machine:
         draft.add(event, "", 0, None)
         self.rules.evolve(event, draft.sequence, draft.at_ms)
 
-    def _defer(self, account: int, envelope: Envelope) -> None:
+    def _await_unlock(self, account: int, envelope: Envelope) -> None:
         """Queue a message until an account is unlocked.
 
         Drop it if too many are waiting; its sender will resend it.

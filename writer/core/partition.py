@@ -2,7 +2,7 @@
 
 `decide` changes nothing that events derive, and `evolve` never rejects. Order, time and identity
 are settled before a message gets here, so the same messages always produce the same result. The
-coordinator (`coordinator.py`) has the same interface.
+coordinator (`protocols.coordinator`) has the same interface.
 """
 
 from collections import Counter
@@ -67,8 +67,9 @@ from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.checks import check_transfer
 from writer.core.idempotency import HasContent, IdempotencyStore
-from writer.core.inbox import Inboxes
-from writer.core.legs import (
+from writer.core.ownership import FormerOwners
+from writer.core.protocols.inbox import Inboxes
+from writer.core.protocols.legs import (
     LANE_TRANSFERS_MAX,
     RETURNABLE,
     Lane,
@@ -78,8 +79,7 @@ from writer.core.legs import (
     count_tick,
     key_of,
 )
-from writer.core.outbox import Outboxes
-from writer.core.ownership import FormerOwners
+from writer.core.protocols.outbox import Outboxes
 from writer.core.rules import (
     Awaits,
     AwaitsCapacity,

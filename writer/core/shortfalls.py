@@ -1,4 +1,4 @@
-"""Debits that lack only money which may still come back. Rejecting them would be a phantom.
+"""Debits that lack only money which may still come back. They wait, to avoid phantom rejections.
 
 Such a debit waits for the payer's transfers that were unsettled when it arrived: those in an
 outbox, orchestrated debits and TCC holds. (A 2PC vote locks the account, so debits wait anyway.)

@@ -1,4 +1,4 @@
-"""Sends commit protocol steps to other partitions, on behalf of all partitions of a process.
+"""Sends steps and outbox messages to other partitions, for all partitions of a process.
 
 Steps for a partition that this process also leads are delivered in memory. For any other partition,
 the steps of one event loop iteration are coalesced into a frame.
@@ -13,7 +13,7 @@ from contracts.messages.steps import CreditRange, StepMessage, weight_of
 from contracts.partitions import partition_title
 from contracts.subjects import step_subject
 from infra.broker.port import Broker, DisconnectedError
-from infra.runtime.outbox import Outbox
+from infra.runtime.coalescer import Coalescer
 from writer.core.rules import Outgoing
 
 _log = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ class StepSender:
         """Next step number for each destination, so that its numbering has no gaps."""
         self._timestamps_ms: dict[int, int] = {}
         """The latest timestamp of the steps for each destination, which their frames carry."""
-        self._outbox: Outbox[int, StepMessage] = Outbox()
+        self._unsent: Coalescer[int, StepMessage] = Coalescer()
         self.local: dict[int, Callable[[StepFrame], None]] = {}
         """Partition → its handler for steps, while this process leads it."""
 
@@ -46,14 +46,14 @@ class StepSender:
             self._timestamps_ms[partition] = max(at_ms, self._timestamps_ms.get(partition, 0))
             arrive = self.local.get(partition)
             if arrive is None:
-                self._outbox.add(partition, steps)
+                self._unsent.add(partition, steps)
             else:
                 for frame in self._frames(partition, steps):
                     arrive(frame)
 
     async def run(self) -> None:
         """Send until cancelled."""
-        await self._outbox.run(self._publish)
+        await self._unsent.run(self._publish)
 
     def _frames(self, partition: int, steps: list[StepMessage]) -> Iterator[StepFrame]:
         for chunk in _chunks(steps):

@@ -80,7 +80,8 @@ async def change_account(app: App, request: Request) -> WholeResponse:
 async def accounts(app: App, request: Request) -> WholeResponse:
     """List accounts, ordered by id.
 
-    Without the `every-account` scope, only your own accounts are returned.
+    Without the `every-account` scope, only your own accounts are returned. With `at`, all pages
+    show one consistent state; without it, each account shows its current balance.
     """
     own, wanted = request.identity.owner, request.values["owner"]
     if wanted not in {None, own}:

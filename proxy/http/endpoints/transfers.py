@@ -70,11 +70,12 @@ async def transfer_batch(app: App, request: Request) -> WholeResponse:
     The response uses the same format and lists the outcomes in request order. A batch is not
     atomic: each transfer is completed or rejected independently, as if they were sent one after the
     other. Retries are safe: a transfer that was already submitted, alone or in a batch, returns its
-    original outcome.
+    original outcome. Retry `pending` transfers in their original order, before later ones that use
+    the same accounts.
 
     An Arrow stream is faster and holds up to 100,000 transfers. It replaces `amount` with
     `amount_minor` (int64), in minor units such as cents. The response has the columns
-    `transaction_id`, `status` and `code`.
+    `transaction_id`, `status`, `code` and `replayed`.
     """
     return await submit_batch(app, request, _coordination(app, request.http))
 

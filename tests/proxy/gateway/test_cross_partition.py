@@ -136,7 +136,7 @@ async def test_transfers_that_wait_for_another_partition_block_no_others(apart: 
 async def test_a_partition_without_a_leader_gets_its_share_and_the_others_continue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("writer.core.outbox.OUTBOX_TRANSFERS_MAX", 4)
+    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_TRANSFERS_MAX", 4)
     world = World(tmp_path, partition_count=3)
     payer, dead = world.slots.partition_of("a"), world.slots.partition_of("b")
     names = (f"h{number}" for number in range(99))

@@ -30,7 +30,7 @@ from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.writer.world import COORDINATED, World, opened, outcomes, transfer
-from writer.core.legs import content_of
+from writer.core.protocols.legs import content_of
 
 
 @pytest.mark.parametrize(

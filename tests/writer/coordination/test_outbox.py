@@ -135,7 +135,7 @@ def test_a_whole_batch_of_rejected_credits_with_long_references_is_returned() ->
 def test_a_full_outbox_delays_only_the_transfers_to_its_partition(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("writer.core.outbox.OUTBOX_TRANSFERS_MAX", 2)
+    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_TRANSFERS_MAX", 2)
     world = World(3)
     ids = opened(world, alice=0, bob=1, carol=2)
     transfers = [
@@ -151,7 +151,7 @@ def test_a_full_outbox_delays_only_the_transfers_to_its_partition(
 
 
 def test_an_outbox_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("writer.core.outbox.OUTBOX_BYTES_MAX", 200)
+    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_BYTES_MAX", 200)
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     assert send(world, [transfer(ids["alice"], ids["bob"], 1, reference="r" * 140)]) == ["sent"]
@@ -161,7 +161,7 @@ def test_an_outbox_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_waiting_transfer_that_is_no_longer_resent_never_executes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("writer.core.outbox.OUTBOX_TRANSFERS_MAX", 1)
+    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_TRANSFERS_MAX", 1)
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(*payments(ids["alice"], ids["bob"], 2))

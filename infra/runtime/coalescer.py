@@ -1,4 +1,4 @@
-"""An outbox that coalesces the messages of one event loop iteration by destination."""
+"""Coalesces the messages of one event loop iteration by destination."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -8,7 +8,7 @@ D = TypeVar("D")
 M = TypeVar("M")
 
 
-class Outbox(Generic[D, M]):
+class Coalescer(Generic[D, M]):
     """Messages waiting to be sent. The owner sends them and limits their number."""
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""One partition's legs of cross-partition transfers.
+"""One partition's legs of the cross-partition transfers that take individual steps.
 
 This module owns unfinished legs, holds and locks; the tables in `contracts.protocols` define what
 steps do to them. Ordering and time are left to the partition and the machine.
@@ -176,7 +176,10 @@ class Legs:
         return StepTaken(request.step, *content_of(request), request.reference)
 
     def decide_response(self, response: StepResponse) -> Event | None:
-        """Return the payer's own next step after a response, or None if the response is stale."""
+        """Return the payer's own next step after a response, or None if the response is stale.
+
+        Only a choreography that an earlier version left unfinished gets responses here.
+        """
         leg = self.payers.get(key_of(response))
         if leg is None or PROTOCOLS[leg.coordination].requests.get(leg.state) is not response.step:
             return None

@@ -42,7 +42,7 @@ from contracts.protocols.lifecycle import Phase
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from writer.core.idempotency import HasContent, IdempotencyStore
-from writer.core.legs import (
+from writer.core.protocols.legs import (
     LANE_TRANSFERS_MAX,
     content_of,
     count_tick,

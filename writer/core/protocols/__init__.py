@@ -1,0 +1,1 @@
+"""The commit protocols of cross-partition transfers: the outbox, legs and the coordinator."""
