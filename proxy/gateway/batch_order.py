@@ -171,11 +171,12 @@ class Planner:
         is_exclusive = np.concatenate(
             [is_uncovered[debits], self._is_exclusive[payees[credits_]], keys[repeats] >= 0]
         )
-        is_ordered = self._lanes.is_ordered[requesters]
-        # Another partition applies the credit of a cross-partition transfer, at some later time.
-        is_ordered[len(debits) : len(debits) + len(credits_)] &= self._lanes.is_local[
-            rows[credits_]
-        ]
+        # The credit of a cross-partition transfer is applied later, by another partition. Its debit
+        # frees headroom only then too, which matters for a payer near the balance limit.
+        is_prompt = self._lanes.is_local[requesters]
+        is_prompt[: len(debits)] |= ~self._is_exclusive[payers[debits]]
+        is_prompt[len(debits) + len(credits_) :] = True
+        is_ordered = self._lanes.is_ordered[requesters] & is_prompt
         lanes, homes = self._lanes.keys[requesters], np.full(resources.max() + 1, -1)
         homes[resources[is_ordered]] = lanes[is_ordered]
         return _Locks(requesters, resources, is_exclusive, is_ordered & (homes[resources] == lanes))

@@ -97,6 +97,7 @@ class _Submission:
         self._running = 0
         self._reads: dict[int, asyncio.Task[None]] = {}
         """The latest read of each partition."""
+        self._has_failed_read = False
         self._is_visible = np.full(len(transfers.account_ids), transfers.owner is None)
         """Accounts that the caller is known to be allowed to read."""
         self._is_probed = np.zeros(len(transfers), np.bool_)
@@ -118,8 +119,9 @@ class _Submission:
         count = horizon = len(self._transfers)
         await self._read(planner, may_probe=False)
         while not planner.is_sent.all():
-            if replays := self._record(planner):  # they make the bounds of the funds too low
-                await self._read(planner, may_probe=replays < _CHEAP_REPLAYS_MIN)
+            # Replays make the bounds of the funds too low.
+            if (replays := self._record(planner)) or self._has_failed_read:
+                await self._read(planner, may_probe=0 < replays < _CHEAP_REPLAYS_MIN)
                 self._record(planner)
             self._changed.clear()
             if admission := self._delivery.admission:
@@ -169,7 +171,7 @@ class _Submission:
         is_wanted[transfers.payers[is_unsent]] = True
         is_wanted[transfers.payees[is_unsent]] = True
         accounts = np.flatnonzero(is_wanted & planner.is_contended)
-        reads = []
+        reads, self._has_failed_read = [], False
         for partition, chosen in group_by(self._lanes.partitions[accounts], accounts):
             if partition not in self._reads or self._reads[partition].done():
                 read = self._read_partition(planner, partition, chosen, may_probe=may_probe)
@@ -181,12 +183,14 @@ class _Submission:
     async def _read_partition(
         self, planner: Planner, partition: int, accounts: Numbers, *, may_probe: bool
     ) -> None:
-        with suppress(Problem):
+        try:
             while may_probe and await self._probe(planner, partition):
                 self._changed.set()
             for at in range(0, len(accounts), FUNDS_QUERY_ACCOUNTS_MAX):
                 chunk = accounts[at : at + FUNDS_QUERY_ACCOUNTS_MAX]
                 await self._read_funds(planner, partition, chunk)
+        except Problem:
+            self._has_failed_read = True
 
     async def _read_funds(self, planner: Planner, partition: int, accounts: Numbers) -> None:
         account_ids = " ".join(self._transfers.account_ids[accounts].tolist())
@@ -198,6 +202,8 @@ class _Submission:
             self._is_visible[accounts] |= available_minor >= 0
             self._lanes.trust(self._is_visible)
             planner.end_reading(reading, available_minor, headroom_minor)
+        else:
+            self._has_failed_read = True
 
     async def _probe(self, planner: Planner, partition: int) -> bool:
         """Look up the keys of a partition's next unsent transfers. Return whether any was used.

@@ -115,9 +115,13 @@ class Lanes:
     @property
     def fit_one_frame(self) -> bool:
         """Whether one frame keeps the order of the whole batch, unless it has too many bytes."""
-        keys = self.keys
-        is_short = len(keys) <= BATCH_FRAME_TRANSFERS_MAX
-        return is_short and bool(self.is_ordered.all() and (keys == keys[0]).all())
+        keys, transfers = self.keys, self._transfers
+        if len(keys) > BATCH_FRAME_TRANSFERS_MAX or (keys != keys[0]).any():
+            return False
+        # What an account sends to another partition uses its headroom until it has settled.
+        sends = np.zeros(len(transfers.account_ids), np.bool_)
+        sends[transfers.payers[~self.is_local]] = True
+        return bool(self.is_ordered.all() and not sends[transfers.payees].any())
 
     def not_admitted(self, admission: Admission) -> Mask:
         """Return the transfers that admission control rejects."""

@@ -12,7 +12,11 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
-from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, OUTBOX_TRANSFERS_MAX
+from contracts.limits import (
+    AMOUNT_MINOR_MAX,
+    BATCH_FRAME_TRANSFERS_MAX,
+    OUTBOX_TRANSFERS_MAX,
+)
 from contracts.messages.batches import COMPLETED
 from contracts.messages.commands import Caller, OpenAccount, Transfer
 from contracts.messages.queries import FundsQuery, FundsResponse
@@ -22,6 +26,7 @@ from contracts.subjects import queue_stream
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
+from tests.proxy.tapped_gateway import TappedGateway
 from tests.proxy.world import WAIT_MS, World, stored, submit
 
 pytestmark = pytest.mark.virtual_time
@@ -178,6 +183,39 @@ async def test_a_full_outbox_delays_only_the_transfers_to_its_partition(tmp_path
                 await gateway.status()
                 codes = await pay(gateway, lines)
             assert set(codes) == {COMPLETED}
+
+
+@EVERY_PROTOCOL
+async def test_a_line_can_use_the_headroom_that_an_earlier_one_freed(
+    tmp_path: Path, protocol: Coordination
+) -> None:
+    world = World(tmp_path, 2)
+    issuer, full, near = islice(ids_in(0, world.slots), 3)
+    far = next(ids_in(1, world.slots))
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {issuer: AMOUNT_MINOR_MAX, full: 0, near: 9, far: 0})
+        await submit(gateway, Transfer(issuer, full, AMOUNT_MINOR_MAX, "USD", "fill"))
+        codes = await pay(gateway, [(full, far, 5), (near, full, 5), (near, full, 1)], protocol)
+    assert codes == [COMPLETED, COMPLETED, Rejection.BALANCE_LIMIT_EXCEEDED]
+
+
+async def test_a_payroll_does_not_crawl_after_an_outage_of_the_readers(tmp_path: Path) -> None:
+    world = World(tmp_path, 2)
+    a, b = (next(ids_in(partition, world.slots)) for partition in range(2))
+    lines: list[Line] = [*[(a, b, 1)] * 200, (b, a, 1)]
+    gateway = TappedGateway(world.proxy_connection, "proxy", world.slots)
+    async with world.serving(gateway), world.reader():
+        async with world.writer():
+            await open_with(gateway, {a: 200, b: 1})
+        queue = world.server.streams[queue_stream(0)]
+        before = len(queue.messages)
+        gateway.missing_readers = {0, 1}
+        paying = asyncio.create_task(pay(gateway, lines))
+        await stored(world, before + 1)
+        gateway.missing_readers = set()
+        async with world.writer():
+            assert set(await paying) == {COMPLETED}
+        assert queue.messages[-1].sequence - before < 20
 
 
 async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) -> None:

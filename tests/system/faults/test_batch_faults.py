@@ -10,13 +10,15 @@ import pyarrow as pa
 import pytest
 
 from ewallet_client import AsyncWalletClient
-from tests.system.bank import ACCOUNTS, STALL_S_MAX, open_accounts
+from tests.system.bank import STALL_S_MAX, open_accounts
 from tests.system.embedded_stack import Stack
 from tests.system.journaled import Journaled, check_legs
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
 PARTITIONS: Final = 2
+ACCOUNTS: Final = [f"user-{number}" for number in range(400)]
+"""With few accounts that all run short, each batch would be one long chain of round trips."""
 CLIENTS: Final = 4
 """Every second client sends Arrow tables."""
 TRANSFERS: Final = 6_000
@@ -28,7 +30,7 @@ DEATHS: Final = {3_000: "writer", 8_000: "reader", 13_000: "nats-server", 18_000
 
 async def test_every_transfer_ends_once_whichever_process_dies(stack: Stack) -> None:
     stack.configure(EWALLET_PARTITIONS=str(PARTITIONS), EWALLET_WRITERS="2").start()
-    await open_accounts(stack.url)
+    await open_accounts(stack.url, ACCOUNTS)
     reported: dict[tuple[str, str], str] = {}
 
     async def pay(number: int) -> None:
