@@ -98,7 +98,7 @@ class CloseTimestamp(_OfAccount, frozen=True, tag=3):
     """
 
     earliest_ms: Timestamp = 0
-    """The event is dated no earlier than this, even if the writer's clock is behind."""
+    """The event is dated no earlier, unless the writer's clock is CLOSE_AHEAD_MS_MAX behind."""
 
 
 class ChangeAccount(_OfAccount, frozen=True, tag=4):

@@ -101,10 +101,15 @@ class ClosedTimestamps:
     async def _advance(self, partition: int, at_ms: int) -> int:
         """Move a partition's clock past `at_ms`, and return the sequence of the later event."""
         self._earliest_ms[partition] = max(at_ms + 1, self._earliest_ms.get(partition, 0))
-        while True:  # at most twice, if it joins an earlier command
-            closed = await self._request_close(partition)
-            if closed.at_ms > at_ms:
-                return closed.sequence
+        closed = await self._close_present(partition, at_ms)
+        if closed.at_ms <= at_ms:
+            raise Problem(
+                UNAVAILABLE,
+                f"The clock of partition {partition} is far behind that of another partition, so"
+                " the state at this time may still change. Ask for an earlier time, or have an"
+                " operator check the writers' clocks.",
+            )
+        return closed.sequence
 
     async def _request_close(self, partition: int) -> Result:
         """Return the result of the command in flight, or of a new one."""

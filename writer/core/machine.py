@@ -21,7 +21,7 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.chain import Chained, Tip, Unchained, advance_tip, genesis, verify_frame
-from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
+from contracts.limits import CLOSE_AHEAD_MS_MAX, WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
 from contracts.messages.events import EpochOpened, Event
@@ -227,7 +227,7 @@ class Machine:
         group's `keys` to its record on disk, or to empty bytes if there is none.
         """
         self.rules.outcomes.prefetch(list(stored), stored)
-        self._observe(group)
+        self._observe(group, now_ms)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         for event in self.rules.due(draft.at_ms):
             self._evolve(draft, event)
@@ -330,7 +330,7 @@ class Machine:
         self.tip = tip
         self.position = _position_after(frame, self.position)
 
-    def _observe(self, group: Sequence[QueuedFrame]) -> None:
+    def _observe(self, group: Sequence[QueuedFrame], now_ms: int) -> None:
         """Advance the clock to the timestamps in a group, whether or not it causes events."""
         for queued in group:
             frame = queued.frame
@@ -339,7 +339,9 @@ class Machine:
                 continue
             for command in frame.commands:
                 if type(command) is CloseTimestamp:
-                    self._observed_ms = max(self._observed_ms, command.earliest_ms)
+                    # A journal that is already far ahead can still close its own timestamp.
+                    limit_ms = max(now_ms + CLOSE_AHEAD_MS_MAX, self.tip.at_ms + 1)
+                    self._observed_ms = max(self._observed_ms, min(command.earliest_ms, limit_ms))
 
     # --- one message ---
 

@@ -1,5 +1,6 @@
 """No event is dated before its cause, whatever the writer's clock says."""
 
+from contracts.limits import CLOSE_AHEAD_MS_MAX
 from contracts.messages.commands import CloseTimestamp
 from contracts.messages.frames import StepFrame
 from contracts.messages.steps import Tick
@@ -27,3 +28,10 @@ def test_a_partition_whose_clock_lags_is_closed_at_the_requested_timestamp() -> 
     world.now_ms = 2_000
     world.command(CloseTimestamp("ann", earliest_ms=1_800))
     assert world.machines[0].tip.at_ms == 2_000
+
+
+def test_a_proxy_cannot_move_a_journal_far_into_the_future() -> None:
+    world = World(1)
+    for extra_ms in range(3):
+        world.command(CloseTimestamp("ann", earliest_ms=2**46))
+        assert world.machines[0].tip.at_ms == world.now_ms + CLOSE_AHEAD_MS_MAX + extra_ms
