@@ -105,7 +105,7 @@ class ClosedTimestamps:
         if closed.at_ms <= at_ms:
             raise Problem(
                 UNAVAILABLE,
-                f"The clock of partition {partition} is far behind that of another partition, so"
+                f"This time is far ahead of the clock of partition {partition}'s writer, so"
                 " the state at this time may still change. Ask for an earlier time, or have an"
                 " operator check the writers' clocks.",
             )
