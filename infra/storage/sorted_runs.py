@@ -156,7 +156,9 @@ def find(runs: Collection[Run], fingerprints: FingerprintList) -> dict[bytes, by
 
 def by_fingerprint(records: Records) -> dict[bytes, bytes]:
     """Index records by their fingerprints."""
-    return {row[:KEY_BYTES].tobytes(): row.tobytes() for row in records}
+    keys = np.ascontiguousarray(records[:, :KEY_BYTES]).view(FINGERPRINT)
+    rows = np.ascontiguousarray(records).view(f"V{records.shape[1]}")
+    return dict(zip(keys.ravel().tolist(), rows.ravel().tolist(), strict=True))
 
 
 def write_run(path: Path, records: Records) -> Run:

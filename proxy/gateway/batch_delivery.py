@@ -32,8 +32,24 @@ is per route, so that a partition without a leader can't use up the capacity of 
 """
 
 _RESEND_AFTER_S: Final = RESEND_AFTER_MS / 1_000
+_RESEND_AFTER_S_MAX: Final = 5 * _RESEND_AFTER_S
 _DEFERRED_BACKOFF_S: Final = 0.05
 """First delay before deferred transfers are resent. It doubles while nothing is decided."""
+
+
+class ResendTimeout:
+    """An adaptive retransmission timeout, as in TCP (RFC 6298), based on a decaying maximum.
+
+    With a fixed timeout, an overloaded writer gets every frame twice, and never catches up.
+    """
+
+    def __init__(self) -> None:
+        self.seconds = _RESEND_AFTER_S
+
+    def observe(self, latency_s: float) -> None:
+        """Adapt to the time that a frame took to get a result."""
+        wanted_s = max(2 * latency_s, 0.95 * self.seconds, _RESEND_AFTER_S)
+        self.seconds = min(wanted_s, _RESEND_AFTER_S_MAX)
 
 
 class _WeightedSemaphore:
@@ -110,8 +126,9 @@ class Delivery:
         self.sender_id: Final = commands.proxy_id
         self._loop = asyncio.get_running_loop()
         self._semaphores: dict[tuple[int, int | None], _WeightedSemaphore] = {}
-        self._copies: dict[int, tuple[_Part, Numbers]] = {}
-        """The part and the transfers of each frame that was sent, by its first request number."""
+        self._timeout = ResendTimeout()
+        self._copies: dict[int, tuple[_Part, Numbers, float]] = {}
+        """The part, transfers and send time of each frame, by its first request number."""
         self._first_numbers: list[int] = []
         """The keys of `_copies`, ascending."""
 
@@ -131,7 +148,7 @@ class Delivery:
                 self._receive_batch(result)
             elif at := bisect_right(self._first_numbers, result.request_number):
                 first = self._first_numbers[at - 1]
-                part, rows = self._copies[first]
+                part, rows, _ = self._copies[first]
                 if result.rejection in PROVISIONAL and first != part.numbers[-1]:
                     continue  # the newer copy may succeed
                 if result.request_number - first < len(rows):
@@ -141,7 +158,8 @@ class Delivery:
     def _receive_batch(self, result: BatchResult) -> None:
         if result.first_number not in self._copies:
             return
-        part, rows = self._copies[result.first_number]
+        part, rows, sent_at_s = self._copies[result.first_number]
+        self._timeout.observe(self._loop.time() - sent_at_s)
         deferred = part.outcomes.record_batch(rows, result)
         if len(deferred) and result.first_number == part.numbers[-1]:
             part.deferred = deferred
@@ -179,7 +197,7 @@ class Delivery:
                 if is_overdue:
                     # Linear backoff: resends would slow down a writer that is already busy.
                     timeouts += 1
-                    overdue_at_s = self._loop.time() + timeouts * _RESEND_AFTER_S
+                    overdue_at_s = self._loop.time() + timeouts * self._timeout.seconds
                 await part.wait(overdue_at_s, part.needs_action)
                 if part.deferred is not None:
                     has_progress = len(part.pending()) < pending_count
@@ -213,7 +231,7 @@ class Delivery:
         first = self._commands.reserve_numbers(len(rows))
         part.numbers.append(first)
         part.deferred = None
-        self._copies[first] = part, rows
+        self._copies[first] = part, rows, self._loop.time()
         self._first_numbers.append(first)
         data = encoded(replace(frame, first_number=first))
         await self._commands.send_batch(lane.partition, data, is_resend=is_resend)
