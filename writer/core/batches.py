@@ -118,8 +118,7 @@ def decide(partition: Partition, batch: Batch) -> tuple[Outcomes, list[Range]] |
     numbers, (_, payers, payees, _, _) = batch.numbers, batch.columns
     known, is_remote = numbers[numbers >= 0], batch.homes != partition.number
     is_locked = np.isin(known, [*partition.legs.locked]).any()
-    is_twice = not np.diff(np.sort(known)).all()
-    if is_locked or is_twice or is_remote[payers].any():
+    if is_locked or _lists_twice(numbers) or is_remote[payers].any():
         return None
     if not _may_be_debited(partition, batch)[payers].all():
         return None
@@ -155,6 +154,14 @@ def decide(partition: Partition, batch: Batch) -> tuple[Outcomes, list[Range]] |
         first_offsets=np.fromiter(offsets, "<i8").tobytes(),
     )
     return outcomes, _record(partition, batch, codes, outcomes)
+
+
+def _lists_twice(numbers: Numbers) -> bool:
+    """Return whether a batch lists an account twice, as only a forged one does.
+
+    Sums by index would then understate what the account pays and receives.
+    """
+    return not np.diff(np.sort(numbers[numbers >= 0])).all()
 
 
 class _OneByOne:
@@ -370,7 +377,7 @@ def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> Re
     fingerprints = partition.outcomes.fingerprints.of_accounts(ids[here])
     numbers[here], _ = _resolve(partition, ids[here], fingerprints)
     has_headroom = np.zeros(len(ids), np.bool_)
-    if not _may_overflow(amounts):
+    if not (_may_overflow(amounts) or _lists_twice(numbers)):
         known, received = np.flatnonzero(numbers >= 0), np.zeros(len(ids), np.int64)
         np.add.at(received, payees, amounts)
         has_headroom[known] = accounts.are_sufficient(

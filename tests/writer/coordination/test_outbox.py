@@ -6,6 +6,7 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
 from contracts.limits import (
@@ -14,6 +15,7 @@ from contracts.limits import (
     RESEND_TICKS_MAX,
     WAIT_MS_DEFAULT,
 )
+from contracts.messages.batches import columns_of
 from contracts.messages.commands import AccountStatus, Caller, OpenAccount, Transfer
 from contracts.messages.events import (
     CreditApplied,
@@ -28,10 +30,10 @@ from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe
 from contracts.rejections import Rejection
 from simulation.audit.states import state_of
 from tests.strategies import examples
-from tests.transfer_batches import queued
+from tests.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import World, changed, opened, outcomes, shake, transfer
-from writer.core.machine import Machine, QueuedFrame
+from writer.core.machine import Machine, QueuedBatch, QueuedFrame
 from writer.core.snapshot import dump_state, load_state
 from writer.service.queue import Queued, next_group, queued_steps
 
@@ -227,6 +229,23 @@ def test_what_a_batch_sends_fits_in_64_bits() -> None:
     world.command(*(OpenAccount(each, "USD", AMOUNT_MINOR_MAX) for each in (top, bank)))
     world.command(transfer(bank, top, AMOUNT_MINOR_MAX), transfer(top, bob, AMOUNT_MINOR_MAX - 1))
     assert send(world, payments(top, bob, 2, "u")) == ["sent", "balance_limit_exceeded"]
+
+
+def test_a_forged_batch_that_lists_a_remote_payee_twice_cannot_overflow_its_balance() -> None:
+    world = World(2)
+    ids = opened(world, alice=0, top=1)
+    top, bank = ids["top"], world.account("bank", 1)
+    world.command(OpenAccount(bank, "USD", AMOUNT_MINOR_MAX))
+    world.command(transfer(bank, top, AMOUNT_MINOR_MAX - 10))
+    honest = batch_frame_of(payments(ids["alice"], top, 10) + payments(ids["alice"], "x", 10, "u"))
+    forged = replace(honest, account_ids=f"{ids['alice']} {top} {top}")
+    machine, arrived = world.machines[0], QueuedBatch(1, forged, columns_of(forged))
+    decision = machine.decide_batch(arrived, machine.batch(arrived, world.now_ms), {})
+    assert decision is not None
+    world.bag += decision.outgoing
+    world.deliver_all()
+    assert world.columns(top) == (AMOUNT_MINOR_MAX, 0, 0)
+    assert world.columns(ids["alice"]) == (-10, 0, 0)
 
 
 def test_waiting_ranges_of_all_senders_share_a_frame_that_is_dated_after_them() -> None:
