@@ -207,6 +207,8 @@ class Delivery:
                 pending_count = len(rows)
                 if not pending_count:
                     return
+                if lane.remote_partition is None and pending_count < len(part.rows):
+                    part.release()  # the writer has taken it; the rest may need another partition
                 if part.deferred is None:
                     overdue_at_s = 0.0
                 elif self._loop.time() < overdue_at_s:

@@ -218,6 +218,24 @@ async def test_a_payroll_does_not_crawl_after_an_outage_of_the_readers(tmp_path:
         assert queue.messages[-1].sequence - before < 20
 
 
+async def test_commands_that_wait_for_a_leaderless_partition_do_not_block_other_batches(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A small batch is sent as commands, and a writer splits one that has a locked account."""
+    monkeypatch.setattr("proxy.gateway.batch_delivery._BATCHED_IN_FLIGHT_MAX", 2)
+    world = World(tmp_path, 2)
+    payer, near = islice(ids_in(0, world.slots), 2)
+    down = next(ids_in(1, world.slots))
+    async with world.gateway() as gateway, world.reader(), world.writer(1):
+        await open_with(gateway, {payer: 3, near: 0})
+        before = len(world.server.streams[queue_stream(0)].messages)
+        lines: list[Line] = [(payer, down, 1), (payer, near, 1), (down, "other", 1)]
+        stuck = asyncio.create_task(pay(gateway, lines, wait_ms=5_000))
+        await stored(world, before + 1)
+        assert await pay(gateway, [(payer, near, 1, "other")], wait_ms=3_000) == [COMPLETED]
+        assert await stuck == [PENDING, COMPLETED, PENDING]
+
+
 async def test_a_retry_skips_the_decided_part_of_a_long_chain(tmp_path: Path) -> None:
     """Each wave is a frame in a queue, and replaying the chain would take 200 of them."""
     world = World(tmp_path, 2)
