@@ -7,6 +7,7 @@ from itertools import compress, pairwise
 from typing import Any, Final
 
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from contracts.identifiers import IdempotencyKey
@@ -41,9 +42,7 @@ Mask = NDArray[np.bool_]
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
-_STR_BYTES: Final = 64
-"""Memory that a reference takes in addition to its characters."""
-_SPARE_BYTES: Final = 200
+_SPARE_BYTES: Final = 375
 """So many bytes of references make one transfer count as an ordinary event, not as a slim one."""
 
 
@@ -56,11 +55,20 @@ class ColumnarRows(ABC):
         self._at_ms = frame.at_ms
         self._has_row = has_row
         self._is_posted = is_posted
+        batches = (
+            [frame.transfers]
+            if isinstance(frame, DecidedBatch)
+            else [each.transfers for each in frame.ranges]
+        )
+        self._references: Texts | None = None
+        if any(each.references for each in batches):
+            self._references = np.concatenate([references_of(each)[0] for each in batches])
 
     @property
-    @abstractmethod
     def slim_count(self) -> int:
         """Number of transfers that take little memory: all, less an allowance for references."""
+        reference_bytes = 0 if self._references is None else self._references.nbytes
+        return max(len(self._has_row) - reference_bytes // _SPARE_BYTES, 0)
 
     # --- lookups ---
 
@@ -96,6 +104,9 @@ class ColumnarRows(ABC):
     def row_groups(self) -> Iterator[RowGroup]:
         """Yield the rows in their on-disk form."""
         count = len(self._has_row)
+        if self._is_posted.all():
+            yield from self._table.groups(0, count)
+            return
         starts = np.arange(0, count, GROUP_ROWS)
         are_posted = np.logical_and.reduceat(self._is_posted, starts)
         changes = starts[np.flatnonzero(np.diff(are_posted)) + 1].tolist()
@@ -130,6 +141,9 @@ class ColumnarRows(ABC):
         """The rows, as if all transfers had moved money."""
         return Table.of(TRANSFER_TAG, self.first_sequence, self._at_ms, self._columns())
 
+    def _reference_column(self) -> Texts:
+        return np.zeros(len(self._has_row), "S1") if self._references is None else self._references
+
     @abstractmethod
     def _columns(self) -> Sequence[NDArray[Any]]:
         """Return the fields of `TransferRow` after its timestamp."""
@@ -149,7 +163,7 @@ class DecidedRows(ColumnarRows):
 
         An account that is not open in this partition has NO_ACCOUNT and a balance of 0.
         """
-        self._batch = batch = decided.transfers
+        self._batch = batch = _without_references(decided.transfers)
         self._receivers = decided.outcomes.receivers
         self._numbers = accounts
         self._before = posted_minor
@@ -162,11 +176,6 @@ class DecidedRows(ColumnarRows):
         self._is_completed = codes == COMPLETED
         self._is_sent = codes == SENT
         super().__init__(decided, _HAS_ROW.take(codes), self._is_completed | self._is_sent)
-
-    @property
-    def slim_count(self) -> int:
-        """Number of transfers that take little memory: all, less an allowance for references."""
-        return _slim_count(self._batch)
 
     # --- balances ---
 
@@ -270,7 +279,7 @@ class DecidedRows(ColumnarRows):
             self._numbers[self._payers],
             self._numbers[self._payees],
             self._transaction_ids,
-            references_of(self._batch)[0],
+            self._reference_column(),
             self._amounts,
             *self._balances(),
         )
@@ -295,7 +304,8 @@ class ReceivedRows(ColumnarRows):
 
     def __init__(self, received: ReceivedBatch, posted_minor: Numbers) -> None:
         """Take the posted balances of all accounts before the batch."""
-        self._ranges = ranges = received.ranges
+        ranges = received.ranges
+        self._batches = [_without_references(each.transfers) for each in ranges]
         codes = b"".join(each.outcomes.codes or bytes(each.transfers.count) for each in ranges)
         is_applied = np.frombuffer(codes, np.uint8) == COMPLETED
         super().__init__(received, is_applied, is_applied)
@@ -310,15 +320,10 @@ class ReceivedRows(ColumnarRows):
         self._amounts = np.frombuffer(amounts, "<i8")
         self._before = balances_of(self._payees, posted_minor)
 
-    @property
-    def slim_count(self) -> int:
-        """Number of transfers that take little memory: all, less an allowance for references."""
-        return sum(_slim_count(each.transfers) for each in self._ranges)
-
     def credits(self) -> Iterator[tuple[Numbers, Numbers]]:
         """Yield the payees' numbers and the amounts of the applied credits, by currency."""
-        currencies = [each.transfers.currency for each in self._ranges]
-        counts = [each.transfers.count for each in self._ranges]
+        currencies = [each.currency for each in self._batches]
+        counts = [each.count for each in self._batches]
         for currency in dict.fromkeys(currencies):
             is_wanted = np.repeat([each == currency for each in currencies], counts)
             is_wanted &= self._is_posted
@@ -356,12 +361,12 @@ class ReceivedRows(ColumnarRows):
         return np.stack([self._payees.take(applied), self.first_sequence + applied])
 
     def _columns(self) -> Sequence[NDArray[Any]]:
-        batches, count = [each.transfers for each in self._ranges], len(self._payees)
+        batches, count = self._batches, len(self._payees)
         return (
             np.full(count, NO_ACCOUNT, np.int8),
             self._payees,
             np.concatenate([*map(_transaction_ids, batches)]),
-            np.concatenate([references_of(each)[0] for each in batches]),
+            self._reference_column(),
             self._amounts,
             np.zeros(count, np.int8),
             self._balances(),
@@ -377,9 +382,9 @@ def balances_of(numbers: Numbers, posted_minor: Numbers) -> Numbers:
     return balances
 
 
-def _slim_count(batch: TransferBatch) -> int:
-    reference_bytes = len("".join(batch.references)) + _STR_BYTES * len(batch.references)
-    return max(batch.count - reference_bytes // _SPARE_BYTES, 0)
+def _without_references(batch: TransferBatch) -> TransferBatch:
+    """Drop the references, which take a quarter of the memory as a column."""
+    return replace(batch, references=())
 
 
 def _payers(batch: TransferBatch) -> NDArray[np.uint32]:

@@ -27,7 +27,7 @@ from reader.queries.history import store
 _log = logging.getLogger(__name__)
 
 _SLIM_OF_EVENT: Final = 4
-"""How many batch transfers without references take as much memory as one ordinary event. They
+"""How many transfers of a batch take as much memory as one ordinary event. They
 accumulate for longer, which makes compactions less frequent.
 """
 
