@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.coordination import Coordination
+from contracts.messages.frames import ReceivedBatch, decode_events
 from contracts.partitions import all_partitions
 from contracts.protocols import PROTOCOLS
 from tests.ewallet.backup.backup_world import (
@@ -74,6 +75,29 @@ async def test_events_without_their_cause_are_left_out(protocol: Coordination) -
             kept = by_partition(await cut_of({**whole, partition: whole[partition][:length]}))
             assert len(kept[partition]) <= length
             check_recovers(restored(kept), [command])
+
+
+async def test_a_range_of_credits_needs_its_debits_and_a_settlement_needs_its_credits() -> None:
+    world = History(PARTITIONS)
+    ids = opened(world, alice=0, bob=1)
+    before = by_partition(world.written)
+    payees = [ids["bob"]] * 19 + [world.account("nobody", 1)]
+    wages = [transfer(ids["alice"], payee, 2, f"t{number}") for number, payee in enumerate(payees)]
+    world.transfer_batch(*wages)
+    world.settle()
+    whole = by_partition(world.written)
+    assert isinstance(decode_events(whole[1][-1]), ReceivedBatch)
+    debited = before | {0: whole[0][:-1]}
+    for seen, expected in [
+        (whole | {0: before[0]}, before),
+        (whole | {1: before[1]}, debited),
+        (whole | {0: debited[0]}, whole | {0: debited[0]}),
+    ]:
+        kept = by_partition(await cut_of(seen))
+        assert kept == expected
+        wallet = restored(kept)
+        check_recovers(wallet, wages)
+        assert wallet.columns(ids["bob"]) == (38, 0, 0)
 
 
 def test_prefixes_of_the_journals_are_not_enough() -> None:
