@@ -133,9 +133,10 @@ ticks while the coordinator is down, so its own downtime never times a leg out.
 HOLD_MS: Final = 30_000
 """Time after which a hold expires, unless it was captured or released."""
 
-CLOSE_AHEAD_MS_MAX: Final = 60_000
+CLOSE_AHEAD_MS_MAX: Final = 24 * 3_600_000
 """How far beyond a writer's own clock a proxy may close a timestamp. A journal's time never goes
-back, so without this limit one forged command would misdate every later event.
+back, so without a limit one forged command would misdate every later event. A day leaves totals
+available after clocks were set back by hours.
 """
 
 COMMAND_AGE_MS_MAX: Final = 2 * WAIT_MS_MAX

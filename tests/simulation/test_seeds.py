@@ -39,10 +39,11 @@ FOUND_BUGS: Final = {
     22: "a cancelled writer kept running, so its successor found the high-water mark locked",
     170: "a writer cancelled in the same loop iteration as a disconnect kept writing",
     1_061: "a query for a timestamp just after the latest event never got a response",
+    2_017: "totals were unavailable after the clocks were set back by an hour",
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 
-REACH_ALL_CASES: Final = (36, 103, 131, 141, 158, 295, 9_006)
+REACH_ALL_CASES: Final = (2_037, 2_063, 2_180, 2_181, 2_208, 2_225, 2_236)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that

@@ -116,8 +116,7 @@ async def test_a_timestamp_is_closed_while_the_journal_is_ahead_of_the_clock(wor
             assert await balance_at(gateway, last.at_ms) == 1
             await submit(gateway, transfer("t2"))
             assert await balance_at(gateway, last.at_ms) == 1
-            with pytest.raises(Problem, match="far ahead of the clock"):
-                await balance_at(gateway, last.at_ms + 500)
+            assert await balance_at(gateway, last.at_ms + 500) == 2
     assert len(world.frames()) < 12
 
 
