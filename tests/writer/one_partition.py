@@ -130,7 +130,7 @@ class World:
 
     @contextmanager
     def _high_water_mark(self, name: str) -> Iterator[HighWaterMarkFile]:
-        high_water_mark = HighWaterMarkFile(self._folder / f"{name}.witness")
+        high_water_mark = HighWaterMarkFile(self._folder / f"{name}.mark")
         yield high_water_mark
         high_water_mark.close()
 

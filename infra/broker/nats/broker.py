@@ -239,7 +239,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
         message = await self._message_now(stream, sequence)
         for pause_s in _ABSENT_RETRY_S:
-            if message is not None or not await self._may_be_stale(stream, sequence):
+            if message is not None or not await self._is_replicated_journal(stream):
                 break
             await asyncio.sleep(pause_s)
             message = await self._message_now(stream, sequence)
@@ -262,13 +262,16 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             if wallet.get("state", {}).get("messages"):
                 raise JournalLostError(stream)
 
-    async def _may_be_stale(self, stream: str, sequence: int) -> bool:
-        """Return whether the sequence is beyond the end of a replicated journal."""
+    async def _is_replicated_journal(self, stream: str) -> bool:
+        """Return whether a deposed leader may respond for this stream.
+
+        The stream's end would not tell whether one did, because the next request may reach the
+        new leader.
+        """
         if not stream.startswith(JOURNAL_STREAM_PREFIX):
             return False
         response = await self.api(f"STREAM.INFO.{stream}")
-        has_replicas = bool(response.get("cluster", {}).get("replicas"))
-        return has_replicas and response["state"]["last_seq"] < sequence
+        return bool(response.get("cluster", {}).get("replicas"))
 
     async def close(self) -> None:
         """See the port."""

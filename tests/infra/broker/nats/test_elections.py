@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import nats.errors
 import pytest
@@ -12,6 +12,7 @@ from nats.aio.client import Client
 
 from contracts.subjects import command_subject, inbox_prefix, journal_stream, journal_subject
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.streams import NO_MESSAGE
 from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError
 from tests.connections import connected
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
@@ -124,3 +125,17 @@ async def test_a_server_hands_over_its_journal_during_a_graceful_shutdown(
         if at < ended
     ]
     assert max(elected)[1] != leader, "it ended first"
+
+
+@pytest.mark.usefixtures("leader")
+async def test_a_message_that_only_a_deposed_leader_lacks_is_not_reported_as_gone(
+    broker: NatsBroker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A deposed leader responds to the first request, and the new leader to all later ones."""
+    api, stale = broker.api, [{"error": {"code": 404, "err_code": NO_MESSAGE}}]
+
+    async def respond(subject: str, *arguments: Any, **options: Any) -> dict[str, Any]:
+        return stale.pop() if stale else await api(subject, *arguments, **options)
+
+    monkeypatch.setattr(broker, "api", respond)
+    assert await broker.stored_message(STREAM, 1) is not None
