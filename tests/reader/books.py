@@ -214,7 +214,8 @@ class Books:
 
     def owner_at_start(self, payer_id: str, transaction_id: str) -> str | None:
         """Return who owned the payer's account when a transfer began; None if either is missing."""
-        started, opening = self.start(payer_id, transaction_id), self.opening(payer_id)
+        started = self.sent(payer_id, transaction_id) or self.start(payer_id, transaction_id)
+        opening = self.opening(payer_id)
         first = started[0] if started else self.outcome(payer_id, transaction_id)
         if first is None or opening is None or first.sequence < opening.sequence:
             return None
