@@ -29,7 +29,6 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_indexed",
         "unsettled",  # the outboxes' entries by key, once for each of their transfers
         "is_probing",
-        "latest_sequence",  # the tip has it too
         "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found
         "of_key",  # hashers and caches derived from the fingerprint key

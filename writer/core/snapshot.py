@@ -12,6 +12,7 @@ from msgspec import DecodeError, Struct, msgpack
 from contracts.chain import Tip
 from writer.core.fencing import Fence, Fences
 from writer.core.machine import Machine, Position
+from writer.core.partition import Partition
 
 
 class Head(Struct, frozen=True, array_like=True, tag=8):
@@ -49,4 +50,6 @@ def load_state(machine: Machine, chunks: Iterator[bytes]) -> Head:
         raise DecodeError("the snapshot ends too early") from None
     machine.tip, machine.position = head.tip, head.position
     machine.fences = Fences(head.fences)
+    if isinstance(machine.rules, Partition):
+        machine.rules.latest_sequence = head.tip.sequence
     return head

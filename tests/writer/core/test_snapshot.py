@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from random import Random
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import DecodeError, msgpack
 
@@ -93,6 +93,7 @@ def test_every_kind_of_state_is_in_a_snapshot() -> None:
 
 @examples(30)
 @given(st.integers(min_value=0, max_value=2**32))
+@example(2632)  # a debit must wait for an outbox before the restored machine has a new event
 def test_a_restored_machine_continues_exactly_like_the_original(seed: int) -> None:
     """Given the same messages, both write the same journals, also after a flush."""
     world, other = busy_world(seed, 12), busy_world(seed, 12)

@@ -165,6 +165,7 @@ class Outboxes:
         self._accounts = accounts
         self._outcomes = outcomes
         self._outboxes: dict[int, _Outbox] = {}
+        """Ordered by receiver, so that a restored partition sends what a replayed one would."""
         self.unsettled: dict[bytes, _Entry] = {}
         """The key fingerprints of all transfers in the outboxes."""
 
@@ -207,7 +208,7 @@ class Outboxes:
 
     def keys_of(self, payer: int) -> Iterator[IdempotencyKey]:
         """Yield the idempotency keys of an account's unsettled transfers."""
-        for _, outbox in sorted(self._outboxes.items()):
+        for outbox in self._outboxes.values():
             for entry in outbox.entries:
                 if isinstance(entry, Range):
                     offsets = np.flatnonzero(entry.payers == payer) + entry.first_offset
@@ -244,7 +245,8 @@ class Outboxes:
         """Append transfers whose payers were debited."""
         outbox = self._outboxes.get(entry.receiver)
         if outbox is None:
-            outbox = self._outboxes[entry.receiver] = _Outbox()
+            outbox = _Outbox()
+            self._outboxes = dict(sorted((self._outboxes | {entry.receiver: outbox}).items()))
         assert entry.first_offset == outbox.end, "offsets have no gaps"
         self._index(outbox, entry)
 
@@ -340,7 +342,7 @@ class Outboxes:
 
     def dump_state(self) -> Iterator[bytes]:
         """Return a chunk of offsets, then lazily encoded chunks of the entries."""
-        outboxes = sorted(self._outboxes.items())
+        outboxes = self._outboxes.items()
         assert not any(outbox.returned for _, outbox in outboxes), "snapshots are between frames"
         chunks: list[object] = [[(to, box.settled, box.end) for to, box in outboxes]]
         for _, outbox in outboxes:
