@@ -19,7 +19,7 @@ IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 
 # Server tests are idle a third of the time, so they run with more workers than cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 
-.PHONY: up test pytest unit coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
+.PHONY: up test pytest unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
 # pip would compile every module serially; Python compiles only the imported ones, on demand.
@@ -55,6 +55,9 @@ pytest: $(DEV)        ## the same without `make lint`, or a part: make pytest TE
 
 unit: $(DEV)          ## the inner loop: no server is started, and properties get few examples
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
+
+fuzz: $(DEV)          ## the property tests with ten times the examples, all of them new: make fuzz PATHS=tests/writer
+	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile fuzz -m hypothesis -o faulthandler_timeout=0 --ignore tests/browser --numprocesses auto $(PATHS)
 
 # A process that is killed with SIGKILL, as in the fault tests, saves nothing.
 coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included: make coverage PATHS=tests/writer

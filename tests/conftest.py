@@ -15,9 +15,11 @@ from tests.steady_loop import SteadyLoop
 
 pytest_plugins = ["tests.retries"]
 
-settings.register_profile("without deadlines", deadline=None)
+# The verdict on a commit must be reproducible, so only `make fuzz` draws new examples.
+settings.register_profile("reproducible", deadline=None, derandomize=True)
 settings.register_profile("inner loop", deadline=None, max_examples=5)
-settings.load_profile("without deadlines")
+settings.register_profile("fuzz", deadline=None, max_examples=1_000, print_blob=True)
+settings.load_profile("reproducible")
 
 gc.disable()  # until the tests are collected, nothing is garbage
 
