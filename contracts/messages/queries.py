@@ -57,10 +57,10 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
 
 
 class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
-    """Get a transfer by its idempotency key."""
+    """Get a transfer or a transaction by its idempotency key."""
 
     account_id: str
-    """The payer."""
+    """The payer; for a transaction, its first payer."""
     transaction_id: str
     min_sequence: int = 0
     at_ms: int | None = None
@@ -174,6 +174,30 @@ class FundsQuery(Struct, frozen=True, array_like=True, tag=10):
     """See AccountQuery."""
 
 
+class HoldQuery(Struct, frozen=True, array_like=True, tag=30):
+    """Get one hold of an account, whatever its status."""
+
+    account_id: str
+    hold_id: str
+    min_sequence: int = 0
+    owner: str | None = None
+    """See AccountQuery."""
+    consistency: Consistency = "linearizable"
+
+
+class HoldsQuery(Struct, frozen=True, array_like=True, tag=31):
+    """List an account's open holds, ordered by id."""
+
+    account_id: str
+    limit: int
+    after_hold_id: str = ""
+    """Begin after this id."""
+    min_sequence: int = 0
+    owner: str | None = None
+    """See AccountQuery."""
+    consistency: Consistency = "linearizable"
+
+
 Query = (
     AccountQuery
     | EntriesQuery
@@ -187,6 +211,8 @@ Query = (
     | ClockQuery
     | TotalsQuery
     | FundsQuery
+    | HoldQuery
+    | HoldsQuery
 )
 
 
@@ -207,6 +233,8 @@ class Missing(IntEnum):
     """The cursor's event is not in this history, for example after a restore from backup."""
     JOURNAL_END = 8
     """The reader did not learn the journal's end, or did not reach it, in time."""
+    HOLD = 30
+    """The account exists, and has never used that hold id."""
 
 
 class NotFound(Struct, frozen=True, array_like=True, tag=1):
@@ -270,8 +298,33 @@ class StepRecord(Struct, frozen=True, array_like=True):
     reason: Rejection | None
 
 
+class TransferRecord(Struct, frozen=True, array_like=True):
+    """One of a transaction's transfers."""
+
+    from_account_id: str
+    to_account_id: str
+    amount_minor: int
+    currency: str
+    reference: str = ""
+
+
+class TransactionRecord(Struct, frozen=True, array_like=True):
+    """What a transaction has in addition to a transfer."""
+
+    transfers: list[TransferRecord]
+    """All of them, in the order of the request. The capture of a hold may have only one."""
+    hold_id: str = ""
+    """The first payer's hold that it captures; empty for none."""
+    rejected_index: int | None = None
+    """Index of the transfer that caused the rejection, if a particular one did."""
+
+
 class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
-    """A transfer's recorded outcome, or its progress."""
+    """A transfer's recorded outcome, or its progress.
+
+    For a transaction, the accounts, amount, currency and reference are those of its first transfer,
+    and there are no steps.
+    """
 
     partition: int
     sequence: int
@@ -299,6 +352,8 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     """The debit, if the transfer went through an outbox."""
     to_sequence: int = 0
     """See `Result.to_sequence`."""
+    transaction: TransactionRecord | None = None
+    """None for a plain transfer."""
 
     @property
     def rank(self) -> Rank:
@@ -414,6 +469,55 @@ class FundsResponse(Struct, frozen=True, array_like=True, tag=11):
     headroom_minor: bytes
 
 
+class HoldStatus(IntEnum):
+    """Where a hold is in its lifecycle. Only an open hold ever changes its status."""
+
+    OPEN = 1
+    CAPTURED = 2
+    VOIDED = 3
+    EXPIRED = 4
+    REJECTED = 5
+    """It reserved nothing, but its id is used."""
+
+
+class HoldResponse(Struct, frozen=True, array_like=True, tag=30):
+    """A hold in its present state."""
+
+    partition: int
+    sequence: int
+    """Sequence of the event that placed or rejected it."""
+    at_ms: int
+    """Time of that event, Unix ms."""
+    account_id: str
+    hold_id: str
+    amount_minor: int
+    currency: str
+    expires_at_ms: int | None
+    """Unix ms; None if it never expires."""
+    reference: str
+    status: HoldStatus
+    rejection: Rejection | None = None
+    """The reason, if the status is REJECTED."""
+    closed_sequence: int | None = None
+    """Sequence of its capture, void or expiry."""
+    closed_at_ms: int | None = None
+    captured_minor: int = 0
+    """How much of the amount was spent. The rest was released."""
+    transaction_id: str = ""
+    """Id of the transfer or transaction that captured it."""
+
+
+class HoldsResponse(Struct, frozen=True, array_like=True, tag=31):
+    """A page of an account's open holds, ordered by id."""
+
+    partition: int
+    sequence: int
+    """Sequence that this response reflects."""
+    holds: list[HoldResponse]
+    next_after_hold_id: str | None
+    """The after_hold_id of the next page; None on the last page."""
+
+
 class Overloaded(Struct, frozen=True, array_like=True, tag=8):
     """Load shedding: the query is rejected because too many others wait for the reader's disk."""
 
@@ -431,6 +535,8 @@ Response = (
     | ClockResponse
     | TotalsResponse
     | FundsResponse
+    | HoldResponse
+    | HoldsResponse
     | Overloaded
 )
 

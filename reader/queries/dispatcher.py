@@ -25,6 +25,8 @@ from contracts.messages.queries import (
     CreditStepsQuery,
     EntriesQuery,
     FundsQuery,
+    HoldQuery,
+    HoldsQuery,
     Missing,
     NotFound,
     OutcomesQuery,
@@ -153,7 +155,7 @@ class QueryDispatcher:
             case _:
                 return query.consistency == "linearizable"
 
-    async def _respond_now(self, query: Query) -> Response:  # noqa: PLR0911  # a case per kind
+    async def _respond_now(self, query: Query) -> Response:  # noqa: C901, PLR0911  # a case per kind
         match query:
             case AccountQuery() | EntriesQuery() | AccountsQuery() | TotalsQuery():
                 return await self._account_handler.respond(query)
@@ -173,6 +175,8 @@ class QueryDispatcher:
                 return self.transfers.unfinished(query)
             case ChangesQuery():
                 return await self._respond_changes(query)
+            case HoldQuery() | HoldsQuery():
+                return self._missing(Missing.HOLD)
             case _:
                 assert_never(query)
 

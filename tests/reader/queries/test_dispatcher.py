@@ -26,6 +26,8 @@ from contracts.messages.queries import (
     EntriesResponse,
     FundsQuery,
     Gap,
+    HoldQuery,
+    HoldsQuery,
     Missing,
     NotFound,
     OutcomesQuery,
@@ -291,7 +293,7 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  #
             at_ms = books.facts[-1].at_ms
             return changes_response(books, query, tip=tip, tip_ms=at_ms)
         case _:
-            assert not isinstance(query, FundsQuery)
+            assert not isinstance(query, FundsQuery | HoldQuery | HoldsQuery)
             return _expected_transfers(books, query, tip, tip_ms)
 
 
