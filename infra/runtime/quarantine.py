@@ -7,12 +7,15 @@ stays quarantined until an operator has investigated and restarted the process.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine
-from typing import Any
+from typing import Any, Final
 
 from contracts.partitions import partition_title
 from infra.runtime.process import FATAL_ERRORS, causes
 
 _log = logging.getLogger(__name__)
+
+QUARANTINED: Final = "is quarantined, the others keep running"
+"""Part of the log line about every quarantine."""
 
 
 class Quarantine:
@@ -47,8 +50,9 @@ class Quarantine:
         else:
             self.reasons[partition] = str(known)
         _log.error(
-            "%s is quarantined, the others keep running: %s Restart this process after the repair.",
+            "%s %s: %s Restart this process after the repair.",
             name,
+            QUARANTINED,
             self.reasons[partition],
         )
         if self.needed <= self.reasons.keys():

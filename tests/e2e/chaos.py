@@ -103,6 +103,7 @@ class Run:
         began_s = time.monotonic()
         try:
             cost = await happen()
+            await asyncio.to_thread(self._cluster.check_no_quarantine)
             assert cost.lost == 0, f"{fault}: {cost}"
         except BaseException:
             self._keep_logs(fault)

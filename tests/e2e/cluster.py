@@ -11,6 +11,8 @@ from itertools import chain, cycle
 from pathlib import Path
 from typing import Any, Final
 
+from infra.runtime.quarantine import QUARANTINED
+
 REPOSITORY: Final = Path(__file__).parents[2]
 TAG: Final = os.environ.get("EWALLET_TAG", "e2e")
 IMAGE: Final = f"ewallet:{TAG}"
@@ -92,6 +94,9 @@ class Cluster:
         self.url = f"http://127.0.0.1:{self.port}"
         self._helper = ""
         """The id of its container, if there is one."""
+        self._quarantines: dict[str, None] = {}
+        """Log lines about quarantines that `check_no_quarantine` has yet to report."""
+        self._checked_unix_s = time.time()
 
     def build(self) -> None:
         """Build the images of the working tree."""
@@ -152,6 +157,7 @@ class Cluster:
 
     def down(self, *, forget: bool = False) -> None:
         """Stop and remove the containers and networks, and with `forget` the volumes."""
+        self._note_quarantines()
         if forget:
             self._end_helper()
         self._compose("down", *(["--volumes", "--timeout", "0"] if forget else []))
@@ -161,6 +167,7 @@ class Cluster:
 
     def replace(self, *services: str) -> None:
         """Replace the containers of services, as the documents describe for a rolling restart."""
+        self._note_quarantines()
         self._run("deploy/rolling-restart.sh", *services, timeout_s=START_S_MAX)
 
     def give_new_disk(self, server: str) -> None:
@@ -300,6 +307,21 @@ class Cluster:
     def logs_since(self, unix_s: float) -> str:
         """Return all log lines since a Unix time, with their times."""
         return self._compose("logs", "--no-color", "--timestamps", "--since", f"{unix_s:.3f}")
+
+    def check_no_quarantine(self) -> None:
+        """Raise AssertionError if a service has quarantined a partition since the last check.
+
+        No fault of these tests justifies one. To clients it looks like a failover or a timeout.
+        """
+        began_unix_s = time.time()
+        self._note_quarantines()
+        lines, self._quarantines, self._checked_unix_s = self._quarantines, {}, began_unix_s
+        assert not lines, "\n".join(lines)
+
+    def _note_quarantines(self) -> None:
+        """Search the logs. Call it before removing containers, because their logs go with them."""
+        lines = self.logs_since(self._checked_unix_s).splitlines()
+        self._quarantines |= {line: None for line in lines if QUARANTINED in line}
 
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""

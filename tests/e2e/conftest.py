@@ -44,15 +44,19 @@ def first_ground() -> Iterator[Ground]:
 
 
 @pytest.fixture
-def ground(first_ground: Ground, request: pytest.FixtureRequest) -> Ground:
-    """Return the cluster, or a new one if the last test failed and may have left a fault."""
+def ground(first_ground: Ground, request: pytest.FixtureRequest) -> Iterator[Ground]:
+    """Return the cluster, or a new one if the last test failed and may have left a fault.
+
+    A quarantine fails the test by an assertion, so CI does not retry the timeout that it causes.
+    """
     ground, failures = first_ground, request.session.testsfailed
     if failures > ground.failures:
         ground.failures = failures
         ground.cluster.down(forget=True)
         ground.cluster.up()
         ground.books = PacedBank(ground.cluster.url)
-    return ground
+    yield ground
+    ground.cluster.check_no_quarantine()
 
 
 @pytest.fixture
