@@ -16,6 +16,7 @@ HOLD_EXPIRED: Final = "hold expired"
 CREDIT_RETURNED: Final = "credit rejected and returned"
 CREDIT_WHILE_LOCKED: Final = "credit to a locked account"
 UNSETTLED_TAKEOVER: Final = "new leader with an unsettled outbox"
+OUTBOX_FULL: Final = "outbox full"
 ROW_DEFERRED: Final = "transfer of a batch deferred"
 DUPLICATE_CREDIT: Final = "duplicate credit or range"
 CREDIT_GAP: Final = "credit or range after a gap"
@@ -67,6 +68,7 @@ REQUIRED: Final = (
     CREDIT_RETURNED,
     CREDIT_WHILE_LOCKED,
     UNSETTLED_TAKEOVER,
+    OUTBOX_FULL,
     ROW_DEFERRED,
     DUPLICATE_CREDIT,
     CREDIT_GAP,

@@ -154,6 +154,7 @@ class WriterProcess(Process):
     """Partitions that this process may lead."""
     wall_ns: Callable[[], int]
     """The machine's wall clock, which may jump."""
+    outbox_capacity: int
     led: Sequence[PartitionWriter] = ()
     """The writers of the partitions; empty while the process starts."""
 
@@ -182,6 +183,7 @@ class WriterProcess(Process):
                 led=self.all_partitions,
                 fresh_key=self._fresh_key,
                 clock=Clock(_steady_ns, self.wall_ns),
+                outbox_capacity=self.outbox_capacity,
             )
             self.led = writers.all_partitions
             writers.quarantine.needed = frozenset()  # report any quarantine to the auditor

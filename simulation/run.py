@@ -102,7 +102,7 @@ class _Run:
             Random(f"{seed} workload"), SLOTS, transfers=rng.choice((40, 80, 160))
         )
         self._fault_schedule = FaultSchedule(world, Random(f"{seed} trouble"))
-        self._auditor = Auditor(SLOTS, world.cases)
+        self._auditor = Auditor(SLOTS, world.cases, world.outbox_capacity)
         self._responses = Responses(self._auditor)
         self._queries = Queries(self._auditor)
         self._clients = Clients(world, workload, self._queries, Random(f"{seed} clients"))

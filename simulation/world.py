@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.partitions import COORDINATOR, all_partitions, with_coordinator
 from contracts.subjects import (
     LEASES_STREAM,
@@ -54,6 +55,8 @@ _GROUPS_SHARE: Final = 0.3
 
 _SKEWS_MS: Final = (0, 0, 3, -40, 700, -900, 1_800)
 """How far a writer's clock is ahead of the broker's. None is far enough to keep it from leading."""
+_OUTBOX_CAPACITIES: Final = (2, 24, OUTBOX_TRANSFERS_MAX, OUTBOX_TRANSFERS_MAX)
+"""Single transfers fill the smallest, and a batch fills the next one."""
 _WRITERS_EVENTS: Final = (10, 20)
 _READERS_EVENTS: Final = (20, 100)
 _IN_MEMORY: Final = [
@@ -114,6 +117,7 @@ class World:
         if (dice := Random(f"{seed} groups")).random() < _GROUPS_SHARE:
             groups = dice.choice(_GROUPS)
             layout = [with_coordinator(group) for group in groups]
+        self.outbox_capacity = Random(f"{seed} outboxes").choice(_OUTBOX_CAPACITIES)
         self._skews = Random(f"{seed} skews")
         self._pairs = [self._pair(number, led, folder, rng) for number, led in enumerate(layout)]
         self.writers = [writer for pair in self._pairs for writer in pair]
@@ -344,6 +348,7 @@ class World:
         )
         for process in (first, second):
             process.all_partitions = frozenset(group)
+            process.outbox_capacity = self.outbox_capacity
             process.wall_ns = partial(self._skewed_ns, self._skews.choice(_SKEWS_MS))
         return first, second
 

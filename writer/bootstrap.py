@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.status import (
     WriterCoordinator,
     WriterPartition,
@@ -157,6 +158,7 @@ def make_writers(
     needs_callers: bool = False,
     fresh_key: Callable[[], bytes] = _random_key,
     clock: Clock | None = None,
+    outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
 ) -> Writers:
     """Create a writer for each partition in `led`. Closing `stack` closes their files."""
     shared = Shared(
@@ -168,6 +170,7 @@ def make_writers(
         clock or Clock(),
         fresh_key,
         needs_callers,
+        outbox_capacity,
     )
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     reading = asyncio.Lock()

@@ -90,7 +90,7 @@ from simulation.world import Appended
 class Auditor:
     """Consumes every stored message. Raises InvariantError on a violation."""
 
-    def __init__(self, slots: SlotMap, cases: Counter[str]) -> None:
+    def __init__(self, slots: SlotMap, cases: Counter[str], outbox_capacity: int) -> None:
         self.books = Books()
         self.cases = cases
         self.journals = {
@@ -107,6 +107,7 @@ class Auditor:
         coordinations = Coordinations(self.books, cases)
         self._legs = Legs(self.books, coordinations, slots, cases)
         self._outboxes = Outboxes(self.books, self._legs, self.journals, slots, cases)
+        self._outboxes.capacity = outbox_capacity
         self._commands: dict[tuple[str, int], Command] = {}
         self._by_stream = {journal_stream(partition): partition for partition in self.journals}
         self._by_queue = {queue_stream(partition): partition for partition in self.journals}

@@ -25,6 +25,7 @@ from simulation.cases import (
     CREDIT_RETURNED,
     CREDIT_WHILE_LOCKED,
     DUPLICATE_CREDIT,
+    OUTBOX_FULL,
     UNSETTLED_TAKEOVER,
 )
 
@@ -71,6 +72,7 @@ class Outboxes:
         self._cases = cases
         self.by_route = defaultdict[tuple[int, int], Outbox](Outbox)
         """By sender and receiver."""
+        self.capacity = OUTBOX_TRANSFERS_MAX
 
     # --- the payer's journal ---
 
@@ -86,7 +88,8 @@ class Outboxes:
         transfer = self._legs.start(content_of(event), Coordination.CHOREOGRAPHY, position)
         outbox.sent.append(Sent(transfer, self._books.balance_minor(event.from_account_id)))
         unsettled_count = len(outbox.sent) - outbox.settled_count
-        check(unsettled_count <= OUTBOX_TRANSFERS_MAX, "the outbox is over its capacity")
+        check(unsettled_count <= self.capacity, "the outbox is over its capacity")
+        self._cases[OUTBOX_FULL] += unsettled_count == self.capacity
 
     def returned(self, event: TransferReturned, position: Position) -> None:
         """Check that a refund matches a rejected credit exactly, and record it."""

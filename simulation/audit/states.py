@@ -29,6 +29,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_indexed",
         "unsettled",  # the outboxes' entries by key, once for each of their transfers
         "is_probing",
+        "_transfers_max",  # a setting
         "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found
         "of_key",  # hashers and caches derived from the fingerprint key

@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.commands import Command, OpenAccount, Transfer
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from contracts.messages.results import Result
@@ -44,6 +45,7 @@ class World:
         (folder / "high-water-marks").mkdir(exist_ok=True)
         self.proxy_connection = self.server.connect()
         self._passed_ns = passed_ns or _loop_ns
+        self.outbox_capacity = OUTBOX_TRANSFERS_MAX
         self.clock_off_s = 0.0
         """Error of the clock on the machine that runs NATS and the writers."""
 
@@ -78,6 +80,7 @@ class World:
                 led=set(all_partitions(self.slots.partition_count)) - set(absent),
                 fresh_key=lambda: b"k" * FINGERPRINT_KEY_BYTES,
                 clock=Clock(self._passed_ns, lambda: self._wall_ns() + int(skew_s * 1e9)),
+                outbox_capacity=self.outbox_capacity,
             )
             await serve_status(connection, writers)
             for work in writers.works():

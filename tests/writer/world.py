@@ -10,7 +10,7 @@ from random import Random
 from contracts.chain import Chained
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import STEP_RESPONSE_TICKS_MAX
+from contracts.limits import OUTBOX_TRANSFERS_MAX, STEP_RESPONSE_TICKS_MAX
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.events import (
     Event,
@@ -47,6 +47,7 @@ class World:
 
     partition_count: int
     now_ms: int = 1_000
+    outbox_capacity: int = OUTBOX_TRANSFERS_MAX
     bag: list[Outgoing] = field(default_factory=list)
     """Undelivered messages."""
     journals: dict[int, list[bytes]] = field(default_factory=dict)
@@ -228,7 +229,7 @@ class World:
     # --- internals ---
 
     def _replayed(self, partition: int) -> Machine:
-        machine = Machine(partition, self.slots)
+        machine = Machine(partition, self.slots, self.outbox_capacity)
         for data in self.journals[partition]:
             assert isinstance(machine.replay(data), Chained)
         return machine

@@ -21,7 +21,12 @@ from typing import Final
 from msgspec import Struct
 
 from contracts.chain import Chained, Tip, Unchained, advance_tip, genesis, verify_frame
-from contracts.limits import CLOSE_AHEAD_MS_MAX, WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
+from contracts.limits import (
+    CLOSE_AHEAD_MS_MAX,
+    OUTBOX_TRANSFERS_MAX,
+    WAIT_MS_DEFAULT,
+    WAITING_COMMANDS_MAX,
+)
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
 from contracts.messages.events import EpochOpened, Event
@@ -154,9 +159,15 @@ _AWAITED_MAX: Final = 4_096
 class Machine:
     """State and tip of one partition. Its methods never await."""
 
-    def __init__(self, partition: int, slots: SlotMap) -> None:
+    def __init__(
+        self, partition: int, slots: SlotMap, outbox_capacity: int = OUTBOX_TRANSFERS_MAX
+    ) -> None:
         """Create the machine of a partition with an empty journal."""
-        self.rules = Coordinator(slots) if partition == COORDINATOR else Partition(partition, slots)
+        self.rules = (
+            Coordinator(slots)
+            if partition == COORDINATOR
+            else Partition(partition, slots, outbox_capacity)
+        )
         self.tip = genesis(partition)
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()

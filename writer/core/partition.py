@@ -12,6 +12,7 @@ from typing import Final, assert_never
 
 from contracts.accounts import Accounts
 from contracts.coordination import COORDINATED, Coordination, Step
+from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
@@ -99,7 +100,9 @@ _FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT
 class Partition:
     """One partition's rules, and the state derived from its events."""
 
-    def __init__(self, number: int, slots: SlotMap) -> None:
+    def __init__(
+        self, number: int, slots: SlotMap, outbox_capacity: int = OUTBOX_TRANSFERS_MAX
+    ) -> None:
         self.number = number
         self.slots = slots
         self.accounts = Accounts()
@@ -115,7 +118,7 @@ class Partition:
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
         self._lanes = Counter[Lane]()
         """The legs of payers here, counted by destination."""
-        self.outboxes = Outboxes(number, self.accounts, self.outcomes)
+        self.outboxes = Outboxes(number, self.accounts, self.outcomes, outbox_capacity)
         self.inboxes = Inboxes(number)
         self.woken: list[Awaits] = []
         """Settlements that happened, for which messages may wait. The machine clears the list."""

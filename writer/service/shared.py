@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.broker.port import Broker
@@ -28,6 +29,8 @@ class Shared(Struct, frozen=True):
     """Returns FINGERPRINT_KEY_BYTES random bytes, for a journal that has no key yet."""
     needs_callers: bool = False
     """Whether authentication is on, in which case client commands must identify their caller."""
+    outbox_capacity: int = OUTBOX_TRANSFERS_MAX
+    """Unsettled transfers from one partition to another."""
 
 
 class PartitionContext(Struct, frozen=True):

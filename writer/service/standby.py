@@ -37,7 +37,8 @@ class Standby:
         self._broker = context.shared.broker
         self._partition = context.partition
         self._name = partition_title(context.partition)
-        self._fresh = partial(Machine, context.partition, context.shared.slots)
+        shared = context.shared
+        self._fresh = partial(Machine, context.partition, shared.slots, shared.outbox_capacity)
         self._high_water_mark = context.high_water_mark
         self._snapshots = context.snapshots
         self._leadership = context.leadership

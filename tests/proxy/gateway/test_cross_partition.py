@@ -134,10 +134,10 @@ async def test_transfers_that_wait_for_another_partition_block_no_others(apart: 
 
 
 async def test_a_partition_without_a_leader_gets_its_share_and_the_others_continue(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
-    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_TRANSFERS_MAX", 4)
     world = World(tmp_path, partition_count=3)
+    world.outbox_capacity = 4
     payer, dead = world.slots.partition_of("a"), world.slots.partition_of("b")
     names = (f"h{number}" for number in range(99))
     healthy = next(name for name in names if world.slots.partition_of(name) not in (payer, dead))

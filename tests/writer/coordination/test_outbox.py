@@ -134,11 +134,8 @@ def test_a_whole_batch_of_rejected_credits_with_long_references_is_returned() ->
     assert world.columns(alice) == (0, 0, 0)
 
 
-def test_a_full_outbox_delays_only_the_transfers_to_its_partition(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_TRANSFERS_MAX", 2)
-    world = World(3)
+def test_a_full_outbox_delays_only_the_transfers_to_its_partition() -> None:
+    world = World(3, outbox_capacity=2)
     ids = opened(world, alice=0, bob=1, carol=2)
     transfers = [
         *payments(ids["alice"], ids["bob"], 3),
@@ -160,11 +157,8 @@ def test_an_outbox_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert send(world, payments(ids["alice"], ids["bob"], 2, "u")) == ["deferred"] * 2
 
 
-def test_a_waiting_transfer_that_is_no_longer_resent_never_executes(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_TRANSFERS_MAX", 1)
-    world = World(2)
+def test_a_waiting_transfer_that_is_no_longer_resent_never_executes() -> None:
+    world = World(2, outbox_capacity=1)
     ids = opened(world, alice=0, bob=1)
     world.command(*payments(ids["alice"], ids["bob"], 2))
     world.now_ms += WAIT_MS_DEFAULT + 1

@@ -128,12 +128,6 @@ class _Outbox:
         """Payer → sequence of its oldest debit in the first `_indexed` entries. Built on demand."""
         self._indexed = 0
 
-    @property
-    def capacity(self) -> int:
-        if self.size >= OUTBOX_BYTES_MAX:
-            return 0
-        return OUTBOX_TRANSFERS_MAX - (self.end - self.settled)
-
     def append(self, entry: _Entry) -> None:
         self.entries.append(entry)
         self.end = entry.end_offset
@@ -160,7 +154,12 @@ class _Outbox:
 class Outboxes:
     """A partition's outboxes. They post to its accounts and end in its idempotency store."""
 
-    def __init__(self, number: int, accounts: Accounts, outcomes: IdempotencyStore) -> None:
+    def __init__(
+        self, number: int, accounts: Accounts, outcomes: IdempotencyStore, transfers_max: int
+    ) -> None:
+        """`transfers_max` is the capacity of each outbox."""
+        assert transfers_max <= OUTBOX_TRANSFERS_MAX, "inboxes remember no more rejections"
+        self._transfers_max = transfers_max
         self._number = number
         self._accounts = accounts
         self._outcomes = outcomes
@@ -177,12 +176,16 @@ class Outboxes:
     @property
     def full(self) -> list[int]:
         """The receivers whose outboxes accept no more transfers."""
-        return [receiver for receiver, outbox in self._outboxes.items() if outbox.capacity <= 0]
+        return [receiver for receiver in self._outboxes if self.capacity(receiver) <= 0]
 
     def capacity(self, receiver: int) -> int:
         """Return how many more transfers an outbox accepts."""
         outbox = self._outboxes.get(receiver)
-        return OUTBOX_TRANSFERS_MAX if outbox is None else outbox.capacity
+        if outbox is None:
+            return self._transfers_max
+        if outbox.size >= OUTBOX_BYTES_MAX:
+            return 0
+        return self._transfers_max - (outbox.end - outbox.settled)
 
     def next_offset(self, receiver: int) -> int:
         """Return the offset of the next transfer to a partition."""
