@@ -26,6 +26,18 @@ AMOUNT_MINOR_MAX: Final = 2**63 - 1
 AMOUNT_TEXT_LENGTH_MAX: Final = 32
 """Characters of an amount in the API: 19 digits, a decimal point and some slack for zeros."""
 
+ASSETS_MAX: Final = 256
+"""Custom assets in a wallet. A reader compares the totals of every currency at every timestamp."""
+
+ASSET_CODE_LENGTH_MAX: Final = 8
+"""Characters of an asset's code. A transfer's content fingerprint has 8 bytes for it."""
+
+ASSET_DECIMALS_MAX: Final = 9
+"""Decimals of a custom asset. With this many, an account still holds 9 billion whole units."""
+
+PARTITION_CURRENCIES_MAX: Final = 2 * ASSETS_MAX
+"""Currencies among one partition's accounts. Only forged commands can reach this limit."""
+
 HEADER_BYTES_MAX: Final = 16 * 1_024 + 64
 """One HTTP header: a token or cookies of 16 KB, and the header's name."""
 

@@ -1,17 +1,30 @@
-"""Amounts: decimal strings in the API, integer minor units everywhere else.
+"""Currencies and amounts: decimal strings in the API, integer minor units everywhere else.
 
 Conversion in both directions works on the digits alone, without float or Decimal.
+
+A **currency** in a command, an event or a response determines its own decimals. It is an ISO 4217
+code such as "USD", or a custom asset's code with its decimals, such as "PTS/0" (ADR 0039). So every
+amount can be formatted without looking up a definition. Users see only the **code**: whatever shows
+a currency to them calls `currency_code`.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import Final
 
-from contracts.limits import AMOUNT_MINOR_MAX, AMOUNT_TEXT_LENGTH_MAX
+from contracts.limits import (
+    AMOUNT_MINOR_MAX,
+    AMOUNT_TEXT_LENGTH_MAX,
+    ASSET_CODE_LENGTH_MAX,
+    ASSET_DECIMALS_MAX,
+)
 
 AMOUNT_PATTERN: Final = r"^(0|[1-9][0-9]*)(?:\.([0-9]+))?$"
+CODE_PATTERN: Final = f"^[A-Z0-9]{{3,{ASSET_CODE_LENGTH_MAX}}}$"
 
+_CODE: Final = re.compile(CODE_PATTERN)
+_ASSET_CURRENCY: Final = re.compile(f"{CODE_PATTERN[:-1]}/[0-{ASSET_DECIMALS_MAX}]")
 _AMOUNT: Final = re.compile(AMOUNT_PATTERN)
 _CENTS: Final = re.compile(r"(?:(?:0|[1-9][0-9]{0,15})\.[0-9]{2}\n)*")
 """Matches lines of two-decimal amounts that are short enough not to overflow."""
@@ -31,10 +44,58 @@ _CODES_BY_DECIMALS: Final = {
     4: "CLF UYW",
 }
 
-DECIMALS: Final[dict[str, int]] = {
+ISO_DECIMALS: Final[dict[str, int]] = {
     code: decimals for decimals, codes in _CODES_BY_DECIMALS.items() for code in codes.split()
 }
-"""Decimals of each currency (ISO 4217: number of minor unit digits)."""
+"""Decimals of each supported ISO 4217 currency: its number of minor unit digits."""
+
+_UNSUPPORTED_ISO_CODES: Final = (
+    # Metals, units of account, and the codes for testing and for no currency.
+    "XAD XAG XAU XBA XBB XBC XBD XDR XPD XPT XSU XTS XUA XXX"
+    # Withdrawn currencies.
+    " ADP AFA ALK ANG AOK AON AOR ARA ARP ARY ATS AYM AZM BAD BEC BEF BEL BGJ BGK BGL BGN BOP BRB"
+    " BRC BRE BRN BRR BUK BYB BYR CHC CSD CSJ CSK CUC CYP DDM DEM ECS ECV EEK ESA ESB ESP FIM FRF"
+    " GEK GHC GHP GNE GNS GQE GRD GWE GWP HRD HRK IEP ILP ILR ISJ ITL LAJ LSM LTL LTT LUC LUF LUL"
+    " LVL LVR MGF MLF MRO MTL MTP MVQ MXP MZE MZM NIC NLG PEH PEI PES PLZ PTE RHD ROK ROL RUR SDD"
+    " SDP SIT SKK SLL SRG STD SUR TJR TMM TPE TRL UAK UGS UGW USS UYN UYP VEB VEF VNC XEU XFO XFU"
+    " XRE YDD YUD YUM YUN ZAL ZMK ZRN ZRZ ZWC ZWD ZWL ZWN ZWR"
+)
+_ISO_CODES: Final = frozenset({*ISO_DECIMALS, *_UNSUPPORTED_ISO_CODES.split()})
+
+Currencies = Mapping[str, str]
+"""The currency of each code that may be used: {"USD": "USD", "PTS": "PTS/0", …}."""
+
+ISO_CURRENCIES: Final[Currencies] = {code: code for code in ISO_DECIMALS}
+"""The currencies of a wallet without custom assets."""
+
+
+def is_asset_code(text: str) -> bool:
+    """Return whether a custom asset may have this code: 3 to 8 capitals or digits, not ISO 4217."""
+    return _CODE.fullmatch(text) is not None and text not in _ISO_CODES
+
+
+def asset_currency(code: str, decimals: int) -> str:
+    """Return the currency of a custom asset: "PTS/0" for the code PTS without decimals."""
+    return f"{code}/{decimals}"
+
+
+def is_currency(text: str) -> bool:
+    """Return whether a text is a supported ISO 4217 code, or has the form of `asset_currency`."""
+    return text in ISO_DECIMALS or _ASSET_CURRENCY.fullmatch(text) is not None
+
+
+def currency_code(currency: str) -> str:
+    """Return the code that users see: "USD" for "USD", and "PTS" for "PTS/0"."""
+    return currency.partition("/")[0]
+
+
+def decimals_of(currency: str) -> int:
+    """Return a currency's decimals. Raise ValueError for other texts, such as an asset's code."""
+    if (decimals := ISO_DECIMALS.get(currency)) is not None:
+        return decimals
+    if _ASSET_CURRENCY.fullmatch(currency) is None:
+        raise ValueError(f"{currency!r} is not a currency, so its decimals are unknown")
+    return int(currency[-1])
 
 
 class AmountProblem(Enum):
@@ -48,14 +109,14 @@ class AmountProblem(Enum):
 def parse_amount(text: str, currency: str) -> int | AmountProblem:
     """Return the minor units (0 … 2^63 - 1) of a decimal text, or what is wrong with it.
 
-    The currency must be a key of `DECIMALS`. The text may have fewer decimals than the currency
-    ("10.5" USD is 1050), but not more, even if they are zeros.
+    The text may have fewer decimals than the currency ("10.5" USD is 1050), but not more, even if
+    they are zeros. Raise ValueError if `currency` is not one.
     """
     match = _AMOUNT.fullmatch(text) if len(text) <= AMOUNT_TEXT_LENGTH_MAX else None
     if match is None:
         return AmountProblem.FORMAT
     whole, fraction = match.groups("")
-    decimals = DECIMALS[currency]
+    decimals = decimals_of(currency)
     if len(fraction) > decimals:
         return AmountProblem.DECIMALS
     minor = int(whole + fraction.ljust(decimals, "0"))
@@ -68,9 +129,10 @@ def parse_amounts(texts: Sequence[str], currencies: Sequence[str]) -> list[int] 
     If all have two decimals, as most currencies do, this is four times faster than parsing them one
     by one.
     """
-    decimals = {DECIMALS.get(currency) for currency in set(currencies)}
-    if None in decimals:
+    distinct = set(currencies)
+    if not all(map(is_currency, distinct)):
         return None
+    decimals = set(map(decimals_of, distinct))
     lines = "\n".join([*texts, ""])
     if decimals == {2} and lines.count("\n") == len(texts) and _CENTS.fullmatch(lines):
         return list(map(int, lines.replace(".", "").split()))
@@ -86,10 +148,14 @@ def parse_amounts(texts: Sequence[str], currencies: Sequence[str]) -> list[int] 
 def format_amount(minor: int, currency: str) -> str:
     """Format minor units with exactly the currency's decimals: -5 USD is "-0.05".
 
-    An unknown currency has no decimals. It could only reach a journal through a stolen password,
-    but responses that include it must still work.
+    A currency that determines no decimals can only reach a journal through a stolen password.
+    Responses that include it must still work, so its amounts stay in minor units.
     """
-    decimals = DECIMALS.get(currency, 0)
+    decimals = ISO_DECIMALS.get(currency)
+    if decimals is None:
+        if not is_currency(currency):
+            return str(minor)
+        decimals = decimals_of(currency)
     if decimals == 0:
         return str(minor)
     digits = str(abs(minor)).rjust(decimals + 1, "0")

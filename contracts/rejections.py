@@ -18,6 +18,10 @@ class Rejection(IntEnum):
     rejection, to prevent account enumeration."""
     IDEMPOTENCY_CONFLICT = 20
     """This payer already used the transaction id for a transfer with different content."""
+    ASSET_EXISTS = 25
+    """The asset was defined with other decimals."""
+    TOO_MANY_ASSETS = 26
+    """The wallet has ASSETS_MAX assets, or the partition PARTITION_CURRENCIES_MAX currencies."""
     ACCOUNT_EXISTS = 30
     """The account was opened with another currency or overdraft limit."""
     ACCOUNT_CHANGED = 32

@@ -13,6 +13,7 @@ from contracts.legacy_formats import RETIRED_REJECTIONS
 from contracts.limits import (
     ARROW_BYTES_MAX,
     ARROW_TRANSFERS_MAX,
+    ASSETS_MAX,
     BODY_BYTES_MAX,
     HEADER_BYTES_MAX,
     JSON_BATCH_BYTES_MAX,
@@ -255,6 +256,17 @@ IDEMPOTENCY_CONFLICT: Final = ProblemKind(
     422,
     "The payer has already used this transaction id for a different transfer, so no money moved."
     " Use a new id for each transfer.",
+)
+ASSET_EXISTS: Final = ProblemKind(
+    "asset_exists",
+    409,
+    "The asset already exists with different decimals, which can never change. Choose another code"
+    " for a new asset.",
+)
+TOO_MANY_ASSETS: Final = ProblemKind(
+    "too_many_assets",
+    422,
+    f"The wallet has {ASSETS_MAX} custom assets, which is the limit. Use one of them.",
 )
 ACCOUNT_EXISTS: Final = ProblemKind(
     "account_exists",

@@ -12,6 +12,8 @@ from msgspec import Meta
 from contracts.coordination import Coordination
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
+    ASSET_CODE_LENGTH_MAX,
+    ASSET_DECIMALS_MAX,
     CALLER_LENGTH_MAX,
     ID_LENGTH_MAX,
     REFERENCE_LENGTH_MAX,
@@ -19,7 +21,8 @@ from contracts.limits import (
 from contracts.messages.strict import StrictStruct
 
 Id = Annotated[str, Meta(min_length=1, max_length=ID_LENGTH_MAX)]
-Currency = Annotated[str, Meta(min_length=3, max_length=3)]
+Currency = Annotated[str, Meta(min_length=3, max_length=ASSET_CODE_LENGTH_MAX + 2)]
+"""An ISO 4217 code, or a custom asset's code with its decimals: see `contracts.money`."""
 Amount = Annotated[int, Meta(ge=1, le=AMOUNT_MINOR_MAX)]
 Limit = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
@@ -130,7 +133,21 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
         )
 
 
-ClientCommand = OpenAccount | Transfer | ChangeAccount
+class DefineAsset(StrictStruct, frozen=True, tag=20):
+    """Define a custom asset, permanently. Its code is its idempotency key."""
+
+    code: Annotated[str, Meta(max_length=ASSET_CODE_LENGTH_MAX)]
+    decimals: Annotated[int, Meta(ge=0, le=ASSET_DECIMALS_MAX)]
+    caller: Caller | None = None
+    """None if the wallet runs without authentication."""
+
+    @property
+    def routing_account_id(self) -> str:
+        """An id in hash slot 0, and so in `contracts.assets.ASSET_PARTITION`."""
+        return ""
+
+
+ClientCommand = DefineAsset | OpenAccount | Transfer | ChangeAccount
 """Commands that clients can issue."""
 
 Command = ClientCommand | CloseTimestamp

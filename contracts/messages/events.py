@@ -47,6 +47,7 @@ class AccountOpened(StrictStruct, frozen=True, tag=1):
 
     account_id: str
     currency: str
+    """As in all events, that of a custom asset includes its decimals: see `contracts.money`."""
     overdraft_limit_minor: int
     owner: str = ""
     """Name of the caller who may debit it; empty for none."""
@@ -120,6 +121,30 @@ class TimestampClosed(StrictStruct, frozen=True, tag=12):
 
 class TransferDeferred(StrictStruct, frozen=True, tag=19):
     """A transfer of a batch was not decided. Its key is unused, and the proxy resends it."""
+
+
+# --- custom assets: in the journal of partition 0 ---
+
+
+class AssetDefined(StrictStruct, frozen=True, tag=60):
+    """A custom asset was defined. Its decimals never change."""
+
+    code: str
+    decimals: int
+
+
+class AssetDefinitionDeduplicated(StrictStruct, frozen=True, tag=61):
+    """A duplicate of an earlier definition arrived; the original response is replayed."""
+
+    code: str
+    first_sequence: int
+
+
+class AssetDefinitionRejected(StrictStruct, frozen=True, tag=62):
+    """A request to define an asset was rejected."""
+
+    code: str
+    reason: Rejection
 
 
 # --- the outbox: in the payer's journal ---
@@ -267,6 +292,9 @@ Event = (
     | AccountOpenRejected
     | AccountChanged
     | AccountChangeRejected
+    | AssetDefined
+    | AssetDefinitionDeduplicated
+    | AssetDefinitionRejected
     | TransferCompleted
     | TransferRejected
     | TransferForbidden

@@ -6,6 +6,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
+from contracts.assets import Assets
 from contracts.coordination import Coordination, Step
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_KEYS_MAX
 from contracts.messages.changes import Change
@@ -198,8 +199,15 @@ class HoldsQuery(Struct, frozen=True, array_like=True, tag=31):
     consistency: Consistency = "linearizable"
 
 
+class AssetsQuery(Struct, frozen=True, array_like=True, tag=40):
+    """Get the custom assets that a partition knows."""
+
+    consistency: Consistency = "linearizable"
+
+
 Query = (
     AccountQuery
+    | AssetsQuery
     | EntriesQuery
     | TransferQuery
     | CreditStepsQuery
@@ -518,6 +526,15 @@ class HoldsResponse(Struct, frozen=True, array_like=True, tag=31):
     """The after_hold_id of the next page; None on the last page."""
 
 
+class AssetsResponse(Struct, frozen=True, array_like=True, tag=40):
+    """What a partition knows of custom assets."""
+
+    defined: Assets
+    """Empty in all partitions but ASSET_PARTITION."""
+    in_use: list[str]
+    """The currencies of the partition's accounts."""
+
+
 class Overloaded(Struct, frozen=True, array_like=True, tag=8):
     """Load shedding: the query is rejected because too many others wait for the reader's disk."""
 
@@ -525,6 +542,7 @@ class Overloaded(Struct, frozen=True, array_like=True, tag=8):
 Response = (
     NotFound
     | AccountResponse
+    | AssetsResponse
     | EntriesResponse
     | TransferResponse
     | CreditStepsResponse

@@ -9,7 +9,7 @@ from typing import IO, Any
 import click
 from msgspec import Struct
 
-from contracts.money import DECIMALS, format_amount, parse_amount
+from contracts.money import ISO_DECIMALS, format_amount, parse_amount
 from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError
 from ewallet.cli.payment_file.loader import CsvOptions, PaymentFile, load
@@ -40,7 +40,7 @@ def parse_totals(totals: Iterable[tuple[str, str]]) -> dict[str, int]:
     parsed = {}
     for amount, code in totals:
         currency = code.upper()
-        minor = parse_amount(amount, currency) if currency in DECIMALS else None
+        minor = parse_amount(amount, currency) if currency in ISO_DECIMALS else None
         if not isinstance(minor, int):
             raise click.BadParameter(f"{amount} {code} is not a total such as 2500.00 USD.")
         if currency in parsed:

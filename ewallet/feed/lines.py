@@ -16,6 +16,7 @@ from contracts.coordination import COORDINATION_NAMES, Coordination, Step
 from contracts.messages.events import (
     AccountChanged,
     AccountOpened,
+    AssetDefined,
     CreditApplied,
     OutboxSettled,
     StepTaken,
@@ -27,7 +28,7 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.frames import EventFrame
-from contracts.money import format_amount
+from contracts.money import currency_code, format_amount
 from contracts.postings import posted_by
 from contracts.rejections import KEY_NOT_CONSUMED
 from proxy.problems import BY_REJECTION
@@ -68,7 +69,7 @@ def _account_opened(event: AccountOpened) -> Fields:
     return {
         "type": "account_opened",
         "account_id": event.account_id,
-        "currency": event.currency,
+        "currency": currency_code(event.currency),
         "overdraft_limit": format_amount(event.overdraft_limit_minor, event.currency),
         "owner": event.owner,
     }
@@ -83,6 +84,10 @@ def _account_changed(event: AccountChanged) -> Fields:
         "owner": event.owner,
         "status": event.status.name.lower(),
     }
+
+
+def _asset_defined(event: AssetDefined) -> Fields:
+    return {"type": "asset_defined", "currency": event.code, "decimals": event.decimals}
 
 
 def _transfer_completed(event: TransferCompleted) -> Fields:
@@ -170,7 +175,7 @@ def _transfer_fields(
         "from_account_id": event.from_account_id,
         "to_account_id": event.to_account_id,
         "amount": format_amount(event.amount_minor, event.currency),
-        "currency": event.currency,
+        "currency": currency_code(event.currency),
         "reference": event.reference,
     }
 
@@ -178,6 +183,7 @@ def _transfer_fields(
 FIELDS: Final[Mapping[type, Callable[[Any], Fields | None]]] = {
     AccountOpened: _account_opened,
     AccountChanged: _account_changed,
+    AssetDefined: _asset_defined,
     TransferCompleted: _transfer_completed,
     TransferRejected: _transfer_rejected,
     TransferSent: _transfer_sent,

@@ -5,9 +5,16 @@ from typing import Final, TypeVar
 
 from aiohttp import web
 
+from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import COMMAND_AGE_MS_MAX, WAIT_MS_DEFAULT
-from contracts.messages.commands import ChangeAccount, ClientCommand, OpenAccount, Transfer
+from contracts.messages.commands import (
+    ChangeAccount,
+    ClientCommand,
+    DefineAsset,
+    OpenAccount,
+    Transfer,
+)
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -31,10 +38,13 @@ from proxy.responses.recorded import credited_at
 from proxy.responses.representations import (
     AccountOpened,
     AccountState,
+    AssetDefinition,
     TransferCompleted,
     account_opened,
     account_pending,
     account_state,
+    asset_definition,
+    asset_pending,
     transfer_completed,
     transfer_pending,
 )
@@ -103,12 +113,14 @@ def _pending(app: App, command: ClientCommand) -> WholeResponse:
     if isinstance(command, Transfer):
         headers = [("Location", f"{location}?final_at={final_at}")]
         return json_response(202, transfer_pending(command, final_at), headers)
+    if isinstance(command, DefineAsset):
+        return json_response(202, asset_pending(command, final_at), [("Location", location)])
     return json_response(202, account_pending(command, final_at), [("Location", location)])
 
 
 async def _success_body(
     app: App, command: ClientCommand, result: Result
-) -> TransferCompleted | AccountOpened | AccountState:
+) -> TransferCompleted | AccountOpened | AccountState | AssetDefinition:
     """Return the response body for a successful command."""
     partition = app.gateway.slots.partition_of(command.routing_account_id)
     match command:
@@ -125,6 +137,9 @@ async def _success_body(
             return transfer_completed(command, result, partition, to_partition, to_sequence)
         case OpenAccount():
             return account_opened(command, result, partition)
+        case DefineAsset():
+            asset = Asset(command.decimals, result.sequence, result.at_ms)
+            return asset_definition(command.code, asset)
         case ChangeAccount():
             query = AccountQuery(
                 command.account_id, min_sequence=result.sequence, consistency="stale"
@@ -138,6 +153,8 @@ def _location(command: ClientCommand) -> str:
     """Return the URL path at which a command's outcome can be retrieved."""
     if isinstance(command, Transfer):
         return f"/wallet/accounts/{command.from_account_id}/transfers/{command.transaction_id}"
+    if isinstance(command, DefineAsset):
+        return f"/wallet/assets/{command.code}"
     return f"/wallet/accounts/{command.account_id}"
 
 

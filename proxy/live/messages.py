@@ -10,7 +10,7 @@ from msgspec import Meta
 from contracts.cursors import EventCursor
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse
-from contracts.money import format_amount
+from contracts.money import currency_code, format_amount
 from proxy.problems import FieldProblem, Problem
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
@@ -159,7 +159,7 @@ def _account_update(
     available_minor = change.posted_minor - change.held_minor + settings.overdraft_limit_minor
     return {
         "account_id": change.account_id,
-        "currency": settings.currency,
+        "currency": currency_code(settings.currency),
         "balance": format_amount(change.posted_minor, settings.currency),
         "held": format_amount(change.held_minor, settings.currency),
         "available": format_amount(available_minor, settings.currency),

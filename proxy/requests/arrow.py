@@ -20,7 +20,7 @@ from contracts.identifiers import ID_PATTERN, has_id_characters
 from contracts.limits import ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller
-from contracts.money import DECIMALS
+from contracts.money import ISO_DECIMALS
 from contracts.references import are_references, is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.arrow_messages import InvalidArrowError, check_messages
@@ -110,7 +110,7 @@ def _identifiers(texts: Any) -> Any:
 
 
 def _currencies(texts: Any) -> Any:
-    return pc.is_in(texts, value_set=pa.array(DECIMALS, texts.type))
+    return pc.is_in(texts, value_set=pa.array(ISO_DECIMALS, texts.type))
 
 
 def _references(texts: Any) -> tuple[Strings, NDArray[np.bool_]]:

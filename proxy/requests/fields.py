@@ -22,7 +22,7 @@ from contracts.limits import (
 )
 from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import Consistency, Rank
-from contracts.money import AMOUNT_PATTERN, DECIMALS
+from contracts.money import AMOUNT_PATTERN, ISO_DECIMALS
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
 from proxy.requests.timestamps import TIMESTAMP_PATTERN, parse_timestamp
@@ -49,7 +49,7 @@ Currency = Annotated[
     Meta(
         description="ISO 4217 code.",
         examples=["USD"],
-        extra_json_schema={"enum": sorted(DECIMALS)},
+        extra_json_schema={"enum": sorted(ISO_DECIMALS)},
     ),
 ]
 Amount = Annotated[
@@ -247,7 +247,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "from_account_id": _IDENTIFIER,
     "to_account_id": _IDENTIFIER,
     "transaction_id": _IDENTIFIER,
-    "currency": _text(DECIMALS.__contains__, "unknown_currency"),
+    "currency": _text(ISO_DECIMALS.__contains__, "unknown_currency"),
     "amount": _validated_later,
     "overdraft_limit": _validated_later,
     "reference": _reference,

@@ -17,7 +17,7 @@ from contracts.coordination import Coordination
 from contracts.identifiers import is_identifier
 from contracts.messages.commands import Caller, ChangeAccount, OpenAccount, Transfer
 from contracts.messages.queries import AccountResponse
-from contracts.money import DECIMALS, AmountProblem, parse_amount
+from contracts.money import ISO_DECIMALS, AmountProblem, parse_amount
 from contracts.references import is_reference
 from proxy.problems import INVALID_JSON, INVALID_REQUEST, Problem
 from proxy.requests.fields import (
@@ -90,7 +90,7 @@ _TRANSFERS: Final = msgspec.json.Decoder(TransferRequest)
 REQUIRED_MEMBERS: Final = len(TransferRequest.__struct_fields__) - 1
 """Number of fields in a transfer without a reference."""
 
-_MOST_DECIMALS: Final = max(DECIMALS, key=lambda code: DECIMALS[code])
+_MOST_DECIMALS: Final = max(ISO_DECIMALS, key=lambda code: ISO_DECIMALS[code])
 """Fallback for checking an amount's syntax when the request has no valid currency."""
 
 _AMOUNTS: Final = {"amount": 1, "overdraft_limit": 0}
@@ -116,7 +116,7 @@ def _parse_transfer_fast(
     # msgspec accepts duplicate keys. A colon follows each key, so a body with exactly as many
     # colons as distinct keys has no duplicates.
     keys = REQUIRED_MEMBERS + bool(request.reference)
-    if body.count(b":") != keys or request.currency not in DECIMALS:
+    if body.count(b":") != keys or request.currency not in ISO_DECIMALS:
         return None
     amount_minor = parse_amount(request.amount, request.currency)
     if (

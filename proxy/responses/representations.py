@@ -9,9 +9,10 @@ from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta
 
+from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES
 from contracts.cursors import EventCursor
-from contracts.messages.commands import ChangeAccount, OpenAccount, Transfer
+from contracts.messages.commands import ChangeAccount, DefineAsset, OpenAccount, Transfer
 from contracts.messages.queries import (
     AccountResponse,
     EntriesQuery,
@@ -20,7 +21,7 @@ from contracts.messages.queries import (
     UnfinishedTransfer,
 )
 from contracts.messages.results import Result
-from contracts.money import format_amount
+from contracts.money import currency_code, format_amount
 from contracts.totals import Totals
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
@@ -84,6 +85,28 @@ class AccountPending(TypedDict):
     status: Literal["pending"]
     account_id: AccountId
     final_at: FinalTimestamp
+
+
+class AssetDefinition(TypedDict):
+    """A custom asset."""
+
+    code: Annotated[str, Meta(description="Use it as a `currency`.", examples=["PTS"])]
+    decimals: int
+    defined_at: Timestamp
+
+
+class AssetPending(TypedDict):
+    """A definition whose outcome is not known yet."""
+
+    status: Literal["pending"]
+    code: str
+    final_at: FinalTimestamp
+
+
+class AssetList(TypedDict):
+    """All custom assets."""
+
+    assets: Annotated[list[AssetDefinition], Meta(description="Sorted by code.")]
 
 
 class TransferFields(TypedDict):
@@ -211,7 +234,7 @@ def account_opened(command: OpenAccount, result: Result, partition: int) -> Acco
     """Describe an opened account."""
     return {
         "account_id": command.account_id,
-        "currency": command.currency,
+        "currency": currency_code(command.currency),
         "overdraft_limit": format_amount(command.overdraft_limit_minor, command.currency),
         "owner": command.owner,
         "partition": partition,
@@ -225,6 +248,16 @@ def account_pending(command: OpenAccount | ChangeAccount, final_at: str) -> Acco
     return {"status": "pending", "account_id": command.account_id, "final_at": final_at}
 
 
+def asset_definition(code: str, asset: Asset) -> AssetDefinition:
+    """Describe a custom asset."""
+    return {"code": code, "decimals": asset.decimals, "defined_at": format_timestamp(asset.at_ms)}
+
+
+def asset_pending(command: DefineAsset, final_at: str) -> AssetPending:
+    """Describe a definition whose outcome is not known yet."""
+    return {"status": "pending", "code": command.code, "final_at": final_at}
+
+
 def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) -> TransferFields:
     """Return the fields that define a transfer."""
     return {
@@ -232,7 +265,7 @@ def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) 
         "from_account_id": transfer.from_account_id,
         "to_account_id": transfer.to_account_id,
         "amount": format_amount(transfer.amount_minor, transfer.currency),
-        "currency": transfer.currency,
+        "currency": currency_code(transfer.currency),
         "reference": transfer.reference,
     }
 
@@ -265,7 +298,7 @@ def account_state(account_id: str, found: AccountResponse) -> AccountState:
     available_minor = found.posted_minor - found.held_minor + limit_minor
     return {
         "account_id": account_id,
-        "currency": currency,
+        "currency": currency_code(currency),
         "balance": format_amount(found.posted_minor, currency),
         "held": format_amount(found.held_minor, currency),
         "available": format_amount(available_minor, currency),
@@ -285,7 +318,7 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
         token = str(EventCursor(response.entries[-1].sequence, response.entries[-1].at_ms))
     return {
         "account_id": query.account_id,
-        "currency": currency,
+        "currency": currency_code(currency),
         "partition": response.partition,
         "sequence": response.sequence,
         "entries": [
@@ -322,7 +355,7 @@ def wallet_totals(at_ms: int, totals: Mapping[str, Totals]) -> WalletTotals:
         "at": format_timestamp(at_ms),
         "totals": [
             {
-                "currency": currency,
+                "currency": currency_code(currency),
                 "positive": format_amount(positive, currency),
                 "negative": format_amount(negative, currency),
                 "in_transit": format_amount(in_transit, currency),

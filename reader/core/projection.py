@@ -30,6 +30,7 @@ from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, Re
 from contracts.messages.results import BatchResult, Result, duplicate_transfer
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.totals import decode_totals, encode_totals
+from reader.core.assets import asset_appliers
 from reader.core.batch_rows import ColumnarRows, DecidedRows, ReceivedRows, balances_of
 from reader.core.changes import changes_of
 from reader.core.context import Applier, Context, Results
@@ -73,6 +74,8 @@ class Projection:
         """The accounts; read-only for callers. The writer has already enforced their limits."""
         if state.accounts:
             accounts.load_state(iter(state.accounts))
+        self.assets = {**state.assets}
+        """The custom assets that this journal defines; read-only for callers."""
         self.directory = Directory(accounts)
         self.coordinated = CoordinatedTransfers(state, accounts, memtable)
         self.outboxes = Outboxes(state, accounts, memtable)
@@ -90,6 +93,7 @@ class Projection:
             TransferDeduplicated: self._transfer_deduplicated,
             TimestampClosed: self._timestamp_closed,
             TransferDeferred: self._transfer_deferred,
+            **asset_appliers(self.assets),
             **self.outboxes.appliers,
             **self.coordinated.appliers,
         }

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, get_args
 
 from msgspec import Struct
 
+from contracts.assets import Asset
 from contracts.chain import Tip
 from contracts.identifiers import IdempotencyKey
 from contracts.postings import OpenLeg
@@ -223,7 +224,7 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=6):
+class State(Struct, frozen=True, array_like=True, tag=7):
     """A projection's state, excluding its history.
 
     Increase the tag when a field or a row changes, so that older snapshots are skipped.
@@ -243,5 +244,6 @@ class State(Struct, frozen=True, array_like=True, tag=6):
     """Time of the newest event that did more than close a timestamp."""
     recorded_totals: Sequence[str] = ()
     """For each currency, the totals in its newest `TimestampRow`."""
+    assets: Mapping[str, Asset] = {}
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

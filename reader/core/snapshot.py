@@ -20,6 +20,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         projection.coordinated.unfinished_rows,
         [*projection.coordinated.legs.items()],
         projection.outboxes.states,
+        assets={**projection.assets},
         active_ms=projection.active_ms,
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
     )

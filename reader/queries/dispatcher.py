@@ -18,6 +18,8 @@ from contracts.messages.queries import (
     AccountChanges,
     AccountQuery,
     AccountsQuery,
+    AssetsQuery,
+    AssetsResponse,
     ChangesQuery,
     ChangesResponse,
     ClockQuery,
@@ -159,6 +161,9 @@ class QueryDispatcher:
         match query:
             case AccountQuery() | EntriesQuery() | AccountsQuery() | TotalsQuery():
                 return await self._account_handler.respond(query)
+            case AssetsQuery():
+                projection = self._projection
+                return AssetsResponse({**projection.assets}, [*projection.accounts.currencies])
             case ClockQuery():
                 return ClockResponse(*self._tip(), self._projection.active_ms)
             case FundsQuery():
@@ -207,7 +212,8 @@ class QueryDispatcher:
 def _required_sequence(query: Query) -> int:
     """Return the sequence that must be reached before a query is served."""
     if isinstance(
-        query, CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery | FundsQuery
+        query,
+        AssetsQuery | CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery | FundsQuery,
     ):
         return 0
     if isinstance(query, AccountQuery) and query.at_sequence is not None:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.money import (
-    DECIMALS,
+    ISO_DECIMALS,
     AmountProblem,
     format_amount,
     parse_amount,
@@ -56,7 +56,7 @@ def test_an_amount_parses_or_reports_its_problem(
     assert parse_amount(text, currency) == expected
 
 
-@given(st.integers(min_value=0, max_value=AMOUNT_MINOR_MAX), st.sampled_from(sorted(DECIMALS)))
+@given(st.integers(min_value=0, max_value=AMOUNT_MINOR_MAX), st.sampled_from(sorted(ISO_DECIMALS)))
 def test_formatting_and_parsing_round_trip(minor: int, currency: str) -> None:
     assert parse_amount(format_amount(minor, currency), currency) == minor
 
@@ -72,7 +72,7 @@ def test_parsing_many_amounts_equals_parsing_them_one_by_one(
     amounts: list[tuple[str, str]],
 ) -> None:
     alone = [
-        parse_amount(text, currency) if currency in DECIMALS else AmountProblem.FORMAT
+        parse_amount(text, currency) if currency in ISO_DECIMALS else AmountProblem.FORMAT
         for text, currency in amounts
     ]
     is_valid = all(isinstance(minor, int) for minor in alone)

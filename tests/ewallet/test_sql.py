@@ -23,7 +23,7 @@ from contracts.messages.events import (
     TransferSent,
     TransferStarted,
 )
-from contracts.money import DECIMALS
+from contracts.money import ISO_DECIMALS
 from contracts.rejections import Rejection
 from contracts.subjects import journal_stream, journal_subject
 from contracts.totals import Totals, sum_totals
@@ -113,7 +113,7 @@ async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> No
             await broker.publish(journal_subject(partition), data)
     await catch_up(tmp_path / "copy", broker, 2)
     _, *rows = run_query(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
-    shown = {name: balance.scaleb(DECIMALS[currency]) for name, balance, currency in rows}
+    shown = {name: balance.scaleb(ISO_DECIMALS[currency]) for name, balance, currency in rows}
     assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
 
 
@@ -133,7 +133,9 @@ async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) 
     for at_ms, table in [*tables.items(), (2**62, "totals")]:
         parts = [each[max(ms for ms in each if ms <= at_ms)] for each in history]
         _, *rows = run_query(tmp_path / "copy", f"FROM {table}")
-        shown = {name: tuple(each.scaleb(DECIMALS[name]) for each in sums) for name, *sums in rows}
+        shown = {
+            name: tuple(each.scaleb(ISO_DECIMALS[name]) for each in sums) for name, *sums in rows
+        }
         assert shown == {
             name: sum_totals(part[name] for part in parts if name in part)
             for name in parts[0] | parts[1]

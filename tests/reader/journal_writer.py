@@ -17,6 +17,7 @@ from contracts.messages.commands import (
     ChangeAccount,
     CloseTimestamp,
     Command,
+    DefineAsset,
     OpenAccount,
     Transfer,
 )
@@ -380,6 +381,7 @@ class Writer:
             expected.setdefault(proxy_id, []).append(again if duplicate else result)
 
     def _decide(self, cause: Command | Advance | Incoming) -> Event | None:
+        assert not isinstance(cause, DefineAsset)
         match cause:
             case OpenAccount():
                 return self._decide_opening(cause)

@@ -31,7 +31,9 @@ CONTENT_BYTES: Final = 6
 _IDEMPOTENCY_KEY: Final = struct.Struct(f"{ID_LENGTH_MAX}s{ID_LENGTH_MAX}s")
 """MAC input for an idempotency key. Fixed-width fields keep the encoding unambiguous."""
 _CONTENT: Final = struct.Struct(f"<{ID_LENGTH_MAX}s8sq{_FINGERPRINT_BYTES}s")
-"""MAC input for a transfer's content. A reference can be long, so its fingerprint stands in."""
+"""MAC input for a transfer's content. A reference can be long, so its fingerprint stands in.
+The currency is cut to 8 bytes, which hold the whole code of any asset.
+"""
 _CACHE_SIZE: Final = 2_048
 """Size of the fingerprint caches. Most keys are looked up and then inserted."""
 
@@ -132,7 +134,7 @@ class TransferFingerprints:
         ids = _words(columns.account_ids)
         accounts = self._keys.prefix_states(ids)
         amounts = np.empty((2, len(columns.payees), 2), np.uint64)
-        amounts[0, :, 0] = int.from_bytes(transfers.currency.encode(), "little")
+        amounts[0, :, 0] = int.from_bytes(transfers.currency.encode()[:8], "little")
         amounts[0, :, 1] = columns.amounts_minor
         amounts[1] = (
             self._contents.of_texts(*references_of(transfers)) if transfers.references else 0

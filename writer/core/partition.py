@@ -10,13 +10,17 @@ from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final, assert_never
 
+from msgspec import msgpack
+
 from contracts.accounts import Accounts
+from contracts.assets import Asset, Assets
 from contracts.coordination import COORDINATED, Coordination, Step
-from contracts.limits import OUTBOX_TRANSFERS_MAX
+from contracts.limits import OUTBOX_TRANSFERS_MAX, PARTITION_CURRENCIES_MAX
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
     CloseTimestamp,
+    DefineAsset,
     OpenAccount,
     Transfer,
 )
@@ -26,6 +30,9 @@ from contracts.messages.events import (
     AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
+    AssetDefined,
+    AssetDefinitionDeduplicated,
+    AssetDefinitionRejected,
     CoordinationBegun,
     CoordinationTimedOut,
     CreditApplied,
@@ -66,6 +73,7 @@ from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
+from writer.core.assets import decide_definition
 from writer.core.checks import check_transfer
 from writer.core.idempotency import HasContent, IdempotencyStore
 from writer.core.ownership import FormerOwners
@@ -106,6 +114,7 @@ class Partition:
         self.number = number
         self.slots = slots
         self.accounts = Accounts()
+        self.assets: Assets = {}
         self.account_table = FingerprintTable()
         """Vectorised lookup of account numbers for batches. It may lack the newest accounts."""
         self.outcomes = IdempotencyStore()
@@ -150,7 +159,7 @@ class Partition:
         """
         return self.legs.expired(at_ms)
 
-    def decide(self, message: Message) -> Event | Blocked | Awaits | None:
+    def decide(self, message: Message) -> Event | Blocked | Awaits | None:  # noqa: C901  # a case per kind
         """Return the event that a message causes, or the lock or settlement it must wait for.
 
         Return None if it changes nothing, or if there is no capacity and its sender will resend it.
@@ -168,6 +177,8 @@ class Partition:
                 return self._decide_opening(message)
             case ChangeAccount():
                 return self._decide_change(message)
+            case DefineAsset():
+                return decide_definition(message, self.number, self.assets)
             case CloseTimestamp():
                 return TimestampClosed()
             case Tick() | Coordinate() | Probe() | Resend():
@@ -229,6 +240,8 @@ class Partition:
                 self.accounts.open(event, sequence, at_ms)
             case AccountChanged():
                 self._change(event, sequence)
+            case AssetDefined():
+                self.assets[event.code] = Asset(event.decimals, sequence, at_ms)
             case EpochOpened():
                 self.outcomes.set_key(event.fingerprint_key)
             case (
@@ -239,6 +252,8 @@ class Partition:
                 | AccountOpenDeduplicated()
                 | AccountOpenRejected()
                 | AccountChangeRejected()
+                | AssetDefinitionDeduplicated()
+                | AssetDefinitionRejected()
                 | TimestampClosed()
             ):
                 pass
@@ -294,6 +309,7 @@ class Partition:
         small = [
             self.outcomes.dump_state(),
             self._former_owners.dump_state(),
+            msgpack.encode(self.assets),
             self.inboxes.dump_state(),
         ]
         return chain(
@@ -304,6 +320,7 @@ class Partition:
         """Restore the output of `dump_state` into a fresh partition. Discard it if this fails."""
         self.outcomes.load_state(next(chunks))
         self._former_owners.load_state(next(chunks))
+        self.assets = msgpack.decode(next(chunks), type=Assets)
         self.inboxes.load_state(next(chunks))
         self.outboxes.load_state(chunks)
         legs = next(chunks)
@@ -336,6 +353,9 @@ class Partition:
         number = accounts.numbers.get(command.account_id)
         wanted = (command.currency, command.overdraft_limit_minor, command.owner)
         if number is None:
+            currencies = accounts.currencies
+            if len(currencies) >= PARTITION_CURRENCIES_MAX and command.currency not in currencies:
+                return AccountOpenRejected(command.account_id, Rejection.TOO_MANY_ASSETS)
             return AccountOpened(command.account_id, *wanted)
         if wanted == (
             accounts.currency(number),

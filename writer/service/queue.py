@@ -14,7 +14,7 @@ from contracts.limits import (
     ID_LENGTH_MAX,
 )
 from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
-from contracts.messages.commands import ClientCommand, Command, OpenAccount, Transfer
+from contracts.messages.commands import ClientCommand, Command, DefineAsset, OpenAccount, Transfer
 from contracts.messages.frames import (
     STEP_FRAME,
     CommandFrame,
@@ -23,7 +23,7 @@ from contracts.messages.frames import (
     decode_commands,
 )
 from contracts.messages.steps import Credit, CreditRange
-from contracts.money import DECIMALS
+from contracts.money import is_asset_code, is_currency
 from contracts.partitions import partition_name
 from contracts.subjects import step_subject
 from infra.broker.port import StoredMessage
@@ -118,7 +118,9 @@ def queued_steps(sequence: int, frame: StepFrame) -> QueuedFrame | QueuedCredits
 
 def _is_valid(command: Command) -> bool:
     if isinstance(command, OpenAccount):
-        return command.currency in DECIMALS  # a partition's currency table is finite
+        return is_currency(command.currency)
+    if isinstance(command, DefineAsset):
+        return is_asset_code(command.code)
     return not isinstance(command, Transfer) or bool(command.coordination)
 
 
@@ -128,7 +130,7 @@ def _ids_in(frame: CommandFrame) -> list[str]:
         if isinstance(each, Transfer):
             ids += (each.from_account_id, each.to_account_id, each.transaction_id)
         else:
-            ids.append(each.account_id)
+            ids.append(each.routing_account_id)
     return ids
 
 

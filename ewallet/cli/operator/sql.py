@@ -15,7 +15,7 @@ from typing import Any, Final, TextIO
 import click
 import msgspec
 
-from contracts.money import DECIMALS
+from contracts.money import ISO_DECIMALS
 from ewallet.cli.escaping import csv_cell, escape_text, json_line
 from ewallet.cli.operator.connection import (
     marks_folder,
@@ -160,7 +160,7 @@ def _csv_value(value: Any, shown: Any) -> Any:
 def _texts(names: Sequence[str], row: Sequence[Any]) -> list[Any]:
     """Format a row. Amounts have the decimals of the row's currency, or two if it has none."""
     currency = str(dict(zip(names, row, strict=True)).get("currency"))
-    return [_text(value, DECIMALS.get(currency, 2)) for value in row]
+    return [_text(value, ISO_DECIMALS.get(currency, 2)) for value in row]
 
 
 def _text(value: Any, decimals: int) -> Any:

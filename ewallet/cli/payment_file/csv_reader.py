@@ -12,7 +12,7 @@ from io import TextIOWrapper
 from itertools import chain, islice
 from typing import IO, Final
 
-from contracts.money import DECIMALS
+from contracts.money import ISO_DECIMALS
 from ewallet.cli.payment_file.columns import (
     BATCH_ROWS,
     REQUIRED,
@@ -124,7 +124,7 @@ class CsvReader:
         """Reject a transfer inside a cell: two stray quotes swallow the lines between them."""
         for line in (line for cell in cells for line in cell.splitlines()):
             parts = [part.strip(_BLANK).upper() for part in line.split(self.delimiter)]
-            if len(parts) >= len(REQUIRED) and not DECIMALS.keys().isdisjoint(parts):
+            if len(parts) >= len(REQUIRED) and not ISO_DECIMALS.keys().isdisjoint(parts):
                 raise InvalidFileError(
                     f"Line {number} opens a quote that ends in line {self._line_number}, and"
                     f" encloses what looks like a transfer: {quoted(line)}. Check its quotes."

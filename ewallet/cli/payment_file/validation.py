@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from contracts.identifiers import are_identifiers, is_identifier
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
-from contracts.money import DECIMALS, AmountProblem, parse_amount, parse_amounts
+from contracts.money import ISO_DECIMALS, AmountProblem, parse_amount, parse_amounts
 from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
 
@@ -64,7 +64,7 @@ def validate(raw: RawBatch, decimal_separator: str | None) -> Batch | list[Probl
     if (
         len(amounts_minor) == len(amounts)
         and all(are_identifiers(texts[field]) for field in _IDS)
-        and DECIMALS.keys() >= set(currencies)
+        and ISO_DECIMALS.keys() >= set(currencies)
         and all(map(is_reference, set(references)))
     ):
         return Batch(raw.numbers, texts, amounts_minor)
@@ -73,7 +73,7 @@ def validate(raw: RawBatch, decimal_separator: str | None) -> Batch | list[Probl
         for field, column in texts.items():
             if problem := _text_problem(field, column[index]):
                 problems.append((number, f"{field} {quoted(column[index])} {problem}"))
-        if isinstance(amount := amounts[index], str) and currencies[index] in DECIMALS:
+        if isinstance(amount := amounts[index], str) and currencies[index] in ISO_DECIMALS:
             problems.append((number, f"{amount_field} {quoted(cells[index])} {amount}"))
     return problems
 
@@ -99,7 +99,7 @@ def _text_problem(field: str, text: str) -> str | None:
     if field == "reference":
         return reference_problem(text)
     if field == "currency":
-        return None if text in DECIMALS else "must be an ISO 4217 currency code such as USD"
+        return None if text in ISO_DECIMALS else "must be an ISO 4217 currency code such as USD"
     return (
         None if is_identifier(text) else f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -"
     )
@@ -113,7 +113,7 @@ def _minor_units(text: str) -> int | str:
 
 def _amount(decimal_separator: str | None, text: str, currency: str) -> int | str:
     """Return an amount in minor units, or what is wrong with it."""
-    if currency not in DECIMALS:
+    if currency not in ISO_DECIMALS:
         return "has no valid currency"
     if decimal_separator == ",":
         text = text.translate(_SWAP_SEPARATORS)
@@ -127,7 +127,7 @@ def _amount(decimal_separator: str | None, text: str, currency: str) -> int | st
 
 def _amount_problem(problem: AmountProblem, separator: str, text: str, currency: str) -> str:
     if problem is AmountProblem.DECIMALS:
-        return f"has more than the {DECIMALS[currency]} decimals of {currency}"
+        return f"has more than the {ISO_DECIMALS[currency]} decimals of {currency}"
     if problem is AmountProblem.RANGE:
         return "is too large"
     rule = (

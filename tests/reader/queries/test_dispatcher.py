@@ -18,6 +18,7 @@ from contracts.messages.events import TimestampClosed
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
+    AssetsQuery,
     ChangesQuery,
     ClockQuery,
     ClockResponse,
@@ -293,7 +294,7 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  #
             at_ms = books.facts[-1].at_ms
             return changes_response(books, query, tip=tip, tip_ms=at_ms)
         case _:
-            assert not isinstance(query, FundsQuery | HoldQuery | HoldsQuery)
+            assert not isinstance(query, AssetsQuery | FundsQuery | HoldQuery | HoldsQuery)
             return _expected_transfers(books, query, tip, tip_ms)
 
 

@@ -30,6 +30,7 @@ from contracts.messages.commands import (
     ClientCommand,
     CloseTimestamp,
     Command,
+    DefineAsset,
     OpenAccount,
     Transfer,
 )
@@ -102,6 +103,7 @@ class NaiveBank:
     """The former owner under whom each transfer was made."""
 
     def respond(self, command: ClientCommand, sequence: int) -> str:
+        assert not isinstance(command, DefineAsset)
         match command:
             case OpenAccount():
                 return self._open(command, sequence)

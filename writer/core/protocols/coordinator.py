@@ -16,7 +16,14 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DUE_EVENTS_MAX, STEP_RESPONSE_TICKS_MAX
-from contracts.messages.commands import Caller, ChangeAccount, CloseTimestamp, OpenAccount, Transfer
+from contracts.messages.commands import (
+    Caller,
+    ChangeAccount,
+    CloseTimestamp,
+    DefineAsset,
+    OpenAccount,
+    Transfer,
+)
 from contracts.messages.events import (
     CoordinationBegun,
     CoordinationTimedOut,
@@ -116,6 +123,7 @@ class Coordinator:
                 Transfer()
                 | OpenAccount()
                 | ChangeAccount()
+                | DefineAsset()
                 | CloseTimestamp()
                 | TakeStep()
                 | Tick()
