@@ -27,12 +27,27 @@ class Direction(IntEnum):
     """The owner, overdraft limit or status changed. Query a reader for the new settings."""
 
 
+class Kind(IntEnum):
+    """What caused a change or a statement entry. Readers store these numbers."""
+
+    TRANSFER = 1
+    RETURN = 2
+    """The payer got its own money back, because the payee's partition rejected the credit."""
+    TRANSACTION = 3
+    CAPTURE = 4
+    """A debit of the account whose hold a transfer or a transaction captured."""
+    HOLD = 5
+    """A client placed a hold."""
+    VOID = 6
+    EXPIRY = 7
+
+
 class Change(Struct, frozen=True, array_like=True):
-    """The effect of one event on one account, and its balances just after."""
+    """An effect of one event on one account, and its balances just after."""
 
     account_id: str
     sequence: int
-    """Sequence of the event. An event changes an account once at most."""
+    """Sequence of the event. A transaction makes a change for each transfer of the account."""
     at_ms: int
     """Time of the event, Unix ms."""
     posted_minor: int
@@ -42,6 +57,13 @@ class Change(Struct, frozen=True, array_like=True):
     """Never negative: `direction` gives the sign."""
     direction: Direction
     reference: str = ""
+    counterparty_id: str = ""
+    """The other account of the transfer; empty for a reservation that has no single one."""
+    kind: Kind = Kind.TRANSFER
+    hold_id: str = ""
+    """The client's hold that this change places or closes, if any."""
+    remaining: int = 0
+    """Number of further changes that the same event makes to this account."""
 
 
 class ChangeFrame(Struct, frozen=True, array_like=True):

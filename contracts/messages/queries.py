@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from contracts.assets import Assets
 from contracts.coordination import Coordination, Step
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_KEYS_MAX
-from contracts.messages.changes import Change
+from contracts.messages.changes import Change, Kind
 from contracts.messages.commands import AccountStatus
 from contracts.rejections import Rejection
 
@@ -55,6 +55,8 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     before_ms: int | None = None
     """The client's timestamp for the event `before_sequence`, which the reader verifies."""
     consistency: Consistency = "linearizable"
+    remaining: int = 0
+    """Begin with this many entries of the event `before_sequence` itself: its oldest ones."""
 
 
 class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
@@ -100,6 +102,8 @@ class Gap(Struct, frozen=True, array_like=True):
     """See AccountQuery."""
     after_ms: int | None = None
     """The client's timestamp for the event `after_sequence`, which the reader verifies."""
+    remaining: int = 0
+    """Begin with this many changes of the event `after_sequence` itself: its last ones."""
 
 
 class ChangesQuery(Struct, frozen=True, array_like=True, tag=6):
@@ -271,7 +275,7 @@ class AccountResponse(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Entry(Struct, frozen=True, array_like=True):
-    """A line of a statement: one event's change of the posted balance."""
+    """A line of a statement. A transaction has one for each transfer, all with one sequence."""
 
     sequence: int
     at_ms: int
@@ -280,8 +284,9 @@ class Entry(Struct, frozen=True, array_like=True):
     amount_minor: int
     """Signed amount, negative when the account paid."""
     balance_minor: int
-    """Posted balance after the event."""
+    """Posted balance after this entry."""
     reference: str = ""
+    kind: Kind = Kind.TRANSFER
 
 
 class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
@@ -293,6 +298,8 @@ class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
     entries: list[Entry]
     next_before_sequence: int | None
     """The before_sequence of the next page; None on the last page."""
+    next_remaining: int = 0
+    """The `remaining` of the next page. It is above 0 if this page ends within an event."""
 
 
 class StepRecord(Struct, frozen=True, array_like=True):

@@ -126,6 +126,9 @@ def change_text(update: AccountUpdate) -> str:
     if update["type"] == "change":
         change = f"{update['direction']} {update['amount']} {update['currency']}"
         reference = f": {escape_line(update['reference'])}" if update.get("reference") else ""
-        return f"{change}, {update['transaction_id']}{reference}"
+        if counterparty_id := update["counterparty_id"]:
+            change += f" {'from' if update['direction'] == 'credit' else 'to'} {counterparty_id}"
+        name = update["transaction_id"] or update["hold_id"]
+        return f"{change}, {update['kind']} {name}{reference}"
     status = update.get("status", "open")
     return f"{update['currency']}, account {status}"

@@ -11,7 +11,7 @@ from ewallet_client.types import Statement, WalletTotals
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),
-    *("counterparty_id", "transaction_id", "reference"),
+    *("kind", "counterparty_id", "transaction_id", "reference"),
 )
 
 

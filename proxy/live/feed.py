@@ -42,6 +42,8 @@ class Watch(Struct, Generic[L], eq=False):
     """The listener has all changes up to this sequence; None if it wants no replay."""
     after_ms: int | None = None
     """That event's timestamp according to the cursor, until a reader has verified it."""
+    remaining: int = 0
+    """How many changes of that event itself the listener lacks, until they are backfilled."""
     settings: AccountChanges | None = None
     """The response that made it live, without its changes; None while it is not live."""
 
@@ -79,11 +81,16 @@ class Feed(Generic[L]):
         return self.seen is not None and bool(self._waiting)
 
     def subscribe(
-        self, listener: L, account_id: str, after: int | None, after_ms: int | None = None
+        self,
+        listener: L,
+        account_id: str,
+        after: int | None,
+        after_ms: int | None = None,
+        remaining: int = 0,
     ) -> None:
         """Subscribe a listener to an account, after a sequence or from its current state."""
         self.unsubscribe(listener, account_id)
-        watch = Watch(listener, account_id, after, after_ms)
+        watch = Watch(listener, account_id, after, after_ms, remaining)
         self._accounts.setdefault(account_id, {})[listener] = watch
         self._waiting[watch] = None
 
@@ -120,7 +127,8 @@ class Feed(Generic[L]):
         found: defaultdict[Gap, list[Watch[L]]] = defaultdict(list)
         for watch in self._waiting:
             owner = self._owner_of(watch.listener)
-            found[Gap(watch.account_id, watch.after, owner, watch.after_ms)].append(watch)
+            gap = Gap(watch.account_id, watch.after, owner, watch.after_ms, watch.remaining)
+            found[gap].append(watch)
         self._waiting.clear()
         gaps = list(found.items())
         return [gaps[at : at + limit] for at in range(0, len(gaps), limit)]
@@ -161,7 +169,7 @@ class Feed(Generic[L]):
             return self._reject(watches, Missing.ACCOUNT) if is_certain else []
         settings = structs.replace(found, changes=[])
         for watch in watches:
-            watch.after, watch.after_ms = response.sequence, None
+            watch.after, watch.after_ms, watch.remaining = response.sequence, None, 0
             if changed <= response.sequence:
                 watch.settings = settings
                 del self._waiting[watch]

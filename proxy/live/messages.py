@@ -15,7 +15,13 @@ from proxy.problems import FieldProblem, Problem
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.outcomes import TransferOutcome
-from proxy.responses.representations import PartitionNumber, Text, Timestamp
+from proxy.responses.representations import (
+    ENTRY_KINDS,
+    KIND_NAMES,
+    PartitionNumber,
+    Text,
+    Timestamp,
+)
 
 _NAMES: Final = {
     Direction.DEBIT: "debit",
@@ -32,6 +38,17 @@ DirectionName = Annotated[
             "`debit` and `credit` change the balance. `hold` and `release` change only `held`."
         ),
         extra_json_schema={"enum": list(_NAMES.values())},
+    ),
+]
+
+KindName = Annotated[
+    str,
+    Meta(
+        description=(
+            f"{ENTRY_KINDS} `hold`, `void` and `expiry`: a hold of yours was placed or released."
+            " A `transfer` or `transaction` between partitions may also hold its amount briefly."
+        ),
+        extra_json_schema={"enum": list(KIND_NAMES.values())},
     ),
 ]
 
@@ -65,10 +82,20 @@ class StateMessage(_AccountUpdate):
 
 
 class ChangeMessage(_AccountUpdate):
-    """One change to an account, with the resulting balances."""
+    """One change to an account, with the resulting balances.
+
+    A transaction makes one change for each of its transfers, all with the same `sequence`.
+    """
 
     type: Literal["change"]
-    transaction_id: str
+    kind: KindName
+    transaction_id: Annotated[str, Meta(description="Empty for `hold`, `void` and `expiry`.")]
+    hold_id: Annotated[
+        str, Meta(description="The hold that this change places or closes; otherwise empty.")
+    ]
+    counterparty_id: Annotated[
+        str, Meta(description="The transfer's other account. Every debit and credit has one.")
+    ]
     direction: DirectionName
     amount: Text
     reference: Reference
@@ -146,7 +173,10 @@ def change_message(partition: int, settings: AccountChanges, change: Change) -> 
     return {
         "type": "change",
         **_account_update(partition, settings, change, is_conflated=False),
+        "kind": KIND_NAMES[change.kind],
         "transaction_id": change.transaction_id,
+        "hold_id": change.hold_id,
+        "counterparty_id": change.counterparty_id,
         "direction": _NAMES[change.direction],
         "amount": format_amount(change.amount_minor, settings.currency),
         "reference": change.reference,
@@ -165,7 +195,7 @@ def _account_update(
         "available": format_amount(available_minor, settings.currency),
         "partition": partition,
         "sequence": change.sequence,
-        "cursor": str(EventCursor(change.sequence, change.at_ms)),
+        "cursor": str(EventCursor(change.sequence, change.at_ms, change.remaining)),
         "at": format_timestamp(change.at_ms),
         "conflated": is_conflated,
     }

@@ -197,8 +197,10 @@ def split_query(query: str) -> Pairs:
 def entries_query(values: Values, owner: str | None) -> EntriesQuery:
     """Return the query for a page of a statement."""
     fields = dict(values)
-    sequence, at_ms = fields.pop("before_entry") or (None, None)
-    return EntriesQuery(**fields, owner=owner, before_sequence=sequence, before_ms=at_ms)
+    sequence, at_ms, remaining = fields.pop("before_entry") or (None, None, 0)
+    return EntriesQuery(
+        **fields, owner=owner, before_sequence=sequence, before_ms=at_ms, remaining=remaining
+    )
 
 
 def accounts_query(values: Values, owner: str | None) -> AccountsQuery:

@@ -5,13 +5,14 @@ Amounts are decimal strings, and timestamps use RFC 3339.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Final, Literal, TypedDict
 
 from msgspec import Meta
 
 from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES
 from contracts.cursors import EventCursor
+from contracts.messages.changes import Kind
 from contracts.messages.commands import ChangeAccount, DefineAsset, OpenAccount, Transfer
 from contracts.messages.queries import (
     AccountResponse,
@@ -206,11 +207,27 @@ class WalletTotals(TypedDict):
     totals: Annotated[list[CurrencyTotals], Meta(description="Sorted by currency.")]
 
 
+KIND_NAMES: Final = {kind: kind.name.lower() for kind in Kind}
+
+ENTRY_KINDS: Final = (
+    "`transfer`: a single transfer. `return`: your own payment came back, because its payee could"
+    " not receive it. `transaction`: one of a transaction's transfers. `capture`: a payment from"
+    " one of your holds."
+)
+
+
 class StatementEntry(TypedDict):
     """A line of a statement: one change of the posted balance."""
 
-    sequence: int
+    sequence: Annotated[int, Meta(description="The entries of one transaction share it.")]
     at: Timestamp
+    kind: Annotated[
+        str,
+        Meta(
+            description=ENTRY_KINDS,
+            extra_json_schema={"enum": ["transfer", "return", "transaction", "capture"]},
+        ),
+    ]
     transaction_id: TransactionId
     counterparty_id: AccountId
     direction: Literal["debit", "credit"]
@@ -315,7 +332,8 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
     """Describe a page of a statement."""
     currency, token = response.currency, None
     if response.next_before_sequence is not None:
-        token = str(EventCursor(response.entries[-1].sequence, response.entries[-1].at_ms))
+        last = response.entries[-1]
+        token = str(EventCursor(last.sequence, last.at_ms, response.next_remaining))
     return {
         "account_id": query.account_id,
         "currency": currency_code(currency),
@@ -325,6 +343,7 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
             {
                 "sequence": entry.sequence,
                 "at": format_timestamp(entry.at_ms),
+                "kind": KIND_NAMES[entry.kind],
                 "transaction_id": entry.transaction_id,
                 "counterparty_id": entry.counterparty_id,
                 "direction": "debit" if entry.amount_minor < 0 else "credit",

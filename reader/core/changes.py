@@ -3,14 +3,18 @@
 A change is identical whether it is pushed as its event is projected or queried later.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from contracts.accounts import Accounts
-from contracts.messages.changes import Change, Direction
-from reader.core.rows import NO_ACCOUNT, EntryRow, TransferRow
+from contracts.coordination import Step
+from contracts.messages.changes import Change, Direction, Kind
+from reader.core.rows import NO_ACCOUNT, EntryRow, StepRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT
+_TRANSFER: Final = Kind.TRANSFER
+_RETURN: Final = Kind.RETURN
 
 
 def changes_of(row: TransferRow, accounts: Accounts) -> list[Change]:
@@ -18,42 +22,71 @@ def changes_of(row: TransferRow, accounts: Accounts) -> list[Change]:
 
     An account in another partition has none.
     """
-    ids, held, payer, payee = accounts.account_ids, accounts.held_minor, row.payer, row.payee
-    when, what = (row.sequence, row.at_ms), (row.transaction_id, row.amount_minor)
-    debited, credited = row.payer_balance_minor, row.payee_balance_minor
+    held, payer, payee = accounts.held_minor, row.payer, row.payee
     changes = []
     if payer != NO_ACCOUNT:
-        changes.append(
-            Change(ids[payer], *when, debited, held[payer], *what, _DEBIT, row.reference)
-        )
+        changes.append(_debit(row, accounts.account_ids, held[payer]))
     if payee != NO_ACCOUNT:
-        changes.append(
-            Change(ids[payee], *when, credited, held[payee], *what, _CREDIT, row.reference)
-        )
+        changes.append(_credit(row, accounts.account_ids, held[payee]))
     return changes
 
 
-def change_of(row: EntryRow, account: int, account_id: str, held_minor: int) -> Change:
-    """Return a row's change to one of its accounts, given the amount on hold at that time."""
-    amount_minor, direction = row.amount_minor, Direction.CREDIT
-    if isinstance(row, TransferRow):
-        if account == row.payer:
-            direction = Direction.DEBIT
-    elif row.moved_minor:
-        amount_minor = abs(row.moved_minor)
-        if row.moved_minor < 0:
-            direction = Direction.DEBIT
+def changes_to(account: int, row: EntryRow, ids: Sequence[str], held_minor: int) -> list[Change]:
+    """Return a row's changes to one of its accounts, in order.
+
+    `ids` are the account ids by number. `held_minor` is the amount on hold before the row.
+    """
+    if isinstance(row, StepRow):
+        return [_step(row, ids[account])]
+    return [(_debit if account == row.payer else _credit)(row, ids, held_minor)]
+
+
+def _debit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:
+    return Change(
+        ids[row.payer],
+        row.sequence,
+        row.at_ms,
+        row.payer_balance_minor,
+        held_minor,
+        row.transaction_id,
+        row.amount_minor,
+        _DEBIT,
+        row.reference,
+        row.remote_id or ids[row.payee],
+    )
+
+
+def _credit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:
+    return Change(
+        ids[row.payee],
+        row.sequence,
+        row.at_ms,
+        row.payee_balance_minor,
+        held_minor,
+        row.transaction_id,
+        row.amount_minor,
+        _CREDIT,
+        row.reference,
+        row.remote_id or ids[row.payer],
+        _RETURN if row.is_return else _TRANSFER,
+    )
+
+
+def _step(row: StepRow, account_id: str) -> Change:
+    if row.moved_minor:
+        direction = _CREDIT if row.moved_minor > 0 else _DEBIT
     else:
-        amount_minor = abs(row.held_change_minor)
         direction = Direction.HOLD if row.held_change_minor > 0 else Direction.RELEASE
     return Change(
         account_id,
         row.sequence,
         row.at_ms,
-        row.balance_of(account),
-        held_minor,
+        row.balance_minor,
+        row.held_minor,
         row.transaction_id,
-        amount_minor,
+        abs(row.moved_minor or row.held_change_minor),
         direction,
         row.reference,
+        row.counterparty_id,
+        _RETURN if row.step == Step.REFUND else _TRANSFER,
     )

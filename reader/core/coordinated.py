@@ -22,7 +22,7 @@ from contracts.messages.events import (
 from contracts.messages.results import Result, duplicate_transfer
 from contracts.postings import LegEvent, leg_after, leg_postings
 from contracts.rejections import Rejection
-from reader.core.changes import change_of
+from reader.core.changes import changes_to
 from reader.core.context import Applier, Context
 from reader.core.memtable import Memtable
 from reader.core.rows import (
@@ -236,8 +236,7 @@ class CoordinatedTransfers:
         if row.held_change_minor:
             pending.sequences_of[HOLDS + account].append(row.sequence)
         if context.changes is not None and (row.moved_minor or row.held_change_minor):
-            account_id = accounts.account_ids[account]
-            context.changes.append(change_of(row, account, account_id, row.held_minor))
+            context.changes.extend(changes_to(account, row, accounts.account_ids, row.held_minor))
         return row
 
 

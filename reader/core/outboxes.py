@@ -242,6 +242,7 @@ class Outboxes:
             0,
             accounts.posted_minor[account],
             remote_id,
+            is_return=move is _RETURN,
         )
         pending = self._memtable.pending
         pending.rows.append(row)

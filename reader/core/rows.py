@@ -82,6 +82,8 @@ class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
     """Id of the account in the other partition, if there is one."""
     receiver: int = 0
     """For a debit into an outbox, the payee's partition."""
+    is_return: bool = False
+    """Whether this is a refund."""
 
     @property
     def is_sent(self) -> bool:

@@ -11,6 +11,7 @@ from typing import Final
 import numpy as np
 
 from contracts.limits import PAGE_ENTRIES_MAX
+from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -28,9 +29,10 @@ from contracts.messages.queries import (
     TotalsResponse,
 )
 from contracts.totals import encode_totals
+from reader.core.changes import changes_to
 from reader.core.directory import Account
 from reader.core.projection import Projection
-from reader.core.rows import HOLDS, EntryRow, StepRow
+from reader.core.rows import HOLDS
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
 
@@ -193,34 +195,45 @@ class AccountQueryHandler:
         sequence = tip if query.at_ms is None else self._history.sequence_at(query.at_ms, tip)
         if sequence < account.opened_sequence:
             return NotFound(self._partition, sequence, Missing.TIMESTAMP)
-        before = sequence + 1
-        if query.before_sequence is not None:
-            before = min(before, query.before_sequence)
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        page = self._history.page(account.number, before, query.from_ms or 0, limit)
+        entries = self._entries(account.number, query, sequence, limit + 1)
+        page, rest = entries[:limit], entries[limit:]
+        remaining = sum(entry.sequence == page[-1].sequence for entry in rest)
         return EntriesResponse(
             partition=self._partition,
             sequence=sequence,
             currency=account.currency,
-            entries=[self._entry(row, account.number) for row in page.rows],
-            next_before_sequence=page.next_before_sequence,
+            entries=page,
+            next_before_sequence=rest[0].sequence + (not remaining) if rest else None,
+            next_remaining=remaining,
         )
 
-    def _entry(self, row: EntryRow, account: int) -> Entry:
-        if isinstance(row, StepRow):
-            counterparty_id, amount_minor = row.counterparty_id, row.moved_minor
-        elif account == row.payer:
-            counterparty_id = row.remote_id or self._accounts.account_ids[row.payee]
-            amount_minor = -row.amount_minor
-        else:
-            counterparty_id = row.remote_id or self._accounts.account_ids[row.payer]
-            amount_minor = row.amount_minor
-        return Entry(
-            sequence=row.sequence,
-            at_ms=row.at_ms,
-            transaction_id=row.transaction_id,
-            counterparty_id=counterparty_id,
-            amount_minor=amount_minor,
-            balance_minor=row.balance_of(account),
-            reference=row.reference,
-        )
+    def _entries(self, account: int, query: EntriesQuery, tip: int, count: int) -> list[Entry]:
+        """Return the query's entries, newest first: `count` or more, unless they are the last."""
+        before, split = tip + 1, None
+        if query.before_sequence is not None and query.before_sequence <= tip:
+            before = query.before_sequence
+            if query.remaining > 0:
+                before, split = before + 1, before
+        entries: list[Entry] = []
+        for row in self._history.entries_before(account, before, count):
+            if row.at_ms >= (query.from_ms or 0):
+                changes = changes_to(account, row, self._accounts.account_ids, 0)
+                if row.sequence == split:
+                    del changes[query.remaining :]
+                entries += map(_entry, reversed(changes))
+        return entries
+
+
+def _entry(change: Change) -> Entry:
+    is_debit = change.direction is Direction.DEBIT
+    return Entry(
+        sequence=change.sequence,
+        at_ms=change.at_ms,
+        transaction_id=change.transaction_id,
+        counterparty_id=change.counterparty_id,
+        amount_minor=-change.amount_minor if is_debit else change.amount_minor,
+        balance_minor=change.posted_minor,
+        reference=change.reference,
+        kind=change.kind,
+    )

@@ -5,9 +5,8 @@ from collections.abc import Sequence
 from contracts.limits import CHANGES_RESPONSE_CHANGES_MAX
 from contracts.messages.changes import Change
 from contracts.messages.queries import AccountChanges, Gap
-from reader.core.changes import change_of
+from reader.core.changes import changes_to
 from reader.core.directory import Account
-from reader.core.rows import StepRow
 from reader.queries.history import History
 
 AccountGap = tuple[Gap, Account | None]
@@ -15,11 +14,11 @@ AccountGap = tuple[Gap, Account | None]
 
 
 def changed_accounts(
-    history: History | None, gaps: Sequence[AccountGap], tip: int, limit: int
+    history: History | None, gaps: Sequence[AccountGap], ids: Sequence[str], tip: int, limit: int
 ) -> list[AccountChanges | None]:
     """Return as many accounts, with their changes, as fit in one response.
 
-    If `history` is None, return the accounts without changes.
+    `ids` are the account ids by number. If `history` is None, return no changes.
     """
     found: list[AccountChanges | None] = []
     changes = 0
@@ -29,31 +28,45 @@ def changed_accounts(
         if account is None:
             found.append(None)
             continue
-        changed = _changed_account(history, gap, account, tip, limit)
+        missed = None
+        if history is not None:
+            missed = _missed(history, gap, account.number, ids, tip=tip, limit=limit)
+        changed = _changed_account(gap, account, missed, tip)
         changes += len(changed.changes)
         found.append(changed)
     return found
 
 
-def _changed_account(
-    history: History | None, gap: Gap, account: Account, tip: int, limit: int
-) -> AccountChanges:
-    after, rows = gap.after_sequence, None
+def _missed(
+    history: History, gap: Gap, account: int, ids: Sequence[str], *, tip: int, limit: int
+) -> list[Change] | None:
+    """Return the changes in a gap. Return None if none are wanted, or if they exceed `limit`."""
+    if gap.after_sequence is None:
+        return None
+    after = gap.after_sequence - (gap.remaining > 0)
+    rows = history.changes(account, after, tip, limit)
+    if rows is None:
+        return None
     changes: list[Change] = []
-    if history is not None and after is not None:
-        rows = history.changes(account.number, after, tip, limit)
-        held_minor = history.held_at(account.number, after) if rows else 0
-        for row in rows or ():
-            if isinstance(row, StepRow):
-                held_minor = row.held_minor
-            changes.append(change_of(row, account.number, gap.account_id, held_minor))
+    held_minor = history.held_at(account, after) if rows else 0
+    for row in rows:
+        made = changes_to(account, row, ids, held_minor)
+        held_minor = made[-1].held_minor
+        changes += made[-gap.remaining :] if row.sequence == gap.after_sequence else made
+    return changes if len(changes) <= limit else None
+
+
+def _changed_account(
+    gap: Gap, account: Account, changes: list[Change] | None, tip: int
+) -> AccountChanges:
+    after = gap.after_sequence
     return AccountChanges(
         currency=account.currency,
         overdraft_limit_minor=account.settings.overdraft_limit_minor,
         posted_minor=account.posted_minor,
         held_minor=account.held_minor,
-        complete_after=tip if rows is None or after is None else min(after, tip),
-        changes=changes,
+        complete_after=tip if changes is None or after is None else min(after, tip),
+        changes=changes or [],
         owner=account.settings.owner,
         status=account.settings.status,
     )

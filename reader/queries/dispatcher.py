@@ -165,7 +165,7 @@ class QueryDispatcher:
                 projection = self._projection
                 return AssetsResponse({**projection.assets}, [*projection.accounts.currencies])
             case ClockQuery():
-                return ClockResponse(*self._tip(), self._projection.active_ms)
+                return ClockResponse(*self._tip()[:2], self._projection.active_ms)
             case FundsQuery():
                 return self._account_handler.funds(query)
             case TransferQuery():
@@ -188,9 +188,10 @@ class QueryDispatcher:
     async def _respond_changes(self, query: ChangesQuery) -> Response:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
         tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
+        ids = self._projection.accounts.account_ids
 
         def lookup(history: History | None) -> list[AccountChanges | None]:
-            accounts = changed_accounts(history, gaps, tip.sequence, limit)
+            accounts = changed_accounts(history, gaps, ids, tip.sequence, limit)
             for at, (gap, found) in enumerate(zip(query.gaps, accounts, strict=False)):
                 if found is None or gap.after_sequence is None or gap.after_ms is None:
                     continue
@@ -199,11 +200,12 @@ class QueryDispatcher:
             return accounts
 
         afters = (gap.after_sequence for gap in query.gaps)
-        if all(after is None or after >= tip.sequence for after in afters):
+        is_split = any(gap.remaining for gap in query.gaps)
+        if not is_split and all(after is None or after >= tip.sequence for after in afters):
             accounts = lookup(None)
         else:
             accounts = await self._lookups.run(lambda: lookup(self._history))
-        return ChangesResponse(self._partition, *tip, accounts)
+        return ChangesResponse(self._partition, tip.sequence, tip.at_ms, accounts)
 
     def _missing(self, missing: Missing) -> NotFound:
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)

@@ -5,7 +5,7 @@ direction, so a lookup from any thread misses none.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 
@@ -44,14 +44,6 @@ _FIRST_STRIDE: Final = 256
 """Events after a debit among which its settlement is looked for first."""
 
 
-class Page(NamedTuple):
-    """Entries of one account, newest first."""
-
-    rows: list[EntryRow]
-    next_before_sequence: int | None
-    """Where the next page begins; None on the last page."""
-
-
 _Part = AnyRows | Segment
 """Rows of consecutive events, in memory or in a file."""
 
@@ -65,13 +57,10 @@ class History:
 
     # --- entries ---
 
-    def page(self, account: int, before: int, from_ms: int, limit: int) -> Page:
-        """Return up to `limit` of an account's entries before a sequence, from `from_ms` on."""
-        found = self._sequences(account, before, limit + 1)
-        rows = [self._entry(at) for at in self._prefetched(found)]
-        rows = [row for row in rows if row.at_ms >= from_ms]
-        more = rows[limit].sequence + 1 if len(rows) > limit else None
-        return Page(rows[:limit], more)
+    def entries_before(self, account: int, sequence: int, limit: int) -> list[EntryRow]:
+        """Return up to `limit` rows that changed an account's posted balance, newest first."""
+        found = self._sequences(account, sequence, limit)
+        return [self._entry(at) for at in self._prefetched(found)]
 
     def posted_at(self, account: int, sequence: int) -> int:
         """Return an account's posted balance after a sequence, in minor units."""

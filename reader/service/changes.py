@@ -53,8 +53,8 @@ class Changes:
         """Push all changes since the last push, in as many frames as they need."""
         while len(changes) > CHANGE_FRAME_CHANGES_MAX:
             cut = CHANGE_FRAME_CHANGES_MAX
-            if changes[cut - 1].sequence == changes[cut].sequence:
-                cut -= 1  # the two changes of an event stay together
+            while changes[cut - 1].sequence == changes[cut].sequence:
+                cut -= 1  # the changes of an event stay together
             self._push(changes[:cut], changes[cut - 1].sequence)
             changes = changes[cut:]
         self._push(changes, self._projection.cursor.tip.sequence)

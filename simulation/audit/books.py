@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
 from contracts.messages.events import AccountOpened
 from contracts.rejections import Rejection
@@ -40,6 +41,7 @@ class Line:
     reference: str
     amount_minor: int = 0
     balance_minor: int = 0
+    kind: Kind = Kind.TRANSFER
 
 
 @dataclass(frozen=True)
@@ -215,6 +217,8 @@ class Books:
         if effect.posted:
             line.amount_minor = effect.posted * amount
             line.balance_minor = account.posted_minor
+            if effect.posted > 0 and account_id == transfer.content[0]:
+                line.kind = Kind.RETURN
             account.lines.append(line)
         if effect.held:
             account.holdings.append((line.sequence, account.held_minor))

@@ -173,13 +173,15 @@ class Queries:
         """Check all entries of an account, page by page."""
         entries: list[Entry] = []
         before: int | None = None
+        remaining = 0
         while True:
-            response = await self._query(gateway, EntriesQuery(account.account_id, _PAGE, before))
+            query = EntriesQuery(account.account_id, _PAGE, before, remaining=remaining)
+            response = await self._query(gateway, query)
             context = f"the entries of {account.account_id} returned {response}"
             assert isinstance(response, EntriesResponse), context
             check(len(response.entries) <= _PAGE, context)
             entries += response.entries
-            before = response.next_before_sequence
+            before, remaining = response.next_before_sequence, response.next_remaining
             if before is None:
                 break
         expected = [
@@ -191,6 +193,7 @@ class Queries:
                 line.amount_minor,
                 line.balance_minor,
                 line.reference,
+                line.kind,
             )
             for line in reversed(account.lines)
         ]

@@ -13,8 +13,7 @@ from ewallet.cli.status import (
 )
 from ewallet.cli.tables import page_text, render_table
 from ewallet.cli.transfers import transfer_text, unfinished_text
-from ewallet_client.types import WalletStatus
-from proxy.live.messages import ChangeMessage
+from ewallet_client.types import ChangeMessage, WalletStatus
 from proxy.responses.overview import (
     CoordinatorOverview,
     PartitionOverview,
@@ -213,6 +212,9 @@ def test_watched_changes_line_up_with_their_header() -> None:
         "sequence": 7,
         "at": "2026-01-02T03:04:05.000Z",
         "transaction_id": "t1",
+        "kind": "transfer",
+        "hold_id": "",
+        "counterparty_id": "bob",
         "direction": "hold",
         "amount": "2.50",
         "reference": "",
@@ -222,4 +224,5 @@ def test_watched_changes_line_up_with_their_header() -> None:
     header = "at                        account     balance        held   available  change"
     start = "2026-01-02T03:04:05.000Z  ann            9.00        2.50        6.50  "
     assert watch_header(7) == header
-    assert watch_line(hold, 7) == f"{start}hold 2.50 USD, t1 (changes before it were left out)"
+    change = "hold 2.50 USD to bob, transfer t1 (changes before it were left out)"
+    assert watch_line(hold, 7) == start + change

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
+from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import (
     AccountChanged,
@@ -99,6 +100,8 @@ class Change:
     counterparty_id: str
     transaction_id: str
     reference: str
+    kind: Kind = Kind.TRANSFER
+    hold_id: str = ""
 
 
 class Books:
@@ -145,6 +148,7 @@ class Books:
                         counterparty_id,
                         name[1],
                         self._reference(event),
+                        Kind.RETURN if posted > 0 and account_id == name[0] else Kind.TRANSFER,
                     )
                     self._changes.append(change)
                     self._changes_of.setdefault(account_id, []).append(change)
@@ -396,6 +400,7 @@ class Books:
                         amount_minor=change.posted,
                         balance_minor=balance,
                         reference=change.reference,
+                        kind=change.kind,
                     )
                 )
         before = tip + 1 if before_sequence is None else before_sequence

@@ -53,6 +53,9 @@ def all_changes(books: Books, tip: int) -> list[Change]:
                 abs(each.posted or each.held),
                 direction,
                 each.reference,
+                each.counterparty_id,
+                each.kind,
+                each.hold_id,
             )
         )
     return made

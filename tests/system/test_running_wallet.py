@@ -81,7 +81,7 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     assert f"completed: 2.50 USD from bank to {payee}, new balance -2.50" in output.stdout
     assert re.search(r"transaction id [0-9a-f]{32}", output.stderr)
     assert re.search(rf"{payee} +USD +2\.50", output_of(wallet, f"balance {payee}"))
-    assert re.search(rf"-2\.50 +-2\.50 +{payee} ", output_of(wallet, "entries bank"))
+    assert re.search(rf"-2\.50 +-2\.50 +transfer +{payee} ", output_of(wallet, "entries bank"))
     assert document(wallet, f"balance {payee} --sequence {before['sequence']}") == before
     assert document(wallet, f"balance {payee} --at {before['as_of']}")["balance"] == "0.00"
     totals = document(wallet, "totals")
@@ -215,8 +215,8 @@ def test_accounts_are_watched_until_ctrl_c_also_over_a_dead_proxy(wallet: Stack)
         output_of(wallet, "transfer shop alice 2.50 USD --transaction-id t1")
         changes = sorted(read_change(table).split(maxsplit=1)[1] for _ in range(2))
         assert [" ".join(change.split()) for change in changes] == [
-            "alice 2.50 0.00 2.50 credit 2.50 USD, t1",
-            "shop -2.50 0.00 7.50 debit 2.50 USD, t1",
+            "alice 2.50 0.00 2.50 credit 2.50 USD from shop, transfer t1",
+            "shop -2.50 0.00 7.50 debit 2.50 USD to alice, transfer t1",
         ]
         change = json.loads(read_change(stream))
         assert (change["type"], change["balance"], change["transaction_id"]) == (

@@ -6,7 +6,7 @@ import { request, transferPath, UnreachableError } from "../api.js";
 export class Refunds {
   #accountId;
   #onChange;
-  #codes = new Map(); // transaction id to the reason, or to null if it is no refund
+  #codes = new Map(); // transaction id to the reason, or to null while it is looked up
 
   constructor(accountId, onChange) {
     this.#accountId = accountId;
@@ -14,16 +14,14 @@ export class Refunds {
   }
 
   /** Return why the transfer of an entry was rejected, or null. */
-  codeOf({ transaction_id: id }) {
+  codeOf({ transaction_id: id, direction, kind }) {
+    if (direction === "credit" && kind !== "return") return null; // another payer may use the same id
     return this.#codes.get(id) ?? null;
   }
 
-  /** Look up each credit that looks like the refund of a debit. */
+  /** Look up why each returned transfer was rejected. */
   async check(entries) {
-    const isReturn = (entry) => entry.direction === "credit" && entries.some((other) =>
-      other.direction === "debit" && other.transaction_id === entry.transaction_id
-      && other.counterparty_id === entry.counterparty_id && other.amount === entry.amount);
-    for (const { transaction_id: id } of entries.filter(isReturn)) {
+    for (const { transaction_id: id } of entries.filter((entry) => entry.kind === "return")) {
       if (this.#codes.has(id)) continue;
       this.#codes.set(id, null);
       try {

@@ -268,6 +268,7 @@ async def test_an_entry_shows_counterparty_amount_and_resulting_balance(wallet: 
                 "sequence": 5,
                 "at": "2023-11-14T22:13:24.000Z",
                 "transaction_id": "t1",
+                "kind": "transfer",
                 "counterparty_id": "ann",
                 "direction": "debit",
                 "amount": "10.50",

@@ -26,7 +26,9 @@ from proxy.problems import ALL_KINDS, Problem
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
 SETTINGS = AccountChanges("USD", 500, 0, 0, 0, [])
-CHANGE = Change("ann", 7, 1_700_000_000_000, -250, 100, "t1", 250, Direction.DEBIT, "Order: 1")
+CHANGE = Change(
+    "ann", 7, 1_700_000_000_000, -250, 100, "t1", 250, Direction.DEBIT, "Order: 1", "bob"
+)
 
 
 def check(name: str, message: object) -> None:
@@ -56,6 +58,9 @@ def test_changes_are_as_documented(direction: Direction) -> None:
         "cursor": "7-1700000000000",
         "at": "2023-11-14T22:13:20.000Z",
         "transaction_id": "t1",
+        "kind": "transfer",
+        "hold_id": "",
+        "counterparty_id": "bob",
         "direction": direction.name.lower(),
         "amount": "2.50",
         "reference": "Order: 1",
@@ -92,7 +97,7 @@ def test_pings_are_as_documented() -> None:
 
 def test_the_longest_message_fits() -> None:
     ids = [f"{number:064}" for number in range(MESSAGE_ACCOUNTS_MAX)]
-    operation = Subscribe(ids, dict.fromkeys(ids, f"{10**18 - 1}-{10**15 - 1}"))
+    operation = Subscribe(ids, dict.fromkeys(ids, f"{10**18 - 1}-{10**15 - 1}-15"))
     text = msgspec.json.encode(operation)
     assert len(text) <= MESSAGE_BYTES_MAX
     assert parse_operation(text.decode()) == operation

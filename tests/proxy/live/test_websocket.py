@@ -10,8 +10,12 @@ from typing import Any
 import aiohttp
 import pytest
 
+from contracts.messages.commands import Transfer
+from contracts.messages.queries import EntriesQuery, EntriesResponse
 from proxy.live import websocket
 from proxy.live.requests import MESSAGE_ACCOUNTS_MAX, MESSAGE_BYTES_MAX
+from proxy.requests.fields import COORDINATIONS
+from proxy.responses.representations import statement
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet
 
 pytestmark = pytest.mark.server
@@ -61,6 +65,9 @@ async def test_a_subscription_sends_the_current_state_and_then_every_change(
         "cursor": "",
         "at": "",
         "transaction_id": "t1",
+        "kind": "transfer",
+        "hold_id": "",
+        "counterparty_id": "issuer",
         "direction": "credit",
         "amount": "10.50",
         "reference": "",
@@ -145,6 +152,26 @@ async def test_a_client_that_missed_too_much_gets_a_conflated_state(
         assert (state["type"], state["conflated"], state["balance"]) == ("state", True, "4.00")
 
 
+@pytest.mark.parametrize("protocol", ["choreography", "orchestration"])
+async def test_a_returned_payment_does_not_look_like_income(tmp_path: Path, protocol: str) -> None:
+    async with asyncio.timeout(DEADLINE_S), run_live_wallet(tmp_path, 2) as wallet:
+        gateway, slots = wallet.gateway, wallet.world.slots
+        ids = (f"nobody-{number}" for number in range(99))
+        nobody = next(x for x in ids if slots.partition_of(x) != slots.partition_of("issuer"))
+        async with wallet.socket() as client:
+            await client.subscribe("issuer")
+            payment = Transfer("issuer", nobody, 700, "USD", "t1", COORDINATIONS[protocol])
+            await gateway.submit(payment, wait_ms=60_000)
+            heard = [await client.hear() for _ in range(2)]
+        page = await gateway.query(query := EntriesQuery("issuer", 9))
+    assert isinstance(page, EntriesResponse)
+    for shown in (heard, statement(query, page)["entries"][::-1]):
+        assert [(each["direction"], each["kind"], each["counterparty_id"]) for each in shown] == [
+            ("debit", "transfer", nobody),
+            ("credit", "return", nobody),
+        ]
+
+
 @pytest.mark.parametrize("protocol", ["choreography", "orchestration", "tcc", "2pc"])
 async def test_holds_and_cross_partition_transfers_are_changes_too(
     tmp_path: Path, protocol: str
@@ -167,6 +194,8 @@ async def test_holds_and_cross_partition_transfers_are_changes_too(
     )
     assert [each["direction"] for each in of_issuer] == ["hold", "debit"][2 - len(of_issuer) :]
     assert of_issuer[-1]["balance"] == "-7.00"
+    assert (of_ann["kind"], of_ann["counterparty_id"]) == ("transfer", "issuer")
+    assert {(each["kind"], each["counterparty_id"]) for each in of_issuer} == {("transfer", "ann")}
     if protocol == "tcc":
         hold = of_issuer[0]
         assert (hold["balance"], hold["held"], hold["available"]) == ("0.00", "7.00", "993.00")

@@ -198,8 +198,8 @@ def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> No
         while not taking.done():
             before = rng.randint(2, desk.projection.cursor.tip.sequence + 1)
             wanted = [each for each in entries if each.sequence < before][:7]
-            page = desk.history.page(issuer, before, 0, 7)
-            assert [row.sequence for row in page.rows] == [each.sequence for each in wanted]
+            page = desk.history.entries_before(issuer, before, 7)
+            assert [row.sequence for row in page] == [each.sequence for each in wanted]
             balance_minor = wanted[0].balance_minor if wanted else 0
             assert desk.history.posted_at(issuer, before - 1) == balance_minor
             at_ms = desk.history.time_of(before - 1)
@@ -401,7 +401,7 @@ def test_pages_and_changes_read_few_parts_of_a_long_statement(
     monkeypatch.setattr(CheckedFile, "read", noted)
     for before in range(2, tip + 2):
         reads.clear()
-        desk.history.page(issuer.number, before, 0, 3)
+        desk.history.entries_before(issuer.number, before, 4)
         assert len(reads) <= 5
     for limit in range(0, entries + 30, 10):
         reads.clear()

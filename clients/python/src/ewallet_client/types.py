@@ -81,10 +81,14 @@ class WalletTotals(TypedDict):
 
 
 class StatementEntry(TypedDict):
-    """One change of an account's posted balance."""
+    """One change of an account's posted balance. The entries of a transaction share a sequence.
+
+    A `return` is the account's own payment coming back, not income.
+    """
 
     sequence: int
     at: str
+    kind: Literal["transfer", "return", "transaction", "capture"]
     transaction_id: str
     counterparty_id: str
     direction: Literal["debit", "credit"]
@@ -234,10 +238,13 @@ class StateMessage(_AccountMessage):
 
 
 class ChangeMessage(_AccountMessage):
-    """One change of an account, with its balances just after it."""
+    """One change of an account, with its balances just after it. Ids that don't apply are empty."""
 
     type: Literal["change"]
+    kind: Literal["transfer", "return", "transaction", "capture", "hold", "void", "expiry"]
     transaction_id: str
+    hold_id: str
+    counterparty_id: str
     direction: str
     amount: str
     reference: str
