@@ -64,6 +64,17 @@ class Step(IntEnum):
     ABORT_CREDIT = 26
 
 
+class Sides(IntEnum):
+    """The parts of a partition's share of a transaction. They combine as bits."""
+
+    NONE = 0
+    DEBITS = 1
+    """Its payers: their owners, idempotency keys and funds."""
+    CREDITS = 2
+    """Its payees, and their headroom."""
+    BOTH = 3
+
+
 COORDINATED: Final = frozenset(
     {Coordination.ORCHESTRATION, Coordination.TCC, Coordination.TWO_PHASE_COMMIT}
 )

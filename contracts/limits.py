@@ -63,8 +63,17 @@ EVENT_BYTES_MAX: Final = COMMAND_BYTES_MAX + 32
 DUE_EVENT_BYTES_MAX: Final = 2 * (ID_LENGTH_MAX + 2) + 32
 RESULT_BYTES_MAX: Final = 64
 
+TRANSACTION_TRANSFERS_MAX: Final = 16
+"""Transfers in one transaction."""
+
+ACCOUNT_HOLDS_MAX: Final = 10_000
+"""Open holds on one account."""
+
+PARTITION_HOLDS_MAX: Final = 1_000_000
+"""Open holds in one partition. Writers keep them in memory."""
+
 COMMAND_FRAME_COMMANDS_MAX: Final = 512
-"""Commands in one frame from a proxy."""
+"""Commands in one frame from a proxy. A transaction counts as several: see `commands.weight_of`."""
 
 BATCH_FRAME_TRANSFERS_MAX: Final = 14_000
 """Transfers in one batch frame from a proxy. A writer needs up to 20 ms to decide one."""
@@ -194,6 +203,7 @@ assert FUNDS_QUERY_ACCOUNTS_MAX * (ID_LENGTH_MAX + 1) + CALLER_LENGTH_MAX + 64 <
 assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= GROUP_COMMANDS_MAX
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
+assert TRANSACTION_TRANSFERS_MAX < WAITING_COMMANDS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert min(WAIT_MS_DEFAULT, QUEUE_OUTAGE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX
 assert ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS < STEP_RESPONSE_TICKS_MAX * TICK_MS < HOLD_MS

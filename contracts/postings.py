@@ -22,8 +22,19 @@ from contracts.messages.batches import Numbers
 from contracts.messages.events import (
     CreditApplied,
     Event,
+    HoldEvent,
+    HoldExpired,
+    HoldPlaced,
+    HoldVoided,
+    Reservation,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
     StepRejected,
     StepTaken,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionEvent,
     TransferCompleted,
     TransferFinished,
     TransferReturned,
@@ -189,6 +200,89 @@ def _amount_of(event: LegEvent, leg: Leg | None) -> tuple[int, str]:
     return leg.amount_minor, leg.currency
 
 
+# --- transactions and holds: their events are self-contained ---
+
+
+class TransactionEntry(Struct, frozen=True, gc=False):
+    """What one transfer of a transaction posts to one of its accounts: a line of a statement."""
+
+    account_id: str
+    counterparty_id: str
+    amount_minor: int
+    """Positive for a credit, negative for a debit."""
+    currency: str
+    reference: str
+    transaction_id: str
+    transfer_index: int
+
+
+def transaction_entries(event: TransactionCompleted | SharePosted) -> list[TransactionEntry]:
+    """Return the entries of the accounts in the event's partition: all credits, then all debits.
+
+    In this order no running balance passes a limit. An account may have several entries.
+    """
+    here = {each.account_id for each in event.reservations} if type(event) is SharePosted else None
+    credits_, debits = [], []
+    for index, transfer in enumerate(event.transfers):
+        payer, payee = transfer.from_account_id, transfer.to_account_id
+        amount_minor = transfer.amount_minor
+        details = (transfer.currency, transfer.reference, event.transaction_id, index)
+        if here is None or payee in here:
+            credits_.append(TransactionEntry(payee, payer, TO_PAYEE * amount_minor, *details))
+        if here is None or payer in here:
+            debits.append(TransactionEntry(payer, payee, TO_PAYER * amount_minor, *details))
+    return credits_ + debits
+
+
+def transaction_postings(event: TransactionEvent | HoldEvent) -> Postings:
+    """Return the postings of any event of a transaction or a hold; most kinds have none.
+
+    An event that moves money first releases what was set aside. Then it has one posting for each of
+    `transaction_entries`, in their order, and last one to IN_TRANSIT for each entry whose
+    counterparty is in another partition. Each amount fits in 64 bits.
+    """
+    match event:
+        case TransactionBegun() | ShareReserved():
+            return tuple(_set_aside(event.reservations, +1))
+        case SharePosted() | TransactionCompleted():
+            return _posted(event)
+        case ShareReleased():
+            return tuple(_set_aside(event.reservations, -1))
+        case HoldPlaced():
+            return (Posting(event.account_id, event.currency, 0, +event.amount_minor),)
+        case HoldVoided() | HoldExpired():
+            return (Posting(event.account_id, event.currency, 0, -event.amount_minor),)
+        case _:
+            return ()
+
+
+def _set_aside(reservations: Iterable[Reservation], sign: int) -> list[Posting]:
+    return [
+        Posting(
+            each.account_id, each.currency, 0, sign * each.held_minor, sign * each.incoming_minor
+        )
+        for each in reservations
+        if each.held_minor or each.incoming_minor
+    ]
+
+
+def _posted(event: TransactionCompleted | SharePosted) -> Postings:
+    postings = _set_aside(event.reservations, -1) if type(event) is SharePosted else []
+    if event.capture is not None:
+        first = event.transfers[0]
+        postings.append(
+            Posting(first.from_account_id, first.currency, 0, -event.capture.held_minor)
+        )
+    entries = transaction_entries(event)
+    here = {entry.account_id for entry in entries}
+    in_transit = []
+    for entry in entries:
+        postings.append(Posting(entry.account_id, entry.currency, entry.amount_minor))
+        if entry.counterparty_id not in here:
+            in_transit.append(Posting(IN_TRANSIT, entry.currency, -entry.amount_minor))
+    return (*postings, *in_transit)
+
+
 # --- for consumers that start in the middle of a journal, and so know no legs ---
 
 _POSTED: Final = {step: move.posted for (_, step), move in MOVES.items()}
@@ -212,7 +306,8 @@ PAYEE: Final = "payee"
 def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
     """Yield each kind of event that can post, for one minor unit from PAYER to PAYEE.
 
-    This is the whole rule as a table, for consumers that can't call Python, such as SQL views.
+    This is the whole rule as a table, for consumers that can't call Python, such as SQL views. It
+    omits transactions and holds, whose events have many amounts: see `transaction_postings`.
     """
     content = (PAYER, PAYEE, 1, currency, "unit")
     completed = TransferCompleted(*content)

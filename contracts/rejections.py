@@ -1,7 +1,8 @@
 """Reasons for rejecting a command. They are expected outcomes, recorded in the journal.
 
 Journals store these numbers permanently: never renumber, only add. A partition runs its checks in
-this order, so the lowest applicable number wins. Across partitions, the first rejection wins.
+this order, so the lowest applicable number wins. Across partitions, the first rejection wins. A
+transaction's payers are checked before its payees.
 """
 
 from enum import IntEnum
@@ -9,7 +10,7 @@ from typing import Final
 
 
 class Rejection(IntEnum):
-    """Why a transfer, or the opening or change of an account, was rejected."""
+    """Why a command was rejected."""
 
     WRONG_PARTITION = 10
     """The command reached a writer that does not own the account: a routing mistake."""
@@ -17,7 +18,7 @@ class Rejection(IntEnum):
     """The caller may debit and change only its own accounts. A nonexistent account gets the same
     rejection, to prevent account enumeration."""
     IDEMPOTENCY_CONFLICT = 20
-    """This payer already used the transaction id for a transfer with different content."""
+    """This payer already used the transaction id, or the hold id, with different content."""
     ASSET_EXISTS = 25
     """The asset was defined with other decimals."""
     TOO_MANY_ASSETS = 26
@@ -51,6 +52,18 @@ class Rejection(IntEnum):
     """A leg did not respond in time, so both were aborted."""
     CANCELLED = 130
     """The leg was aborted before its first step arrived. Only the coordinator sees this."""
+    HOLD_NOT_FOUND = 140
+    """The account has no hold with this id, or the request to place it was rejected."""
+    HOLD_CAPTURED = 141
+    """The hold was already captured."""
+    HOLD_VOIDED = 142
+    """The hold was already voided."""
+    HOLD_EXCEEDED = 143
+    """A capture is larger than its hold, which stays open."""
+    EXPIRY_IN_PAST = 144
+    """A new hold's expiry time has already passed."""
+    TOO_MANY_HOLDS = 145
+    """The account has ACCOUNT_HOLDS_MAX open holds, or its partition PARTITION_HOLDS_MAX."""
 
 
 KEY_NOT_CONSUMED: Final = frozenset(
@@ -62,10 +75,16 @@ KEY_NOT_CONSUMED: Final = frozenset(
     }
 )
 """Rejections that don't consume the idempotency key: it keeps its original outcome or stays free.
+A transaction's events name the keys that they consume, whatever the rejection.
 """
 
 PROVISIONAL: Final = frozenset(
-    {Rejection.ACCOUNT_NOT_OWNED, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
+    {
+        Rejection.ACCOUNT_NOT_OWNED,
+        Rejection.ACCOUNT_CHANGED,
+        Rejection.ACCOUNT_IN_USE,
+        Rejection.HOLD_NOT_FOUND,
+    }
 )
 """Rejections that apply to only one copy of a command, so a later copy may succeed. A proxy reports
 them only for the newest copy it sent, and the writer fences all older ones (`writer.core.fencing`).

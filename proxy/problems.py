@@ -347,6 +347,32 @@ CANCELLED: Final = ProblemKind(
     "The step arrived after its transfer had been aborted, so it was not applied. This code"
     " appears only on steps: see the transfer's own code for what to do.",
 )
+HOLD_NOT_FOUND: Final = ProblemKind(
+    "hold_not_found", 404, "The account has no hold with this id. Check both ids."
+)
+HOLD_CAPTURED: Final = ProblemKind(
+    "hold_captured", 409, "The hold was already captured, so this request changed nothing."
+)
+HOLD_VOIDED: Final = ProblemKind(
+    "hold_voided", 409, "The hold was already voided, so no money moved." + _ID_IS_USED
+)
+HOLD_EXCEEDED: Final = ProblemKind(
+    "hold_exceeded",
+    422,
+    "The capture is larger than its hold, so no money moved and the hold is still open."
+    + _ID_IS_USED,
+)
+EXPIRY_IN_PAST: Final = ProblemKind(
+    "expiry_in_past",
+    422,
+    "The hold's expiry time has already passed. Send a later one, with a new hold id.",
+)
+TOO_MANY_HOLDS: Final = ProblemKind(
+    "too_many_holds",
+    422,
+    "The account or its partition has too many open holds. Capture or void some, and try again"
+    " with a new hold id.",
+)
 
 INTERNAL_ERROR: Final = ProblemKind(
     "internal_error",

@@ -17,6 +17,7 @@ from contracts.limits import (
     CALLER_LENGTH_MAX,
     ID_LENGTH_MAX,
     REFERENCE_LENGTH_MAX,
+    TRANSACTION_TRANSFERS_MAX,
 )
 from contracts.messages.strict import StrictStruct
 
@@ -26,6 +27,7 @@ Currency = Annotated[str, Meta(min_length=3, max_length=ASSET_CODE_LENGTH_MAX + 
 Amount = Annotated[int, Meta(ge=1, le=AMOUNT_MINOR_MAX)]
 Limit = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
+OptionalId = Annotated[str, Meta(max_length=ID_LENGTH_MAX)]
 Reference = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
 Timestamp = Annotated[int, Meta(ge=0, le=2**47)]
 """Unix ms."""
@@ -147,7 +149,84 @@ class DefineAsset(StrictStruct, frozen=True, tag=20):
         return ""
 
 
-ClientCommand = DefineAsset | OpenAccount | Transfer | ChangeAccount
+class LinkedTransfer(StrictStruct, frozen=True):
+    """One transfer of a transaction."""
+
+    from_account_id: Id
+    to_account_id: Id
+    amount_minor: Amount
+    currency: Currency
+    reference: Reference = ""
+
+
+LinkedTransfers = Annotated[
+    tuple[LinkedTransfer, ...], Meta(min_length=1, max_length=TRANSACTION_TRANSFERS_MAX)
+]
+
+
+class OfTransaction(StrictStruct, frozen=True):
+    """The leading fields of the commands, steps and events that carry a whole transaction."""
+
+    transaction_id: Id
+    transfers: LinkedTransfers
+
+    @property
+    def from_account_id(self) -> str:
+        """The first payer. With the transaction id, it identifies the transaction."""
+        return self.transfers[0].from_account_id
+
+
+class Transaction(OfTransaction, frozen=True, tag=10):
+    """Make all of the transfers or none. Funds are checked against each account's net change.
+
+    The transaction id is consumed for every payer that the caller may debit, in the namespace of
+    transfers. A retry is a duplicate if it has the same transfers in the same order, and the same
+    hold. `contracts.messages.events` describes the protocol.
+    """
+
+    hold_id: OptionalId = ""
+    """A hold of the first payer that covers its net debit, and is closed; empty for none."""
+    caller: Caller | None = None
+    """None if the wallet runs without authentication."""
+
+    @property
+    def routing_account_id(self) -> str:
+        """The account whose partition drives this command: the first payer."""
+        return self.from_account_id
+
+
+class PlaceHold(_OfAccount, frozen=True, tag=11):
+    """Reserve funds. (account_id, hold_id) is a permanent idempotency key, apart from transfers."""
+
+    hold_id: Id
+    amount_minor: Amount
+    """In the account's currency."""
+    expires_at_ms: Timestamp = 0
+    """0 if it never expires."""
+    reference: Reference = ""
+    caller: Caller | None = None
+    """None if the wallet runs without authentication."""
+
+
+class VoidHold(_OfAccount, frozen=True, tag=12):
+    """Release an open hold. It waits while a capture of the hold is undecided."""
+
+    hold_id: Id
+    caller: Caller | None = None
+    """None if the wallet runs without authentication."""
+
+
+ClientCommand = (
+    DefineAsset | OpenAccount | Transfer | ChangeAccount | Transaction | PlaceHold | VoidHold
+)
 """Commands that clients can issue."""
 
 Command = ClientCommand | CloseTimestamp
+
+
+def weight_of(command: Command) -> int:
+    """Return the number of commands that one counts as in a frame, given its size and its event's.
+
+    Writers drop a frame that weighs more than COMMAND_FRAME_COMMANDS_MAX.
+    """
+    return 1 + len(command.transfers) if type(command) is Transaction else 1

@@ -7,10 +7,30 @@ Each command produces one event, whether it is accepted or rejected. A command t
 lack of capacity, or by fencing, produces none, and the proxy resends it. Commands are decided in
 order, except that others may overtake one that waits for a locked account. A duplicate step
 produces no second event.
+
+A transaction is driven by its first payer's partition. Its request causes one of these events:
+
+    TransferForbidden      the caller may not debit the first payer; nothing is consumed
+    TransferDeduplicated   a duplicate; `first_sequence` is that of the outcome
+    TransferAwaited        a duplicate of an unfinished transaction, whose outcome resolves both
+    TransactionCompleted   the outcome, if all accounts are in this partition
+    TransactionRejected    the outcome, if no other partition has to know
+    TransactionBegun       the outcome will be a `TransactionFinished`
+
+A partition's *share* is what the transaction does to its accounts. Partitions with payers reserve
+their debits one after the other in ascending order, and then the credits are reserved in parallel:
+
+    driver   TransactionBegun ─▶ ShareReserved (0 to 2) ─▶ SharePosted ───▶ TransactionFinished
+                                                        └▶ ShareReleased ─▶ TransactionFinished
+    others                       ShareReserved (0 to 2) ─▶ SharePosted or ShareReleased
+
+Every partition with a share ends it exactly once. The driver's `SharePosted` or `ShareReleased` is
+the decision, and the others follow it. Only a partition that rejects its own share releases it
+before the decision, which is then an abort.
 """
 
-from contracts.coordination import Coordination, Step
-from contracts.messages.commands import AccountStatus
+from contracts.coordination import Coordination, Sides, Step
+from contracts.messages.commands import AccountStatus, Caller, OfTransaction
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
@@ -97,7 +117,7 @@ class TransferRejected(_OfTransfer, frozen=True, tag=5):
 
 
 class TransferForbidden(StrictStruct, frozen=True, tag=15):
-    """A caller tried to pay from an account it does not own; nothing moved.
+    """A caller tried to pay from an account it does not own, or to place or void a hold on it.
 
     The frame identifies the caller. The transfer's content is not stored, so that an unauthorised
     caller can't fill the journal. Older journals have a `TransferRejected` with ACCOUNT_NOT_OWNED
@@ -285,6 +305,187 @@ class CoordinationTimedOut(_OfKey, frozen=True, tag=22):
     """A leg did not respond in time, so the coordinator aborts both."""
 
 
+# --- transactions ---
+
+
+class Reservation(StrictStruct, frozen=True):
+    """What an undecided transaction sets aside on one account, in minor units."""
+
+    account_id: str
+    currency: str
+    held_minor: int
+    """Its net debit. 0 if it has none, or if a captured hold covers it."""
+    incoming_minor: int
+    """The sum of its credits, not their net: they post before its debits."""
+
+
+class Capture(StrictStruct, frozen=True):
+    """The hold of its first payer that a transaction closes."""
+
+    hold_id: str
+    held_minor: int
+    """The hold's amount, all of which stops being held."""
+    captured_minor: int
+    """The first payer's net debit, from 0 to `held_minor`."""
+
+
+class TransactionCompleted(OfTransaction, frozen=True, tag=30):
+    """All transfers were made, within one partition. Every payer's key is consumed."""
+
+    capture: Capture | None = None
+
+
+class TransactionRejected(OfTransaction, frozen=True, tag=31):
+    """A transaction was rejected before it began; nothing moved."""
+
+    hold_id: str
+    reason: Rejection
+    transfer_index: int
+    """Index of the transfer that failed."""
+    payer_ids: tuple[str, ...]
+    """The payers whose keys it consumes, starting with the first. It is empty if the first payer's
+    key has other content, or for WRONG_PARTITION: then the event is no outcome of any key.
+    """
+
+
+class TransactionBegun(OfTransaction, frozen=True, tag=32):
+    """A cross-partition transaction claimed its first payer's key.
+
+    If it is the driver's turn to reserve first, this event does that too: see `ShareReserved` for
+    the last three fields. Otherwise they are empty.
+    """
+
+    hold_id: str
+    caller: Caller | None
+    """On whose behalf the other partitions are asked."""
+    sides: Sides = Sides.NONE
+    payer_ids: tuple[str, ...] = ()
+    reservations: tuple[Reservation, ...] = ()
+
+
+class ShareReserved(_OfKey, frozen=True, tag=33):
+    """Sides of this partition's share passed their checks. `from_account_id` is the first payer.
+
+    With the driver's debits, the transaction's hold can't be voided or expire until the decision.
+    """
+
+    sides: Sides
+    payer_ids: tuple[str, ...]
+    """With the debits, all payers in this partition. Their keys are consumed."""
+    reservations: tuple[Reservation, ...]
+    """What this event adds. An account may get another one with the other side."""
+
+
+class SharePosted(OfTransaction, frozen=True, tag=34):
+    """This partition's share was posted. In the driver's journal, this is the commit."""
+
+    reservations: tuple[Reservation, ...]
+    """What is released: exactly one for each of the transaction's accounts in this partition."""
+    capture: Capture | None = None
+    """Only in the driver's journal."""
+
+
+class ShareReleased(OfTransaction, frozen=True, tag=35):
+    """This partition's share ended, and nothing moved. In the driver's journal, this is the abort.
+
+    A hold that the transaction named stays open.
+    """
+
+    reason: Rejection
+    transfer_index: int
+    """Several partitions may reject their shares. The driver's reason and index are the outcome."""
+    payer_ids: tuple[str, ...]
+    """If the debits were never reserved, the payers whose keys it consumes, except the first."""
+    reservations: tuple[Reservation, ...]
+    """What is released, at most one for each account."""
+
+
+class TransactionFinished(_OfKey, frozen=True, tag=36):
+    """Every share has ended. This is the outcome of a begun transaction, and posts nothing."""
+
+    reason: Rejection | None
+    """None if it completed."""
+    transfer_index: int | None
+    """Index of the transfer that failed; None if it completed."""
+    sequences: tuple[tuple[int, int], ...]
+    """(partition, sequence of the event that ended its share) of the others, in ascending order."""
+
+
+# --- holds: a forbidden request causes a `TransferForbidden` ---
+
+
+class _OfHold(StrictStruct, frozen=True):
+    """The leading fields of events about a hold."""
+
+    account_id: str
+    hold_id: str
+
+
+class HoldPlaced(_OfHold, frozen=True, tag=40):
+    """Funds were reserved until a `Capture`, a `HoldVoided` or a `HoldExpired`."""
+
+    amount_minor: int
+    currency: str
+    expires_at_ms: int
+    """Unix ms; 0 if it never expires."""
+    reference: str = ""
+
+
+class HoldRejected(_OfHold, frozen=True, tag=41):
+    """A hold was not placed. Its id is consumed, unless the reason is in KEY_NOT_CONSUMED."""
+
+    amount_minor: int
+    expires_at_ms: int
+    reason: Rejection
+    reference: str = ""
+
+
+class HoldDeduplicated(_OfHold, frozen=True, tag=42):
+    """A duplicate request to place a hold arrived, or one to void a voided hold. Nothing changed.
+
+    The caller may be a former owner of the account.
+    """
+
+    first_sequence: int
+    """Sequence of the `HoldPlaced` or `HoldRejected`."""
+    reason: Rejection | None
+    """That of the `HoldRejected`. None if the hold was placed, whatever became of it."""
+
+
+class HoldVoided(_OfHold, frozen=True, tag=43):
+    """A hold was released on request."""
+
+    amount_minor: int
+    currency: str
+
+
+class HoldVoidRejected(_OfHold, frozen=True, tag=44):
+    """A hold was not voided: HOLD_NOT_FOUND, HOLD_CAPTURED, HOLD_EXPIRED or WRONG_PARTITION."""
+
+    reason: Rejection
+
+
+class HoldExpired(_OfHold, frozen=True, tag=45):
+    """A hold was released because its time had come. No request causes this event."""
+
+    amount_minor: int
+    currency: str
+
+
+TransactionEvent = (
+    TransactionCompleted
+    | TransactionRejected
+    | TransactionBegun
+    | ShareReserved
+    | SharePosted
+    | ShareReleased
+    | TransactionFinished
+)
+
+HoldEvent = (
+    HoldPlaced | HoldRejected | HoldDeduplicated | HoldVoided | HoldVoidRejected | HoldExpired
+)
+
 Event = (
     EpochOpened
     | AccountOpened
@@ -314,4 +515,6 @@ Event = (
     | CoordinationBegun
     | StepResponseRecorded
     | CoordinationTimedOut
+    | TransactionEvent
+    | HoldEvent
 )

@@ -30,6 +30,8 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     """For a transfer that completed through an outbox, a sequence at which the payee's partition
     includes the credit. Otherwise 0, and the proxy queries the payee's partition.
     """
+    transfer_index: int | None = None
+    """For a rejected transaction, the 0-based index of the transfer that failed."""
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):

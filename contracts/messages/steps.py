@@ -7,10 +7,10 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from contracts.coordination import Coordination, Step
+from contracts.coordination import Coordination, Sides, Step
 from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, PARTITION_COUNT_MAX
 from contracts.messages.batches import TransferBatch
-from contracts.messages.commands import Amount, Currency, Id, Reference
+from contracts.messages.commands import Amount, Caller, Currency, Id, OfTransaction, Reference
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
@@ -117,9 +117,60 @@ class Resend(StrictStruct, frozen=True, tag=9):
 
 OutboxMessage = Credit | CreditRange | Acknowledgement | Probe | Resend
 
-StepMessage = Coordinate | TakeStep | StepResponse | Tick | OutboxMessage
+
+# --- between a transaction's driver and the partitions that have a share of it ---
+
+
+class ReserveShare(OfTransaction, frozen=True, tag=10):
+    """A request to check and reserve sides of a share. The driver also sends it to itself."""
+
+    sides: Sides
+    caller: Caller | None
+
+
+class PostShare(OfTransaction, frozen=True, tag=11):
+    """The driver committed the transaction: post the reserved share."""
+
+
+class ReleaseShare(OfTransaction, frozen=True, tag=12):
+    """The driver aborted the transaction: release the share, or see that it's never reserved."""
+
+    reason: Rejection
+    transfer_index: int
+    caller: Caller | None
+
+
+class ShareResponse(StrictStruct, frozen=True, tag=13):
+    """The state of a share, in response to any of the three requests, or to a duplicate of one."""
+
+    from_account_id: Id
+    """The first payer."""
+    transaction_id: Id
+    partition: _Partition
+    transfer_count: int
+    """Size of the transaction, if this response may cause the driver's decision; otherwise 0."""
+    reserved: Sides
+    """NONE once the share has ended."""
+    end_sequence: int = 0
+    """Sequence of the event that posted or released the share; 0 before that."""
+    reason: Rejection | None = None
+    """Why it was released."""
+    transfer_index: int = 0
+
+
+ShareRequest = ReserveShare | PostShare | ReleaseShare
+
+StepMessage = (
+    Coordinate | TakeStep | StepResponse | Tick | OutboxMessage | ShareRequest | ShareResponse
+)
 
 
 def weight_of(step: StepMessage) -> int:
-    """Return the number of steps that a message counts as: the events it can cause in a group."""
+    """Return the number of steps that a message counts as, by the size of the events it causes."""
+    if type(step) is Credit:
+        return 1
+    if isinstance(step, OfTransaction):
+        return 1 + len(step.transfers)
+    if type(step) is ShareResponse:
+        return 1 + step.transfer_count
     return 1 + len(step.rejected) if type(step) is Acknowledgement else 1

@@ -13,7 +13,10 @@ from contracts.messages.commands import (
     ClientCommand,
     DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
+    VoidHold,
 )
 from contracts.messages.queries import (
     AccountQuery,
@@ -115,6 +118,7 @@ def _pending(app: App, command: ClientCommand) -> WholeResponse:
         return json_response(202, transfer_pending(command, final_at), headers)
     if isinstance(command, DefineAsset):
         return json_response(202, asset_pending(command, final_at), [("Location", location)])
+    assert not isinstance(command, Transaction | PlaceHold | VoidHold), "no endpoint sends these"
     return json_response(202, account_pending(command, final_at), [("Location", location)])
 
 
@@ -123,6 +127,7 @@ async def _success_body(
 ) -> TransferCompleted | AccountOpened | AccountState | AssetDefinition:
     """Return the response body for a successful command."""
     partition = app.gateway.slots.partition_of(command.routing_account_id)
+    assert not isinstance(command, Transaction | PlaceHold | VoidHold), "no endpoint sends these"
     match command:
         case Transfer():
             to_partition = partition
@@ -155,7 +160,7 @@ def _location(command: ClientCommand) -> str:
         return f"/wallet/accounts/{command.from_account_id}/transfers/{command.transaction_id}"
     if isinstance(command, DefineAsset):
         return f"/wallet/assets/{command.code}"
-    return f"/wallet/accounts/{command.account_id}"
+    return f"/wallet/accounts/{command.routing_account_id}"
 
 
 def preferences_of(request: web.BaseRequest) -> Preferences:

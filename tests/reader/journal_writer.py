@@ -19,7 +19,10 @@ from contracts.messages.commands import (
     Command,
     DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
+    VoidHold,
 )
 from contracts.messages.events import (
     AccountChanged,
@@ -381,7 +384,7 @@ class Writer:
             expected.setdefault(proxy_id, []).append(again if duplicate else result)
 
     def _decide(self, cause: Command | Advance | Incoming) -> Event | None:
-        assert not isinstance(cause, DefineAsset)
+        assert not isinstance(cause, DefineAsset | Transaction | PlaceHold | VoidHold)
         match cause:
             case OpenAccount():
                 return self._decide_opening(cause)

@@ -22,7 +22,10 @@ from contracts.messages.commands import (
     CloseTimestamp,
     DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
+    VoidHold,
 )
 from contracts.messages.events import (
     AccountChanged,
@@ -39,11 +42,13 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
+    HoldEvent,
     OutboxSettled,
     StepRejected,
     StepResponseRecorded,
     StepTaken,
     TimestampClosed,
+    TransactionEvent,
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
@@ -60,8 +65,12 @@ from contracts.messages.steps import (
     Coordinate,
     Credit,
     CreditRange,
+    PostShare,
     Probe,
+    ReleaseShare,
     Resend,
+    ReserveShare,
+    ShareResponse,
     StepResponse,
     TakeStep,
     Tick,
@@ -181,7 +190,19 @@ class Partition:
                 return decide_definition(message, self.number, self.assets)
             case CloseTimestamp():
                 return TimestampClosed()
-            case Tick() | Coordinate() | Probe() | Resend():
+            case (
+                Tick()
+                | Coordinate()
+                | Probe()
+                | Resend()
+                | Transaction()
+                | PlaceHold()
+                | VoidHold()
+                | ReserveShare()
+                | PostShare()
+                | ReleaseShare()
+                | ShareResponse()
+            ):
                 return None
             case Acknowledgement() | CreditRange():
                 return None  # they cause many events: see `Outboxes.decide`, `batches.receive`
@@ -199,7 +220,7 @@ class Partition:
             return self.may_debit(caller, event.account_id)
         return True
 
-    def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912  # a case per kind
+    def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912, PLR0915  # a case per kind
         """Apply an event to the state. This never rejects."""
         self.latest_sequence = sequence
         match event:
@@ -260,6 +281,7 @@ class Partition:
             case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
                 raise AssertionError("a coordinator's event in an account partition's journal")
             case _:
+                assert not isinstance(event, TransactionEvent | HoldEvent), "not decided yet"
                 assert_never(event)
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:

@@ -32,7 +32,10 @@ from contracts.messages.commands import (
     Command,
     DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
+    VoidHold,
 )
 from contracts.messages.events import (
     EpochOpened,
@@ -103,7 +106,7 @@ class NaiveBank:
     """The former owner under whom each transfer was made."""
 
     def respond(self, command: ClientCommand, sequence: int) -> str:
-        assert not isinstance(command, DefineAsset)
+        assert not isinstance(command, DefineAsset | Transaction | PlaceHold | VoidHold)
         match command:
             case OpenAccount():
                 return self._open(command, sequence)

@@ -22,7 +22,10 @@ from contracts.messages.commands import (
     CloseTimestamp,
     DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
+    VoidHold,
 )
 from contracts.messages.events import (
     CoordinationBegun,
@@ -36,8 +39,12 @@ from contracts.messages.steps import (
     Coordinate,
     Credit,
     CreditRange,
+    PostShare,
     Probe,
+    ReleaseShare,
     Resend,
+    ReserveShare,
+    ShareResponse,
     StepResponse,
     TakeStep,
     Tick,
@@ -132,6 +139,13 @@ class Coordinator:
                 | Acknowledgement()
                 | Probe()
                 | Resend()
+                | Transaction()
+                | PlaceHold()
+                | VoidHold()
+                | ReserveShare()
+                | PostShare()
+                | ReleaseShare()
+                | ShareResponse()
             ):
                 return None
             case _:
