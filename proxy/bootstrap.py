@@ -56,6 +56,7 @@ async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None
         settings.choices,
         # If the listen address is a host name, clients will send it in Host.
         hosts=(settings.host, *settings.hosts),
+        origins=settings.origins,
         authenticator=authenticator,
         callers=Callers(Limits(requests_per_s=settings.requests_per_s)),
         idle_timeout_s=settings.idle_timeout_s,

@@ -22,6 +22,25 @@ from infra.runtime.settings import (
 from proxy.requests.fields import CHOICES_DEFAULT, COORDINATIONS
 
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
+_ORIGIN: Final = re.compile(
+    r"(?P<site>(?P<scheme>[a-z][a-z0-9+.-]*)://([a-z0-9_][a-z0-9._-]*|\[[0-9a-f:.]+\]))"
+    r"(:(?P<port>[1-9][0-9]{0,4}))?"
+)
+_DEFAULT_PORTS: Final = {"http": "80", "https": "443"}
+_PORT_MAX: Final = 65_535
+
+
+def _origin(text: str) -> str:
+    """Return an origin as browsers serialise it (RFC 6454), or "" if it is malformed."""
+    found = _ORIGIN.fullmatch(text.lower())
+    if found is None or int(found["port"] or 0) > _PORT_MAX:
+        return ""
+    return found["site"] if found["port"] == _DEFAULT_PORTS.get(found["scheme"]) else found[0]
+
+
+def _origins(text: str) -> frozenset[str]:
+    expected = "origins without wildcard, path or final slash, such as https://app.example"
+    return frozenset(map(_origin, texts(expected, _origin)(text)))
 
 
 def _protocol(text: str) -> Coordination:
@@ -84,7 +103,9 @@ class ProxySettings(ServiceSettings):
     """Settings of a proxy process."""
 
     host: str = setting("EWALLET_HTTP_HOST", "Address to listen on.", default="127.0.0.1")
-    port: int = setting("EWALLET_HTTP_PORT", "Port to listen on.", number(1, 65_535), default=8080)
+    port: int = setting(
+        "EWALLET_HTTP_PORT", "Port to listen on.", number(1, _PORT_MAX), default=8080
+    )
     coordination: Coordination = setting(
         "EWALLET_COORDINATION",
         "Default commit protocol for cross-partition transfers.",
@@ -102,6 +123,12 @@ class ProxySettings(ServiceSettings):
         "Allowed host names, besides localhost and IP addresses: a.example,…",
         texts("host names without scheme or port, such as wallet.example", _HOST_NAME.fullmatch),
         default=(),
+    )
+    origins: frozenset[str] = setting(
+        "EWALLET_HTTP_ORIGINS",
+        "Origins whose pages may use the API (CORS and WebSocket): https://app.example,…",
+        _origins,
+        default=frozenset(),
     )
     idle_timeout_s: int = setting(
         "EWALLET_HTTP_IDLE_S",

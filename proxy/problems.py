@@ -142,7 +142,8 @@ INSUFFICIENT_SCOPE: Final = ProblemKind(
 ORIGIN_NOT_ALLOWED: Final = ProblemKind(
     "origin_not_allowed",
     403,
-    "Cross-origin requests are not allowed. Call the wallet from your own server instead.",
+    "Pages on this origin may not use the wallet. Ask an operator to add the origin to"
+    " EWALLET_HTTP_ORIGINS, or call the wallet from your own server.",
 )
 UPGRADE_REQUIRED: Final = ProblemKind(
     "upgrade_required",

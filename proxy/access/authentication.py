@@ -1,8 +1,8 @@
 """Authenticate requests, and check the scope that their endpoint requires.
 
-A client presents an API key or a token, in the `Authorization` header or the console's session
-cookie. Verified credentials are cached, so later requests cost one lookup. API keys are reloaded
-every two seconds, so that revocations take effect.
+A client presents an API key or a token, in the `Authorization` header, a WebSocket subprotocol or
+the console's session cookie. Verified credentials are cached, so later requests cost one lookup.
+API keys are reloaded every two seconds, so that revocations take effect.
 """
 
 import asyncio
@@ -32,6 +32,11 @@ if TYPE_CHECKING:
 
 COOKIE: Final = "ewallet_session"
 """Name of the session cookie, which holds the key or token that the browser signed in with."""
+
+_BEARER_SUBPROTOCOL: Final = "bearer."
+"""Prefix of a subprotocol that carries a credential, as in Kubernetes. It is the only header that a
+browser's WebSocket can set, and URLs end up in logs.
+"""
 
 REFRESH_S: Final = 2.0
 """Interval between reloads of the API keys."""
@@ -142,16 +147,26 @@ _UNKNOWN_KEY: Final = (
 )
 
 
+def subprotocols_of(request: web.BaseRequest) -> list[str]:
+    """Return the subprotocols that a WebSocket handshake offers."""
+    offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
+    return [] if offered is None else [each.strip() for each in offered.split(",")]
+
+
 def _credential_of(request: web.BaseRequest) -> str:
     """Return the key or token in a request. Raise Problem if it has none."""
     scheme, _, credential = request.headers.get(hdrs.AUTHORIZATION, "").partition(" ")
     if scheme.lower() == "bearer":
         return credential
+    for subprotocol in subprotocols_of(request):
+        if subprotocol.startswith(_BEARER_SUBPROTOCOL):
+            return subprotocol.removeprefix(_BEARER_SUBPROTOCOL)
     cookie = request.cookies.get(COOKIE)
     if scheme or cookie is None:
         raise Problem(UNAUTHENTICATED)
-    # CSRF protection: a cross-origin page can send this cookie, but can't read the response.
+    # CSRF protection: browsers omit `Origin` only from reads that no foreign page can see.
     is_reading = request.method in (hdrs.METH_GET, hdrs.METH_HEAD)
-    if (not is_reading or hdrs.UPGRADE in request.headers) and not is_same_origin(request):
+    needs_origin = not is_reading or hdrs.UPGRADE in request.headers
+    if (needs_origin or hdrs.ORIGIN in request.headers) and not is_same_origin(request):
         raise Problem(ORIGIN_NOT_ALLOWED, "Only the wallet's own pages may use its cookie.")
     return cookie

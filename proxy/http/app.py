@@ -31,6 +31,8 @@ class App(Struct, eq=False):
     choices: Collection[Coordination] = CHOICES_DEFAULT
     hosts: Collection[str] = ()
     """Allowed values of the Host header, besides localhost and IP addresses."""
+    origins: Collection[str] = ()
+    """Origins whose pages may use the API, besides the wallet's own."""
     authenticator: Authenticator = field(default_factory=partial(Authenticator, is_off=True))
     callers: Callers = field(default_factory=Callers)
     connections_max: int = 12_000

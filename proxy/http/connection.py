@@ -12,7 +12,8 @@ from aiohttp.http_exceptions import LineTooLong
 
 from proxy.access.quota import Quota
 from proxy.http.app import App
-from proxy.http.whole_response import WholeResponse, problem_response
+from proxy.http.cors import cors_headers
+from proxy.http.whole_response import WholeResponse, header_lines, problem_response
 from proxy.live.websocket import WebSocketListener
 from proxy.problems import (
     HEADERS_TOO_LARGE,
@@ -115,6 +116,8 @@ class Connection(web.RequestHandler):
             resp.force_close()
         if self._metered is not None and isinstance(resp, WholeResponse):
             resp.add_lines(self._metered.rate_headers())
+        if self.app.origins and isinstance(resp, WholeResponse):
+            resp.add_lines(header_lines(cors_headers(request, self.app.origins)))
         self._request = self._task = self._metered = None
         finished = await super().finish_response(request, resp, start_time)
         self._responses += 1

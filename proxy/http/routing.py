@@ -11,6 +11,7 @@ from msgspec import Struct
 from proxy.access.hosts import is_allowed
 from proxy.http.app import App, Request
 from proxy.http.connection import Connection
+from proxy.http.cors import is_preflight, preflight_response
 from proxy.http.endpoints.endpoint import Endpoint
 from proxy.http.endpoints.table import ENDPOINTS
 from proxy.http.files import read_files, serve_file, serve_root
@@ -58,6 +59,8 @@ class Routes:
             endpoint, checked = await self._check(request, connection)
         except Problem:
             await anonymous.yield_to_others()
+            if is_preflight(request):  # no endpoint has the method OPTIONS
+                return preflight_response(request, self._app.origins)
             raise
         if endpoint.scope is None:
             await anonymous.yield_to_others()

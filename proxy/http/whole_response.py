@@ -52,6 +52,11 @@ def _date_line(second: int) -> bytes:
     return f"Date: {format_date_time(second)}\r\n".encode("ascii")
 
 
+def header_lines(headers: HeaderLines) -> bytes:
+    """Serialise headers, each terminated by CRLF."""
+    return "".join([f"{name}: {value}\r\n" for name, value in headers]).encode("ascii")
+
+
 class WholeResponse(web.StreamResponse):
     """A response that is sent in one write.
 
@@ -69,8 +74,7 @@ class WholeResponse(web.StreamResponse):
         cache_control: str = "no-store",
     ) -> None:
         super().__init__(status=status)
-        lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
-        self._head = _head_prefix(status, content_type, cache_control) + lines.encode("ascii")
+        self._head = _head_prefix(status, content_type, cache_control) + header_lines(headers)
         self._content = body
         self._reuses_connection = True
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
+from ewallet.embedded.ports import free_loopback_ports
 from tests.browser.browsing import Visit
 from tests.browser.test_design import NARROW, WIDE, check_view
 from tests.system.embedded_stack import Stack
@@ -18,9 +19,11 @@ pytestmark = [pytest.mark.browser, pytest.mark.server, pytest.mark.xdist_group("
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
-    """A wallet with authentication."""
+    """A wallet with authentication at 127.0.0.1. It allows the origin `localhost` too."""
     folder = tmp_path_factory.mktemp("guarded")
-    stack = Stack(folder / "wallet", EWALLET_AUTH="1")
+    (port,) = free_loopback_ports(1)
+    stack = Stack(folder / "wallet", EWALLET_AUTH="1", EWALLET_HTTP_PORT=str(port))
+    stack.configure(EWALLET_HTTP_ORIGINS=f"http://localhost:{port}")
     try:
         yield stack.start()
         stack.stop()
@@ -216,3 +219,35 @@ def test_a_payee_opens_the_receipt_of_an_incoming_payment(browser: Browser, guar
     page.goto("/console#/transfers/card/tea")
     expect(page.get_by_role("main")).to_contain_text("Only the owner of card can look up")
     visit.check()
+
+
+APPLICATION = """async ([url, token]) => {
+    const headers = {Authorization: `Bearer ${token}`, "Content-Type": "application/json"}
+    const account = `${url}/wallet/accounts/from-app`
+    const opened = await fetch(account, {method: "PUT", headers, body: '{"currency": "USD"}'})
+    const anonymous = await fetch(account)
+    const withCookie = await fetch(account, {credentials: "include"}).catch(() => "blocked")
+    const protocols = ["ewallet", `bearer.${token}`]
+    const socket = new WebSocket(`${url.replace("http", "ws")}/wallet/subscribe`, protocols)
+    socket.onopen = () => socket.send('{"op": "subscribe", "accounts": ["from-app"]}')
+    const message = await new Promise((resolve, reject) => {
+        socket.onmessage = resolve
+        socket.onerror = reject
+    })
+    return [
+        opened.headers.get("Location"),
+        (await anonymous.json()).code,
+        withCookie,
+        JSON.parse(message.data).balance,
+    ]
+}"""
+
+
+def test_a_page_on_an_allowed_origin_reads_and_watches_accounts_with_a_token(
+    browser: Browser, guarded: Stack
+) -> None:
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(guarded.url.replace("127.0.0.1", "localhost") + "/healthz")
+        seen = page.evaluate(APPLICATION, [guarded.url, make_key(guarded, "app", "open", "read")])
+    assert seen == ["/wallet/accounts/from-app", "unauthenticated", "blocked", "0.00"]

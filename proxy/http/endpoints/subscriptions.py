@@ -6,6 +6,7 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from contracts.limits import WAIT_MS_DEFAULT
+from proxy.access.authentication import subprotocols_of
 from proxy.access.hosts import is_same_origin
 from proxy.access.identity import Identity, Scope
 from proxy.access.quota import Quota
@@ -29,6 +30,9 @@ from proxy.responses.outcomes import TransferOutcome, outcome_of, rejection_of
 
 _UPGRADE: Final = (("Upgrade", "websocket"), ("Connection", "Upgrade"))
 
+_SUBPROTOCOL: Final = "ewallet"
+"""Browsers require the server to select an offered subprotocol, and a token must not be echoed."""
+
 
 async def subscribe(app: App, request: Request) -> web.StreamResponse:
     """Subscribe to accounts over WebSocket.
@@ -38,12 +42,23 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
     If there are too many, or if it reads too slowly, it receives the current state with `conflated:
     true` instead. It can also send transfers, whose outcomes may arrive in any order. The close
     code is 4008 if the client stops reading, and 1001 if the server shuts down.
+
+    A browser presents its token by offering the subprotocols `ewallet` and `bearer.<token>`.
     """
     http = request.http
-    if hdrs.ORIGIN in http.headers and not is_same_origin(http):  # only browsers send it
+    origin = http.headers.get(hdrs.ORIGIN)  # only browsers send it
+    if origin is not None and origin not in app.origins and not is_same_origin(http):
         raise Problem(ORIGIN_NOT_ALLOWED)
+    offered = subprotocols_of(http)
+    if offered and _SUBPROTOCOL not in offered:  # aiohttp would log them, including a token
+        raise Problem(
+            UPGRADE_REQUIRED, f"Offer the subprotocol `{_SUBPROTOCOL}`.", headers=_UPGRADE
+        )
     websocket = web.WebSocketResponse(
-        compress=False, max_msg_size=MESSAGE_BYTES_MAX, heartbeat=HEARTBEAT_S
+        protocols=(_SUBPROTOCOL,),
+        compress=False,
+        max_msg_size=MESSAGE_BYTES_MAX,
+        heartbeat=HEARTBEAT_S,
     )
     if http.method != hdrs.METH_GET or not websocket.can_prepare(http).ok:
         raise Problem(UPGRADE_REQUIRED, headers=_UPGRADE)

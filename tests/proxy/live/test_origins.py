@@ -1,4 +1,4 @@
-"""Only the wallet's own pages may watch accounts."""
+"""By default, only the wallet's own pages may watch accounts."""
 
 from __future__ import annotations
 
