@@ -4,6 +4,7 @@ Source: Redis Cluster specification, "Key distribution model" (CRC16-CCITT, XMOD
 """
 
 from binascii import crc_hqx
+from itertools import count
 from typing import Annotated, Final, Self
 
 import msgspec
@@ -37,6 +38,10 @@ class SlotMap(Struct, frozen=True):
             return msgspec.json.decode(data, type=cls)
         except msgspec.DecodeError as error:
             raise InvalidSlotMapError(f"it is not a slot map: {error}") from error
+
+    def any_account_of(self, partition: int) -> str:
+        """Return an account id of a partition, to route a command that concerns no account."""
+        return next(each for each in map(str, count()) if self.partition_of(each) == partition)
 
     def encode(self) -> bytes:
         """Return the map as JSON."""

@@ -1,1 +1,1 @@
-"""Backups: take one of a running wallet, check the file, and restore it."""
+"""A wallet's history outside its services: read from NATS or a file, backed up and restored."""

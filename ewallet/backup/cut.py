@@ -1,173 +1,264 @@
-"""A consistent cut: journal prefixes that together form a reachable state of the wallet. Pure.
+"""The history of a running wallet: a consistent cut of its journals, read without blocking it.
 
-Arbitrary prefixes are not enough: restoring the payee's credit without the payer's debit would
-create money. A consistent cut contains the cause of each of its events (Chandy and Lamport,
-"Distributed Snapshots", 1985). It is the state left behind if all processes crash at once and all
-in-flight messages are lost, and every commit protocol recovers from that.
+Arbitrary prefixes are not enough: the payee's credit without the payer's debit would create money.
+A consistent cut contains the cause of each of its events (Chandy and Lamport, "Distributed
+Snapshots", 1985). It is the state left behind if all processes crash at once and all messages in
+flight are lost, and every commit protocol recovers from that.
 
-Only messages between partitions link the events of two journals, and a partition sends one only
-after its cause is durable. A frame can therefore be added once the cut has the cause of each of its
-events: the event that requested it, or that it responds to. The protocol tables define the causes
-of steps, and `outboxes.py` those of credits and settlements.
+No event is dated before its cause, and a cause is durable before it has an effect. So the cut needs
+no knowledge of protocols (ADR 42):
+
+1. Note where the journals end. The cut's timestamp is that of the newest frame up to there, so it
+   includes everything that was acknowledged.
+2. Read all frames up to that timestamp.
+3. A journal without a later frame may still get an earlier one. Ask for the ends again, until a
+   whole round adds nothing (a double collect: Afek et al., "Atomic Snapshots of Shared Memory",
+   1993). That round saw the causes of everything before it.
 """
 
-from collections.abc import Iterator
-from typing import Final, get_args
+import asyncio
+import heapq
+import secrets
+from collections import deque
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import AsyncExitStack, suppress
+from itertools import count
+from pathlib import Path
+from typing import Final
 
-from msgspec import Struct, field
+from contracts.chain import Tip, genesis
+from contracts.messages.commands import CloseTimestamp
+from contracts.messages.frames import COMMAND_FRAME, CommandFrame
+from contracts.partitions import COORDINATOR, all_partitions, partition_title
+from contracts.slot_map import SlotMap
+from contracts.subjects import command_subject, journal_stream
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress
+from infra.broker.high_water_mark import HighWaterMark
+from infra.broker.port import APPEND_S_MAX, Broker, Consumer, StoredMessage
+from infra.broker.verifier import BrokenChainError, ChainVerifier, Link
+from infra.runtime.journal_check import JournalMismatchError, checked_mark, journal_end
+from infra.runtime.process import FatalError
+from infra.runtime.wall_clock import unix_ms
 
-from contracts.coordination import CREDIT_STEPS, Coordination, Step
-from contracts.identifiers import IdempotencyKey
-from contracts.messages.events import (
-    CoordinationBegun,
-    CoordinationTimedOut,
-    StepRejected,
-    StepResponseRecorded,
-    StepTaken,
-    TransferFinished,
-    TransferStarted,
-)
-from contracts.messages.frames import EventFrame, JournalFrame
-from contracts.protocols import ABORTING_STEPS, MOVES, PROTOCOLS
-from contracts.protocols.lifecycle import FINAL, Phase
-from ewallet.backup.outboxes import Outboxes
+CLOSE_TIMEOUT_S: Final = APPEND_S_MAX
+"""A partition that takes longer to record the time counts as having no leader."""
 
-_CoordinatorEvent = CoordinationBegun | StepResponseRecorded | CoordinationTimedOut
-_CrossPartitionEvent = (
-    TransferStarted | TransferFinished | StepTaken | StepRejected | _CoordinatorEvent
-)
-"""An event of a transfer that takes steps."""
-_CROSS_PARTITION: Final = frozenset(get_args(_CrossPartitionEvent))
-
-_ENDS_PAYEE: Final = frozenset(
-    step for (_, step), move in MOVES.items() if step in CREDIT_STEPS and move.to in FINAL
-)
-"""Steps that always finish the payee's leg."""
-
-
-class InconsistentJournalsError(Exception):
-    """The journals hold an impossible sequence of events for the transfer in the message."""
+_POLL_S: Final = 0.02
+_IDLE_TIMEOUT_S: Final = 60.0
+_SETTLE_S_MAX: Final = 30.0
+_ROUNDS_PER_CLOSE: Final = 10
+_CLOCK_SKEW_MS_MAX: Final = 60_000
+"""Bounds `complete_ms` until it is known, so that a time in the future fails before the reading."""
 
 
-class _Transfer(Struct):
-    """The state of an unfinished cross-partition transfer within the cut."""
+class WalletHistory(History):
+    """The journals in NATS and its archive, up to a cut that is fixed when the reading begins."""
 
-    coordination: Coordination
-    phase: Phase | None = None
-    """The coordinator's phase."""
-    requested: set[Step] = field(default_factory=set)
-    """Steps that the coordinator has requested so far."""
-    taken: set[Step] = field(default_factory=set)
-    is_payer_done: bool = False
-    """Whether the payer's leg has finished."""
-    is_payee_done: bool = False
+    def __init__(
+        self,
+        broker: Broker,
+        partition_count: int,
+        data_dir: Path | None = None,
+        *,
+        close_timeout_s: float | None = CLOSE_TIMEOUT_S,
+        after: Mapping[int, Link] | None = None,
+        partitions: Collection[int] | None = None,
+    ) -> None:
+        """The journals must reach the high-water marks in `data_dir`.
+
+        Writers are asked to record the time, so that an idle wallet's history is complete through
+        the present. With a `close_timeout_s` of None they are not, which the readers' password
+        requires; nor may it read the coordinator, so it names its `partitions`. `after` has the
+        frames after which to resume.
+        """
+        self.partition_count = partition_count
+        self.complete_ms = unix_ms() + _CLOCK_SKEW_MS_MAX
+        self.last: dict[int, Link] = dict(after or {})
+        """The last frame that was read of each partition."""
+        self._broker = broker
+        self._data_dir = data_dir
+        self._close_timeout_s = close_timeout_s
+        self._partitions = all_partitions(partition_count) if partitions is None else partitions
+
+    async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
+        begun_ms = unix_ms()
+        marks = {each: await self._checked_mark(each) for each in self._partitions}
+        leaderless = await self._record_the_time()
+        ends = {each: await journal_end(self._broker, each, marks[each]) for each in marks}
+        async with AsyncExitStack() as stack:
+            journals = []
+            for partition, end in ends.items():
+                last = self.last.get(partition)
+                consumer = await self._broker.consume(
+                    journal_stream(partition), after=last.message if last else None
+                )
+                stack.push_async_callback(consumer.close)
+                journals.append(_Journal(partition, consumer, last, end, marks[partition]))
+                journals[-1].extend(await self._end_of(partition))  # fails now if it shrank
+            total, done = sum(each.unread for each in journals), 0
+            async for journal in self._cut(journals):
+                link = self.last[journal.partition] = journal.take()
+                done += 1
+                progress(min(done / max(total, 1), 1))
+                yield Frame(journal.partition, link.tip, link.frame, link.message.data)
+        self.complete_ms = min(
+            each.complete_ms(begun_ms if each.partition in leaderless else 0)
+            for each in journals
+            if each.partition != COORDINATOR  # it has no balances, and never records the time
+        )
+
+    async def _cut(self, journals: list["_Journal"]) -> AsyncIterator["_Journal"]:
+        """Yield the journal whose head is the cut's next frame. The caller takes that frame."""
+        heads = [(at_ms, n) for n, each in enumerate(journals) if (at_ms := await each.peek()) >= 0]
+        heapq.heapify(heads)
+        while heads:
+            _, number = heapq.heappop(heads)
+            yield journals[number]
+            if (at_ms := await journals[number].peek()) >= 0:
+                heapq.heappush(heads, (at_ms, number))
+        cut_ms = max(each.tip.at_ms for each in journals)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + _SETTLE_S_MAX
+        for rounds in count(1):
+            grown = set()
+            for journal in journals:
+                if journal.head is None:
+                    journal.extend(await self._end_of(journal.partition))
+                    while 0 <= await journal.peek() <= cut_ms:
+                        grown.add(journal.partition)
+                        yield journal
+            if not grown:
+                return
+            if loop.time() > deadline:
+                raise _unsettled_error(min(grown))
+            if rounds % _ROUNDS_PER_CLOSE == 0:  # a clock that is behind stays at one timestamp
+                await self._close(grown, cut_ms + 1)
+
+    async def _record_the_time(self) -> set[int]:
+        """Have each partition journal its present time. Return those that have no leader."""
+        if self._close_timeout_s is None:
+            return set()
+        waiting = {each: await self._end_of(each) for each in range(self.partition_count)}
+        await self._close(waiting, 0)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._close_timeout_s):
+                while waiting:
+                    await asyncio.sleep(_POLL_S)
+                    for partition, end in list(waiting.items()):
+                        if await self._end_of(partition) > end:
+                            del waiting[partition]
+        return set(waiting)
+
+    async def _close(self, partitions: Collection[int], earliest_ms: int) -> None:
+        if self._close_timeout_s is None:
+            return
+        slots, sender_id = SlotMap(self.partition_count), f"cut-{secrets.token_hex(8)}"
+        for partition in set(partitions) - {COORDINATOR}:
+            command = CloseTimestamp(slots.any_account_of(partition), earliest_ms)
+            frame = COMMAND_FRAME.encode(CommandFrame(sender_id, 1, [command]))
+            await self._broker.publish(command_subject(partition), frame)
+
+    async def _checked_mark(self, partition: int) -> HighWaterMark | None:
+        try:
+            return await checked_mark(self._broker, partition, self._data_dir)
+        except JournalMismatchError as error:
+            evidence = "the journal lacks the frame of its high-water mark"
+            raise DamagedHistoryError(partition, error.sequence, evidence, str(error)) from error
+
+    async def _end_of(self, partition: int) -> int:
+        return await self._broker.last_sequence(journal_stream(partition))
 
 
-class Cut:
-    """A cut that grows frame by frame and is consistent after each one.
+class _Journal:
+    """Reads one journal up to a stream sequence, verifying it against its high-water mark."""
 
-    It tracks only unfinished transfers, because finished ones get no further events.
-    """
-
-    def __init__(self) -> None:
-        self._transfers: dict[IdempotencyKey, _Transfer] = {}
-        self._outboxes = Outboxes()
+    def __init__(
+        self,
+        partition: int,
+        consumer: Consumer,
+        after: Link | None,
+        end: int,
+        mark: HighWaterMark | None,
+    ) -> None:
+        self.partition = partition
+        self.tip: Tip = after.tip if after else genesis(partition)
+        """The tip before the head."""
+        self._end = self._stored_end = end
+        if mark and mark.stream_sequence == end:
+            self._stored_end = 0  # the end may be the mark's, which NATS has yet to report
+        self._groups = aiter(consumer)
+        self._ahead: deque[StoredMessage] = deque()
+        self._read = after.message.sequence if after else 0
+        self._chain = ChainVerifier(partition, self.tip, end=end, mark=mark)
+        self._verified: deque[Link] = deque()
 
     @property
-    def unfinished_count(self) -> int:
-        """The number of cross-partition transfers that started in the cut but did not finish."""
-        return len(self._transfers) + self._outboxes.unsettled_count
+    def head(self) -> Link | None:
+        """The next frame, if `peek` found one."""
+        return self._verified[0] if self._verified else None
 
-    def missing(self, partition: int, frame: JournalFrame) -> str | None:
-        """Describe an event whose cause is not in the cut, or return None if there is none.
+    @property
+    def unread(self) -> int:
+        """The number of messages up to the end."""
+        return self._end - self._read
 
-        The frame must be the next one in its journal. A cause is never in the same frame, because a
-        partition waits for an event to be durable before it sends a message.
+    def extend(self, end: int) -> None:
+        """Move the end to where NATS reports it now. Raise FatalError if that is earlier."""
+        if end < self._stored_end:
+            raise FatalError(
+                f"{partition_title(self.partition)} reached stream sequence {self._stored_end}, and"
+                f" a moment later only {end}. It lost stored frames, or a NATS server that is cut"
+                " off responded with stale state. Check the servers and retry; if the error"
+                " persists, stop the wallet and keep a copy of its data."
+            )
+        self._end, self._stored_end = max(self._end, end), end
+
+    async def peek(self) -> int:
+        """Return the timestamp of the next frame, or -1 at the end."""
+        while not self._verified and self._read < self._end:
+            if not self._ahead:
+                await self._read_ahead()
+            message = self._ahead.popleft()
+            self._read = message.sequence
+            try:
+                self._verified += self._chain.verify(message)
+            except BrokenChainError as error:
+                evidence = f"the hash chain is broken: {error.evidence}"
+                raise DamagedHistoryError(
+                    self.partition, error.sequence, evidence, error.ADVICE
+                ) from error
+        return self._verified[0].tip.at_ms if self._verified else -1
+
+    def take(self) -> Link:
+        """Return the head, and move past it."""
+        link = self._verified.popleft()
+        self.tip = link.tip
+        return link
+
+    def complete_ms(self, idle_until_ms: int) -> int:
+        """Return the latest timestamp at which the journal can get no event beyond those taken.
+
+        `idle_until_ms` is a time until which it had no leader, or 0.
         """
-        lacking = (event for event in _cross_partition_events(frame) if not self._has_cause(event))
-        if (event := next(lacking, None)) is not None:
-            return f"{_describe(event)} lacks its cause"
-        return self._outboxes.missing(partition, frame)
+        head = self.head
+        return head.tip.at_ms - 1 if head else max(self.tip.at_ms - 1, idle_until_ms)
 
-    def add(self, partition: int, frame: JournalFrame) -> None:
-        """Add a frame whose causes are all in the cut. Raise InconsistentJournalsError."""
-        self._outboxes.add(partition, frame)
-        for event in _cross_partition_events(frame):
-            self._apply(event)
-
-    def _has_cause(self, event: _CrossPartitionEvent) -> bool:
-        """Return whether the cut has the event that requested this one, or that it responds to."""
-        transfer = self._transfers.get(_key_of(event))
-        if transfer is None:
-            return isinstance(event, TransferStarted)
-        is_choreography = transfer.coordination is Coordination.CHOREOGRAPHY
-        match event:
-            case StepResponseRecorded(step=step):  # a finished leg responds to any step
-                is_of_payee = step in CREDIT_STEPS
-                is_done = transfer.is_payee_done if is_of_payee else transfer.is_payer_done
-                return is_done or (event.reason is None and step in transfer.taken)
-            case TransferFinished(step=step) if step is not Step.EXPIRE_DEBIT:
-                if not is_choreography:
-                    return step in transfer.requested
-                is_rejected = event.reason is not None
-                return transfer.is_payee_done if is_rejected else Step.CREDIT in transfer.taken
-            case StepTaken() | StepRejected():
-                return is_choreography or event.step in transfer.requested
-            case _:
-                return True
-
-    def _apply(self, event: _CrossPartitionEvent) -> None:
-        if isinstance(event, TransferStarted):
-            self._transfers[_key_of(event)] = _Transfer(event.coordination)
-            return
-        transfer = self._transfers[_key_of(event)]
-        match event:
-            case StepTaken():
-                transfer.taken.add(event.step)
-                transfer.is_payee_done |= event.step in _ENDS_PAYEE
-            case StepRejected():
-                transfer.is_payee_done = True
-            case TransferFinished():
-                transfer.is_payer_done = True
-                if event.reason is None or event.step in ABORTING_STEPS:
-                    transfer.taken.add(event.step)
-                if transfer.coordination is Coordination.CHOREOGRAPHY:
-                    del self._transfers[_key_of(event)]
-            case _:
-                phase = transfer.phase = _next_phase(transfer, event)
-                transfer.requested.update(phase.awaited)
-                if not phase.awaited:
-                    del self._transfers[_key_of(event)]
+    async def _read_ahead(self) -> None:
+        await asyncio.sleep(0)  # a long catch-up must not starve the connection
+        try:
+            async with asyncio.timeout(_IDLE_TIMEOUT_S):
+                self._ahead.extend(await anext(self._groups))
+        except TimeoutError:
+            raise FatalError(
+                f"{partition_title(self.partition)}: its journal delivered nothing for"
+                f" {_IDLE_TIMEOUT_S:g} s, but should reach stream sequence {self._end}. Check the"
+                " NATS servers, and run the command again."
+            ) from None
 
 
-def _next_phase(transfer: _Transfer, event: _CoordinatorEvent) -> Phase:
-    """Return the coordinator's phase after an event. Raise InconsistentJournalsError."""
-    protocol, phase = PROTOCOLS[transfer.coordination], transfer.phase
-    successor = None
-    if isinstance(event, CoordinationBegun):
-        successor = (
-            protocol.first_phase(event.from_account_id, event.to_account_id)
-            if protocol.stages
-            else None
-        )
-    elif phase is not None and isinstance(event, StepResponseRecorded):
-        successor = protocol.after_response(phase, event.step, is_taken=event.reason is None)
-    elif phase is not None:
-        successor = protocol.timed_out(phase)
-    if successor is None:
-        raise InconsistentJournalsError(f"{_describe(event)} in a phase in which it can't happen")
-    return successor
-
-
-def _cross_partition_events(frame: JournalFrame) -> Iterator[_CrossPartitionEvent]:
-    """Yield the events of transfers that take steps. Columnar frames have none."""
-    events = frame.events if isinstance(frame, EventFrame) else ()
-    return (event for event in events if type(event) in _CROSS_PARTITION)  # type: ignore[misc]  # quicker than isinstance
-
-
-def _key_of(event: _CrossPartitionEvent) -> IdempotencyKey:
-    return event.from_account_id, event.transaction_id
-
-
-def _describe(event: _CrossPartitionEvent) -> str:
-    return f"{type(event).__name__} of transfer {_key_of(event)}"
+def _unsettled_error(partition: int) -> FatalError:
+    return FatalError(
+        f"{partition_title(partition)} has been dating its events before those of another partition"
+        f" for {_SETTLE_S_MAX:g} s, so there is no consistent cut. Check the writers' clocks with"
+        " `ewallet status`, or run the command again while no client sends transfers."
+    )

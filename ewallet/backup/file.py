@@ -5,22 +5,27 @@ r"""The backup file format, which is written and read sequentially.
     32 bytes                 BLAKE2b-256 checksum of all preceding bytes
 
 The first record is the header and the last is the end record; both are human-readable JSON. The
-others are journal frames exactly as stored, each prefixed with a 2-byte partition number, in causal
-order. Integers are big-endian.
+others are journal frames exactly as stored, each prefixed with a 2-byte partition number. Each
+journal is in order. Integers are big-endian.
 """
 
 import struct
-from collections import Counter, deque
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
 from hashlib import blake2b
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Annotated, BinaryIO, Final, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from contracts.chain import Tip, Unchained, genesis, verify_frame
-from contracts.partitions import all_partitions, partition_name, partition_title
+from contracts.chain import Tip, Unchained, UnsupportedFormatError, genesis, verify_frame
+from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX
+from contracts.messages.frames import DECODE_ERRORS
+from contracts.partitions import all_partitions, partition_name
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
+from infra.runtime.process import FatalError
+from proxy.requests.timestamps import parse_timestamp
 
 VERSION: Final = 1
 CHECKSUM_BYTES: Final = 32
@@ -30,19 +35,22 @@ _MAGIC_BYTES_MAX: Final = len(_MAGIC) + 8
 _RECORD: Final = struct.Struct(">IB")
 _PARTITION: Final = struct.Struct(">H")
 _HEADER, _FRAME, _END = 1, 2, 3
+_BODY_BYTES_MAX: Final = _PARTITION.size + FRAME_BYTES_MAX
 _READ_BYTES: Final = 1_024 * 1_024
 
+_T = TypeVar("_T")
 
-class InvalidBackupError(Exception):
-    """The file is not a complete backup that this version can read. The message says why."""
+
+class NotABackupError(FatalError):
+    """The file is not a backup that this version can read. The message says why."""
 
 
 class Header(Struct, frozen=True):
     """The wallet that was backed up."""
 
     begun_at: str
-    """RFC 3339, by the clock of the machine that took the backup. Informational only."""
-    partitions: int
+    """RFC 3339, by the clock of the machine that took the backup."""
+    partitions: Annotated[int, Meta(ge=1, le=PARTITION_COUNT_MAX)]
 
 
 class JournalEnd(Struct, frozen=True):
@@ -64,8 +72,8 @@ class End(Struct, frozen=True):
 
     journals: dict[str, JournalEnd]
     """Name of a partition → end of its journal."""
-    unfinished: int
-    """The number of cross-partition transfers in flight. They resume after a restore."""
+    complete_ms: int | None = None
+    """Unix ms. The backup has every event that is dated at or before it. Early backups lack it."""
 
 
 class BackupWriter:
@@ -98,96 +106,112 @@ class BackupWriter:
         self.byte_count += len(data)
 
 
-class Backup:
-    """A backup file whose checksum has been verified."""
+class Backup(History):
+    """A backup file whose hash chains and checksum have been verified."""
 
-    def __init__(self, path: Path) -> None:
-        """Read the file once. Raise InvalidBackupError, OSError."""
-        self._path = path
-        self.checksum = _verified_checksum(path)
-        records = self._records()
-        _, header = next(records)
-        self.header = msgspec.json.decode(header, type=Header)
-        [(_, end)] = deque(records, maxlen=1)
-        self.end = msgspec.json.decode(end, type=End)
+    header: Header
+    end: End
+    checksum: bytes
 
-    def frames(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (partition, frame) in order."""
-        for kind, body in self._records():
-            if kind == _FRAME:
-                yield _PARTITION.unpack_from(body)[0], body[_PARTITION.size :]
+    def __init__(self, path: Path, progress: Progress = no_progress) -> None:
+        """Check the whole file, so that no frame of a damaged one is ever used.
 
-    def verify(self) -> None:
-        """Check that each journal is an unbroken hash chain from genesis to the end record.
-
-        A backup holds only chained frames, so none may be skipped. Raise InvalidBackupError or
-        UnsupportedFormatError.
+        Raise DamagedHistoryError, NotABackupError, UnsupportedFormatError or OSError.
         """
-        tips = {
-            partition: genesis(partition) for partition in all_partitions(self.header.partitions)
-        }
-        counts = Counter[int]()
-        for partition, data in self.frames():
-            if partition not in tips:
-                raise InvalidBackupError(
-                    f"it has a frame of {partition_title(partition)}, which its wallet lacks"
-                )
-            link = verify_frame(tips[partition], data)
-            if isinstance(link, Unchained):
-                raise _broken(partition, tips[partition], f"the next frame {link.reason}")
-            tips[partition] = link.tip
-            counts[partition] += 1
+        self._path = path
+        try:
+            for _ in self._checked_frames(progress):
+                pass
+        except UnsupportedFormatError:
+            if self._matching_checksum() is None:
+                raise self._damaged_here("the next frame is corrupt") from None
+            raise
+        checksum = self._matching_checksum()
+        if checksum is None:
+            raise self._damaged(None, 0, "the file's checksum does not match its content")
+        self.checksum = checksum
+        self.partition_count = self.header.partitions
+        begun_ms = parse_timestamp(self.header.begun_at) or 0
+        self.complete_ms = begun_ms if self.end.complete_ms is None else self.end.complete_ms
+
+    async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
+        for frame in self._checked_frames(progress):
+            yield frame
+
+    def _checked_frames(self, progress: Progress) -> Iterator[Frame]:
+        """Yield all frames. A backup holds only chained frames, so none may be skipped."""
+        self._position: tuple[int | None, int] = None, 0
+        """The partition that is being read, and the sequence that its chain has reached."""
+        size = self._path.stat().st_size
+        with self._path.open("rb", buffering=_READ_BYTES) as file:
+            self._check_magic(file.readline(_MAGIC_BYTES_MAX))
+            kind, body = self._record(file)
+            self.header = self._decoded(body if kind == _HEADER else b"", Header)
+            tips = {each: genesis(each) for each in all_partitions(self.header.partitions)}
+            counts = Counter[int]()
+            while (record := self._record(file))[0] == _FRAME:
+                partition = int.from_bytes(record[1][: _PARTITION.size])
+                if partition not in tips:
+                    raise self._damaged_here("the next frame is of no partition of this wallet")
+                self._position = partition, tips[partition].sequence
+                data = record[1][_PARTITION.size :]
+                link = verify_frame(tips[partition], data)
+                if isinstance(link, Unchained):
+                    evidence = f"the hash chain is broken: the next frame {link.reason}"
+                    raise self._damaged_here(evidence)
+                tips[partition], self._position = link.tip, (partition, link.tip.sequence)
+                counts[partition] += 1
+                progress(file.tell() / size)
+                yield Frame(partition, link.tip, link.content, data)
+            self.end = self._decoded(record[1] if record[0] == _END else b"", End)
+            if size - file.tell() != CHECKSUM_BYTES:
+                raise self._damaged_here("the file is damaged or cut off after its last frame")
         for partition, tip in tips.items():
-            if JournalEnd.of(tip, counts[partition]) != self.end.journals.get(
-                partition_name(partition)
-            ):
-                raise _broken(partition, tip, "it does not lead to the end that the backup records")
+            recorded = self.end.journals.get(partition_name(partition))
+            if JournalEnd.of(tip, counts[partition]) != recorded:
+                evidence = "the hash chain does not lead to the end that the backup records"
+                raise self._damaged(partition, tip.sequence, evidence)
 
-    def _records(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (kind, body)."""
+    def _record(self, file: BinaryIO) -> tuple[int, bytes]:
+        """Return the next record's kind and body."""
+        prefix = file.read(_RECORD.size)
+        if len(prefix) == _RECORD.size:
+            size, kind = _RECORD.unpack(prefix)
+            if size <= _BODY_BYTES_MAX and len(body := file.read(size)) == size:
+                return kind, body
+        raise self._damaged_here("the file is damaged or cut off")
+
+    def _decoded(self, body: bytes, kind: type[_T]) -> _T:
+        try:
+            return msgspec.json.decode(body, type=kind)
+        except DECODE_ERRORS:
+            raise self._damaged_here(f"the {kind.__name__.lower()} record is damaged") from None
+
+    def _matching_checksum(self) -> bytes | None:
+        """Return the file's checksum, or None if it is wrong."""
+        checksum = blake2b(digest_size=CHECKSUM_BYTES)
+        left = self._path.stat().st_size - CHECKSUM_BYTES
         with self._path.open("rb") as file:
-            file.readline()
-            kind = _HEADER
-            while kind != _END:
-                size, kind = _RECORD.unpack(file.read(_RECORD.size))
-                yield kind, file.read(size)
+            while left > 0 and (data := file.read(min(left, _READ_BYTES))):
+                checksum.update(data)
+                left -= len(data)
+            return checksum.digest() if file.read() == checksum.digest() else None
 
+    def _check_magic(self, line: bytes) -> None:
+        version = line.removeprefix(_MAGIC).removesuffix(b"\n")
+        if not line.startswith(_MAGIC) or not version.isdigit():
+            raise NotABackupError(f"{self._path} is not a wallet backup.")
+        if int(version) != VERSION:
+            raise NotABackupError(
+                f"{self._path} has the format version {int(version)}, and this program reads"
+                f" {VERSION}. Use the version of ewallet that made it."
+            )
 
-def _broken(partition: int, tip: Tip, evidence: str) -> InvalidBackupError:
-    return InvalidBackupError(
-        f"the hash chain of {partition_title(partition)} is broken at sequence {tip.sequence}:"
-        f" {evidence}"
-    )
+    def _damaged_here(self, evidence: str) -> DamagedHistoryError:
+        return self._damaged(*self._position, evidence)
 
-
-def _verified_checksum(path: Path) -> bytes:
-    """Return the file's checksum. Raise InvalidBackupError if it or the magic string is wrong."""
-    checksum = blake2b(digest_size=CHECKSUM_BYTES)
-    left = path.stat().st_size - CHECKSUM_BYTES
-    with path.open("rb") as file:
-        _check_magic(file.read(_MAGIC_BYTES_MAX))
-        file.seek(0)
-        while left > 0:
-            data = file.read(min(left, _READ_BYTES))
-            if not data:
-                break
-            checksum.update(data)
-            left -= len(data)
-        found = file.read(CHECKSUM_BYTES)
-    if left or found != checksum.digest():
-        raise InvalidBackupError(
-            "its checksum does not match its content: it is damaged or cut off"
-        )
-    return found
-
-
-def _check_magic(first: bytes) -> None:
-    title, _, _ = first.partition(b"\n")
-    version = title.removeprefix(_MAGIC)
-    if not title.startswith(_MAGIC) or not version.isdigit():
-        raise InvalidBackupError("it is not a wallet backup")
-    if int(version) != VERSION:
-        raise InvalidBackupError(
-            f"it has the format version {int(version)}, and this program reads {VERSION}: use the"
-            " version of ewallet that made it"
-        )
+    def _damaged(self, partition: int | None, sequence: int, evidence: str) -> DamagedHistoryError:
+        advice = f"Use another copy of {self._path}, or another backup."
+        if partition is None:
+            return DamagedHistoryError(None, None, evidence.capitalize(), advice)
+        return DamagedHistoryError(partition, sequence, evidence, advice)

@@ -85,6 +85,8 @@ def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
         publish=(
             *(subjects.journal_subject(partition) for partition in led),
             *(subjects.step_subject(partition) for partition in led),
+            # Backups and audits have the writers' password, and close timestamps.
+            *(subjects.command_subject(partition) for partition in partitions),
             *(f"$JS.API.STREAM.CREATE.{stream}" for stream in (*streams, *buckets)),
             *_consumer((*streams, subjects.LEASES_STREAM)),
             *(

@@ -17,6 +17,11 @@ from infra.runtime.process import FatalError
 class JournalMismatchError(FatalError):
     """The journal contradicts what was read from it before."""
 
+    def __init__(self, message: str, sequence: int = 0) -> None:
+        """`sequence` is that of the last event of the frame that was read."""
+        super().__init__(message)
+        self.sequence = sequence
+
 
 async def checked_mark(
     broker: Broker, partition: int, data_dir: Path | None
@@ -61,5 +66,6 @@ async def check_journal(
         f"held events up to sequence {known.sequence}, as {what} shows. Now it is {now}. Nothing "
         "is served. Stop the wallet, and keep a copy of its data. Then restore the journal from a "
         "copy that holds these events, or the newest backup into a new folder. Only if you know "
-        f"that the journal is right, remove {what}."
+        f"that the journal is right, remove {what}.",
+        known.sequence,
     )

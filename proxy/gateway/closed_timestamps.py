@@ -7,7 +7,6 @@ such an event.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from itertools import count
 from typing import Final, NamedTuple
 
 from contracts.messages.commands import CloseTimestamp
@@ -115,8 +114,7 @@ class ClosedTimestamps:
         """Return the result of the command in flight, or of a new one."""
         sent = self._sent.get(partition)
         if sent is None or sent.done():
-            ids = map(str, count())
-            account_id = next(each for each in ids if self._slots.partition_of(each) == partition)
+            account_id = self._slots.any_account_of(partition)
             command = CloseTimestamp(account_id, self._earliest_ms.get(partition, 0))
             sent = self._sent[partition] = self._send(command)
         result = await asyncio.shield(sent)

@@ -32,7 +32,7 @@ from contracts.messages.frames import (
 )
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from tests.ewallet.backup.backup_world import by_partition, cut_of, restored
+from tests.ewallet.backup.backup_world import restored
 from tests.journals.record import results_of
 from tests.journals.recorded import CODECS, FOLDER, Recording, describe, read
 from tests.reader.desk import Desk
@@ -95,7 +95,7 @@ def test_a_retry_of_a_recorded_transfer_gets_its_original_outcome(recording: Rec
 
 
 @pytest.mark.parametrize("transaction_id", ["paid-1", "refused-1"])
-async def test_a_choreography_that_an_old_journal_left_unfinished_ends_exactly_once(
+def test_a_choreography_that_an_old_journal_left_unfinished_ends_exactly_once(
     transaction_id: str,
 ) -> None:
     """The journals are cut after the debit, and again after the payee's step."""
@@ -107,8 +107,8 @@ async def test_a_choreography_that_an_old_journal_left_unfinished_ends_exactly_o
         for number in (0, 1)
     )
     for end in (step, step + 1):
-        frames = await cut_of({**journals, 0: journals[0][: debit + 1], 1: journals[1][:end]})
-        world = restored(by_partition(frames, 2))
+        lengths = {0: debit + 1, 1: end, COORDINATOR: 1}
+        world = restored({number: journals[number][:length] for number, length in lengths.items()})
         assert not world.is_settled()
         world.bag *= 2
         world.settle()

@@ -11,6 +11,7 @@ from typing import Final
 
 import pytest
 
+from contracts.chain import tip_after
 from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
 from contracts.messages.events import TransferCompleted, TransferSent, TransferStarted
@@ -22,14 +23,7 @@ from simulation.cases import REQUIRED
 from simulation.processes import PARTITION_COUNT
 from simulation.run import run_seed
 from simulation.world import Appended
-from tests.ewallet.backup.backup_world import (
-    by_partition,
-    chained,
-    check_recovers,
-    cut_of,
-    restored,
-    tips,
-)
+from tests.ewallet.backup.backup_world import by_partition, chained, check_recovers, restored, until
 
 pytestmark = pytest.mark.simulation
 
@@ -70,16 +64,11 @@ async def test_a_regression_seed_passes_and_can_resume_from_a_backup_taken_at_an
     seed: int,
 ) -> None:
     written = await asyncio.to_thread(_written, seed)
-    rng, transfers = Random(f"{seed} tips"), _transfers(written)
-    for _ in range(BACKUPS):
-        before, at = tips(written, rng, rng.randrange(len(written)), PARTITION_COUNT)
-        seen, _ = tips(written, rng, at, PARTITION_COUNT)
-        kept = by_partition(await cut_of(seen), PARTITION_COUNT)
-        for partition in all_partitions(PARTITION_COUNT):
-            durable = chained(partition, before[partition])
-            assert kept[partition][: len(durable)] == durable, (
-                "a frame durable at the start is missing"
-            )
+    rng, transfers = Random(f"{seed} cuts"), _transfers(written)
+    journals = by_partition(written, PARTITION_COUNT)
+    frames = [(each, data) for each in journals for data in chained(each, journals[each])]
+    for _, data in rng.sample(frames, BACKUPS):
+        kept = by_partition(until(frames, tip_after(data).at_ms), PARTITION_COUNT)
         check_recovers(restored(kept), transfers)
 
 

@@ -14,6 +14,7 @@ from contracts.chain import Chained, genesis, verify_frame
 from contracts.partitions import all_partitions, partition_name
 from contracts.subjects import journal_stream
 from ewallet.backup.file import Backup, JournalEnd
+from tests.ewallet.backup.backup_world import by_partition, frames_of, restored
 from tests.journal_files import stream_folders
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, Bank, minor, open_accounts, read_model
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
@@ -65,7 +66,11 @@ def _backup_under_load(stack: Stack, folder: Path) -> Path:
     for number in range(10):
         file = folder / f"{number}.backup"
         ewallet("backup", file, "--data-dir", stack.data)
-        if Backup(file).end.unfinished:
+        frames = asyncio.run(frames_of(Backup(file)))
+        if any(
+            each.unfinished_count
+            for each in restored(by_partition(frames, PARTITIONS)).partitions()
+        ):
             return file
     pytest.fail("nothing was ever in progress")
 

@@ -14,19 +14,14 @@ import click
 from contracts.chain import UnsupportedFormatError
 from ewallet.backup.backup import take_backup
 from ewallet.backup.embedded import server_on
-from ewallet.backup.file import Backup, BackupWriter, End, Header, InvalidBackupError
+from ewallet.backup.file import Backup, BackupWriter, End, Header
 from ewallet.backup.restore import APPEND_TIMEOUT_S, restore_into
-from ewallet.cli.operator.connection import (
-    connected,
-    exit_fatal,
-    marks_folder,
-    nats_options,
-    run_command,
-)
+from ewallet.cli.operator.connection import connected, exit_fatal, nats_options, run_command
+from ewallet.cli.operator.history import checked_backup, opened_history, shown_progress
 from ewallet.cli.options import setting
 from ewallet.embedded.data_folder import new_private_file
-from infra.broker.slot_map import read_slot_map
 from infra.runtime.process import FatalError
+from proxy.requests.timestamps import format_timestamp
 from writer.config import REPLICAS_MAX
 
 _MIB: Final = 1_024 * 1_024
@@ -83,15 +78,11 @@ async def _back_up(target: Path, servers: Mapping[str, Any]) -> None:
     opened: AbstractContextManager[BinaryIO] = (
         nullcontext(sys.stdout.buffer) if is_stdout else new_backup(path)
     )
-    async with connected("backup", servers) as broker:
-        slots = await read_slot_map(broker)
-        header = Header(
-            begun_at=datetime.now(UTC).isoformat(timespec="seconds"),
-            partitions=slots.partition_count,
-        )
-        with opened as file:
-            sink = BackupWriter(file, header)
-            end = await take_backup(broker, slots, sink, marks_folder(servers))
+    async with opened_history("backup", servers) as history:
+        begun_at = datetime.now(UTC).isoformat(timespec="seconds")
+        with opened as file, shown_progress("backing up") as progress:
+            sink = BackupWriter(file, Header(begun_at, history.partition_count))
+            end = await take_backup(history, sink, progress)
             file.flush()
     elapsed_s = time.monotonic() - started_s
     _print_summary("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
@@ -127,7 +118,7 @@ def _print_summary(where: str, end: End, byte_count: int, elapsed_s: float) -> N
         click.echo(f"{title:<15} up to sequence {reached.sequence}", err=True)
     events = sum(reached.sequence for reached in end.journals.values())
     click.echo(
-        f"{where}: {events} events, {end.unfinished} transfers in flight,"
+        f"{where}: {events} events, complete through {format_timestamp(end.complete_ms or 0)},"
         f" {byte_count / _MIB:.1f} MiB in {elapsed_s:.1f} s",
         err=True,
     )
@@ -140,15 +131,12 @@ def _checked(file: Path) -> Backup:
     """Return the verified backup. Exit if the file is corrupt."""
     started_s = time.monotonic()
     try:
-        found = Backup(file)
-        found.verify()
-    except UnsupportedFormatError as why:
-        exit_fatal(f"{file} can't be restored. {why}")
-    except InvalidBackupError as why:
-        exit_fatal(f"{file} can't be restored: {why}. Nothing was changed. Take another backup.")
+        found = checked_backup(file)
+    except (FatalError, UnsupportedFormatError) as why:
+        exit_fatal(f"{file} can't be restored, and nothing was changed. {why}")
     click.echo(
-        f"checked: backup of {found.header.begun_at}, {found.header.partitions} partitions,"
-        f" {time.monotonic() - started_s:.1f} s"
+        f"checked: {found.partition_count} partitions, complete through"
+        f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"
     )
     return found
 
@@ -165,5 +153,6 @@ async def _restore(
             "restore", servers, replicas=replicas, append_timeout_s=APPEND_TIMEOUT_S
         )
         broker = await stack.enter_async_context(connecting)
-        await restore_into(broker, found)
+        with shown_progress("restoring") as progress:
+            await restore_into(broker, found, None, progress)
     click.echo(f"restored in {time.monotonic() - started_s:.1f} s; now start the wallet")

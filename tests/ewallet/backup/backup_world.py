@@ -1,7 +1,6 @@
 """Histories of whole wallets in memory, which tests cut and restore."""
 
 from collections import Counter
-from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from io import BytesIO
 from random import Random
@@ -12,14 +11,13 @@ from contracts.messages.events import (
     Event,
     TransferDeduplicated,
 )
-from contracts.messages.frames import decode_event_frame
+from contracts.messages.frames import decode_events
 from contracts.partitions import all_partitions, partition_name
 from contracts.protocols import PROTOCOLS
-from ewallet.backup.backup import merge
-from ewallet.backup.cut import Cut
+from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.file import BackupWriter, End, Header, JournalEnd
-from ewallet.backup.journal_reader import JournalReader
-from infra.broker.port import StoredMessage
+from ewallet.backup.history import History as Source
+from infra.broker.port import Broker
 from tests.writer.world import World, shake, transfer
 from writer.core.machine import Decision
 
@@ -62,30 +60,20 @@ def history(seed: int, transfers: int = 40) -> History:
     return world
 
 
-def tips(
-    written: Frames, rng: Random, since: int, partitions: int = PARTITIONS
-) -> tuple[Journals, int]:
-    """Return all journals as a backup sees them, one after the other, and the time of the last."""
-    at, journals = since, Journals()
-    order = all_partitions(partitions)
-    rng.shuffle(order)
-    for partition in order:
-        at = min(len(written), at + rng.choice([0, 0, 1, 3, 10]))
-        journals[partition] = [data for of, data in written[:at] if of == partition]
-    return journals, at
+def until(written: Frames, at_ms: int) -> Frames:
+    """Return the frames that are dated at or before a timestamp."""
+    return [frame for frame in written if decode_events(frame[1]).times[-1] <= at_ms]
 
 
-async def cut_of(journals: Journals) -> Frames:
-    """Return the frames of the largest consistent cut in some prefixes of the journals."""
-    readers = [
-        JournalReader(partition, len(frames), _messages(frames))
-        for partition, frames in journals.items()
-    ]
-    return [(partition, link.message.data) async for partition, link in merge(readers, Cut())]
+async def store(broker: Broker, written: Frames) -> None:
+    """Append frames to the journals."""
+    for partition, data in written:
+        last = await broker.last_sequence(journal_stream(partition))
+        await (await broker.append(journal_subject(partition), data, expected_last_sequence=last))
 
 
-async def _messages(frames: list[bytes]) -> AsyncIterator[list[StoredMessage]]:
-    yield [StoredMessage(number, 0, "", data) for number, data in enumerate(frames, 1)]
+async def frames_of(source: Source, until_ms: int | None = None) -> Frames:
+    return [(frame.partition, frame.data) async for frame in source.frames(until_ms)]
 
 
 def by_partition(frames: Frames, partitions: int = PARTITIONS) -> Journals:
@@ -150,16 +138,17 @@ def _posted(world: World) -> Counter[str]:
 # --- as files ---
 
 
-def end_of(frames: Frames, unfinished: int = 1) -> End:
-    """Return the end record for a backup of these frames."""
-    journals = {}
-    for partition, journal in by_partition(frames).items():
+def end_of(frames: Frames, partitions: int = PARTITIONS) -> End:
+    """Return the end record for a backup of these frames, complete through the newest."""
+    journals, complete_ms = {}, 0
+    for partition, journal in by_partition(frames, partitions).items():
         tip = genesis(partition)
         for data in journal:
             link = verify_frame(tip, data)
             tip = link.tip if isinstance(link, Chained) else tip
         journals[partition_name(partition)] = JournalEnd.of(tip, len(journal))
-    return End(journals, unfinished)
+        complete_ms = max(complete_ms, tip.at_ms)
+    return End(journals, complete_ms)
 
 
 def sealed(frames: Frames, end: End | None = None, header: Header = HEADER) -> bytes:
@@ -168,14 +157,6 @@ def sealed(frames: Frames, end: End | None = None, header: Header = HEADER) -> b
     writer = BackupWriter(file, header)
     for partition, data in frames:
         writer.add(partition, data)
-    writer.end(end_of(frames) if end is None else end)
+    writer.end(end_of(frames, header.partitions) if end is None else end)
     assert writer.byte_count == len(file.getvalue())
     return file.getvalue()
-
-
-async def backup_of(written: Frames) -> bytes:
-    """Return the bytes of a backup with the largest consistent cut in some frames."""
-    frames, cut = await cut_of(by_partition(written)), Cut()
-    for partition, data in frames:
-        cut.add(partition, decode_event_frame(data))
-    return sealed(frames, end_of(frames, cut.unfinished_count))

@@ -8,17 +8,16 @@ from click.testing import CliRunner
 from msgspec import structs
 
 from contracts.messages.frames import EVENT_FRAME, decode_event_frame
-from ewallet.backup.file import Backup
 from ewallet.cli.main import main
 from ewallet.cli.operator.backup import new_backup
-from tests.ewallet.backup.backup_world import backup_of, end_of, history, sealed
+from tests.ewallet.backup.backup_world import end_of, history, sealed
 
 
 @pytest.fixture
-async def file(tmp_path: Path) -> Path:
+def file(tmp_path: Path) -> Path:
     """A complete backup."""
     path = tmp_path / "a.backup"
-    path.write_bytes(await backup_of(history(1, 5).written))
+    path.write_bytes(sealed(history(1, 5).written))
     return path
 
 
@@ -42,7 +41,7 @@ def test_a_damaged_file_is_rejected_and_nothing_is_written(file: Path, tmp_path:
 def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_rejected(
     file: Path, index: int
 ) -> None:
-    frames = list(Backup(file).frames())
+    frames = history(1, 5).written
     end, at = (
         end_of(frames),
         [at for at, (partition, _) in enumerate(frames) if partition == 1][index],
@@ -52,7 +51,7 @@ def test_a_file_with_a_valid_checksum_and_a_broken_chain_is_rejected(
     file.write_bytes(sealed(frames, end))
     code, output = run("restore", file, "--check")
     sequence = frame.first_sequence + frame.count - 1
-    assert f"the hash chain of Partition 1 is broken at sequence {sequence}:" in output
+    assert f"Partition 1, sequence {sequence}: the hash chain" in output
     assert code == os.EX_CONFIG
 
 

@@ -10,10 +10,11 @@ from random import Random
 import pytest
 
 from contracts.chain import tip_after
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import all_partitions
 from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.backup import take_backup
+from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter
 from ewallet.backup.restore import restore_into
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
@@ -27,11 +28,12 @@ from tests.ewallet.backup.backup_world import (
     HEADER,
     PARTITIONS,
     Frames,
-    backup_of,
     by_partition,
     check_recovers,
+    frames_of,
     history,
     restored,
+    sealed,
 )
 from tests.infra.broker.implementations import Connect, in_memory, over_nats
 
@@ -53,7 +55,8 @@ async def _store(broker: Broker, written: Frames) -> None:
 
 async def _taken(broker: Broker, path: Path) -> Backup:
     with path.open("wb") as file:
-        end = await take_backup(broker, SLOTS, BackupWriter(file, HEADER), path.parent)
+        source = WalletHistory(broker, PARTITIONS, path.parent, close_timeout_s=0)
+        end = await take_backup(source, BackupWriter(file, HEADER))
     backup = Backup(path)
     assert backup.end == end
     return backup
@@ -84,7 +87,7 @@ async def test_a_backup_has_all_chained_frames_and_no_others(
     broker = await memory()
     await _store(broker, world.written)
     backup = await _taken(broker, tmp_path / "a.backup")
-    assert by_partition(list(backup.frames())) == by_partition(world.written)
+    assert by_partition(await frames_of(backup)) == by_partition(world.written)
 
 
 async def test_events_during_a_backup_are_in_it_if_their_causes_are(
@@ -105,7 +108,7 @@ async def test_events_during_a_backup_are_in_it_if_their_causes_are(
     writing = asyncio.create_task(keep_writing())
     backup = await _taken(reader, tmp_path / "a.backup")
     await writing
-    kept, before = by_partition(list(backup.frames())), by_partition(world.written[:half])
+    kept, before = by_partition(await frames_of(backup)), by_partition(world.written[:half])
     for partition in all_partitions(PARTITIONS):
         assert kept[partition][: len(before[partition])] == before[partition]
     check_recovers(restored(kept), world.transfers)
@@ -114,9 +117,9 @@ async def test_events_during_a_backup_are_in_it_if_their_causes_are(
 async def test_journals_that_contradict_each_other_give_no_backup(
     memory: Connect, tmp_path: Path
 ) -> None:
-    """The coordinator's journal lost its end, so events in others have no cause."""
+    """A journal lost its end, so events in others have no cause."""
     world = history(9)
-    lost = [frame for frame in world.written if frame[0] == COORDINATOR][5:]
+    lost = [frame for frame in world.written if frame[0] == 1][3:]
     broker = await memory()
     await _store(broker, [frame for frame in world.written if frame not in lost])
     with pytest.raises(FatalError, match="contradict each other"):
@@ -151,7 +154,7 @@ async def test_a_journal_that_shrinks_while_its_end_is_queried_is_never_backed_u
     async def stale_last_sequence(stream: str) -> int:
         calls[stream] += 1
         last = await last_sequence(stream)
-        if stream == journal_stream(PARTITIONS - 1) and calls[stream] == 1:
+        if stream == journal_stream(PARTITIONS - 1) and calls[stream] == 2:  # the cut's end
             broker._server.lose_tail(stream, 1)  # noqa: SLF001  # a fault of the server
         return last
 
@@ -183,7 +186,7 @@ async def test_an_interrupted_restore_keeps_writers_out_and_can_be_resumed(
     await _store(source, world.written)
     backup = await _taken(source, tmp_path / "a.backup")
     other = tmp_path / "b.backup"
-    other.write_bytes(await backup_of(world.written[:100]))
+    other.write_bytes(sealed(world.written[:100]))
     breaking = await _Disconnecting.connect(server(), name="test", role="test")
     with pytest.raises((DisconnectedError, BrokerError)):
         await restore_into(breaking, backup)
@@ -197,7 +200,7 @@ async def test_an_interrupted_restore_keeps_writers_out_and_can_be_resumed(
         await restore_into(broker, backup)
         assert await read_slot_map(broker) == SLOTS
         again = await _taken(broker, tmp_path / "c.backup")
-        assert by_partition(list(again.frames())) == by_partition(world.written)
+        assert by_partition(await frames_of(again)) == by_partition(world.written)
         with pytest.raises(FatalError, match="There is a wallet already"):
             await restore_into(broker, backup)
 
@@ -211,7 +214,7 @@ async def test_servers_with_journals_are_not_changed_by_a_restore(
         await broker.ensure_streams(PARTITIONS)
         await (await broker.append(journal_subject(1), b"?", expected_last_sequence=0))
         path = tmp_path / "a.backup"
-        path.write_bytes(await backup_of(world.written))
+        path.write_bytes(sealed(world.written))
         with pytest.raises(FatalError, match="There is a wallet already"):
             await restore_into(broker, Backup(path))
         with pytest.raises(BrokerError, match="no slot map yet"):

@@ -187,7 +187,7 @@ FORBIDDEN = [
     (Role.READER, "$JS.API.CONSUMER.CREATE.CMD_0.spy"),
     (Role.WRITER, "wallet.evt.2"),  # there are two partitions
     (Role.WRITER, "wallet.step.2"),
-    (Role.WRITER, "wallet.cmd.0"),
+    (Role.WRITER, "wallet.cmd.c0"),
     (Role.WRITER, "$KV.WALLET.other"),
     (Role.WRITER, "$JS.API.STREAM.DELETE.KV_WALLET"),
     (Role.WRITER, "$JS.API.STREAM.PURGE.KV_WALLET"),
@@ -218,6 +218,7 @@ ALLOWED = [
     (Role.WRITER, "_INBOX_proxy.any"),
     (Role.WRITER, "wallet.evt.1"),
     (Role.WRITER, "wallet.evt.c0"),
+    (Role.WRITER, "wallet.cmd.0"),
     (Role.WRITER, "wallet.step.0"),
     (Role.WRITER, "wallet.step.1"),
     (Role.WRITER, "wallet.step.c0"),

@@ -1,0 +1,105 @@
+"""The one source of journal frames for offline tools, such as backups, audits and exports.
+
+    running wallet ──▶ `cut.WalletHistory` ─┐
+                                            ├──▶ `History.frames()` ──▶ verified frames
+    backup file    ──▶ `file.Backup` ───────┘
+
+`ewallet.cli.operator.history` has the command-line options that choose between the two.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable
+from typing import NamedTuple
+
+from contracts.chain import Tip
+from contracts.messages.frames import JournalFrame
+from contracts.partitions import partition_title
+from infra.runtime.process import FatalError
+from proxy.requests.timestamps import format_timestamp
+
+Progress = Callable[[float], None]
+"""Is called often, with the fraction of the work that is done: 0 to 1."""
+
+
+def no_progress(_fraction: float) -> None:
+    """Ignore progress."""
+
+
+class Frame(NamedTuple):
+    """A frame that continues its journal's hash chain."""
+
+    partition: int
+    tip: Tip
+    """The journal's tip after the frame. `tip.at_ms` dates the frame."""
+    content: JournalFrame
+    data: bytes
+    """The frame as it is stored and hashed."""
+
+
+class DamagedHistoryError(FatalError):
+    """The history was read, and is not intact: a broken chain, or a corrupt or truncated file.
+
+    Any other error means only that it could not be read.
+    """
+
+    def __init__(
+        self, partition: int | None, sequence: int | None, evidence: str, advice: str
+    ) -> None:
+        """`sequence` is that of the last event that the partition's chain reaches.
+
+        Both are None if the damage is outside all frames, such as in a file's header.
+        """
+        self.partition = partition
+        self.sequence = sequence
+        self.evidence = evidence
+        where = "" if partition is None else f"{partition_title(partition)}, sequence {sequence}: "
+        super().__init__(f"{where}{evidence}. {advice}")
+
+
+class IncompleteHistoryError(FatalError):
+    """A point in time is later than the one through which the history is complete."""
+
+    def __init__(self, until_ms: int, complete_ms: int) -> None:
+        super().__init__(
+            f"The history is complete only through {format_timestamp(complete_ms)}, so the state"
+            f" at {format_timestamp(until_ms)} is unknown. Name an earlier time, or use a newer"
+            " backup."
+        )
+
+
+class History(ABC):
+    """A consistent cut of a wallet's journals: it includes the cause of each of its events."""
+
+    partition_count: int
+    """The number of account partitions."""
+    complete_ms: int
+    """Unix ms. The history has every event that is dated at or before it, and may have later ones.
+
+    For a running wallet it is known only after the last frame.
+    """
+
+    async def frames(
+        self, until_ms: int | None = None, progress: Progress = no_progress
+    ) -> AsyncIterator[Frame]:
+        """Yield the frames of all journals, including the coordinator's, in bounded memory.
+
+        Each journal is in order. Different journals are interleaved roughly by time, so an effect
+        may come shortly before its cause. Skip the frames after `until_ms`, but verify them too.
+        Raise DamagedHistoryError, IncompleteHistoryError or UnsupportedFormatError, and
+        FatalError, BrokerError or OSError if the history can't be read.
+        """
+        self.check_covers(until_ms)
+        async for frame in self._read(progress):
+            if until_ms is None or frame.tip.at_ms <= until_ms:
+                yield frame
+        self.check_covers(until_ms)
+        progress(1)
+
+    def check_covers(self, until_ms: int | None) -> None:
+        """Raise IncompleteHistoryError if the history is known to end before this time."""
+        if until_ms is not None and until_ms > self.complete_ms:
+            raise IncompleteHistoryError(until_ms, self.complete_ms)
+
+    @abstractmethod
+    def _read(self, progress: Progress) -> AsyncIterator[Frame]:
+        """Yield all frames."""

@@ -1,0 +1,87 @@
+"""Options and progress for commands that read a wallet's history, running or from a backup."""
+
+import sys
+import time
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.file import Backup
+from ewallet.backup.history import History, Progress
+from ewallet.cli.operator.connection import connected, marks_folder, nats_options
+from ewallet.cli.options import Function
+from infra.broker.slot_map import read_slot_map
+from proxy.requests.timestamps import parse_timestamp
+
+_REDRAW_S: Final = 0.1
+_LOG_S: Final = 2.0
+
+
+class _TimestampType(click.ParamType[int]):
+    name = "time"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return Unix ms."""
+        at_ms = parse_timestamp(value)
+        if at_ms is None:
+            self.fail(f"{value!r} is not an RFC 3339 time like 2031-02-03T04:05:06Z", param, ctx)
+        return at_ms
+
+
+TIMESTAMP: Final = _TimestampType()
+"""An RFC 3339 timestamp, which the command receives as Unix ms."""
+
+
+def history_options(command: Function) -> Function:
+    """Add `--backup` and the options that locate NATS. Pass their values to `opened_history`."""
+    add_backup = click.option(
+        "--backup",
+        type=click.Path(path_type=Path, exists=True, dir_okay=False),
+        help="Read this backup file instead of a running wallet. No server is needed.",
+    )
+    return add_backup(nats_options(command))
+
+
+@asynccontextmanager
+async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[History]:
+    """Yield the history that `history_options` chose. `name` is the NATS connection's name.
+
+    A running wallet needs the writers' password. Raise the errors of `History.frames`.
+    """
+    if source.get("backup") is not None:
+        yield checked_backup(source["backup"])
+        return
+    async with connected(name, source) as broker:
+        slots = await read_slot_map(broker)
+        yield WalletHistory(broker, slots.partition_count, marks_folder(source))
+
+
+def checked_backup(path: Path) -> Backup:
+    """Return a backup after checking all of it, with progress. Raise the errors of `Backup`."""
+    with shown_progress("checking the file") as progress:
+        return Backup(path, progress)
+
+
+@contextmanager
+def shown_progress(label: str) -> Iterator[Progress]:
+    """Show progress on stderr: in place on a terminal, and otherwise as a line every 2 s."""
+    is_terminal = sys.stderr.isatty()
+    interval_s = _REDRAW_S if is_terminal else _LOG_S
+    due_s = time.monotonic() + interval_s
+
+    def show(fraction: float) -> None:
+        nonlocal due_s
+        if (now_s := time.monotonic()) >= due_s:
+            due_s = now_s + interval_s
+            end = "\r" if is_terminal else "\n"
+            print(f"{label}: {fraction:.0%}", end=end, file=sys.stderr, flush=True)
+
+    try:
+        yield show
+    finally:
+        if is_terminal:
+            print("\033[K", end="", file=sys.stderr, flush=True)
