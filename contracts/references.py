@@ -1,4 +1,4 @@
-"""The validation rule for a transfer's reference.
+"""The validation rule for a transfer's reference, and how to show one in a spreadsheet.
 
 The forbidden characters are a fixed list. `str.isprintable` and `unicodedata` follow the Unicode
 version of the interpreter, so a reference would be valid on one server and invalid on another.
@@ -21,6 +21,9 @@ REFERENCE_PATTERN: Final = f"^[^{UNSAFE_CHARACTERS}]*$"
 """For JSON Schema. It omits surrogates, which in JavaScript would also match most emoji."""
 
 _FORBIDDEN: Final = re.compile(rf"[{UNSAFE_CHARACTERS}\ud800-\udfff]")
+
+# Spreadsheets in many locales split a line at semicolons or tabs, even inside our quotes.
+_FORMULA_START: Final = re.compile(r'(^|[;\t\r\n])(?=[\s"]{0,255}[-=+@\uff0d\uff1d\uff0b\uff20])')
 
 
 def is_reference(text: str) -> bool:
@@ -45,3 +48,11 @@ def reference_problem(text: str) -> str | None:
             f" U+{ord(found[0]):04X} at position {found.start() + 1}"
         )
     return None
+
+
+def without_formulas(text: str) -> str:
+    """Put an apostrophe before anything that a spreadsheet would evaluate as a formula.
+
+    See https://owasp.org/www-community/attacks/CSV_Injection.
+    """
+    return _FORMULA_START.sub(r"\1'", text)

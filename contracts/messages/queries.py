@@ -59,6 +59,21 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     """Begin with this many entries of the event `before_sequence` itself: its oldest ones."""
 
 
+class StatementQuery(Struct, frozen=True, array_like=True, tag=32):
+    """Get an account's first entries in a range of sequences, oldest first.
+
+    The `EntriesResponse` ends with a whole event, and is empty only if the range has no entries.
+    """
+
+    account_id: str
+    after_sequence: int
+    """Begin after this sequence."""
+    min_sequence: int
+    """End with this sequence, which the reader must reach. So the response is immutable."""
+    owner: str | None = None
+    """See AccountQuery."""
+
+
 class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
     """Get a transfer or a transaction by its idempotency key."""
 
@@ -213,6 +228,7 @@ Query = (
     AccountQuery
     | AssetsQuery
     | EntriesQuery
+    | StatementQuery
     | TransferQuery
     | CreditStepsQuery
     | UnfinishedQuery
@@ -290,7 +306,7 @@ class Entry(Struct, frozen=True, array_like=True):
 
 
 class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
-    """A page of entries, newest first."""
+    """A page of entries, newest first; for a `StatementQuery`, oldest first."""
 
     partition: int
     sequence: int

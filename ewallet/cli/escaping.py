@@ -8,13 +8,10 @@ from typing import Final
 
 import msgspec
 
-from contracts.references import UNSAFE_CHARACTERS
+from contracts.references import UNSAFE_CHARACTERS, without_formulas
 
 _UNSAFE: Final = re.compile(f"[{UNSAFE_CHARACTERS}]")
 _UNSAFE_IN_TEXT: Final = re.compile(rf"(?![\n\t])[{UNSAFE_CHARACTERS}]")
-
-# Spreadsheets in many locales split a line at semicolons or tabs, even inside our quotes.
-_FORMULA_START: Final = re.compile(r'(^|[;\t\n])(?=[\s"]{0,255}[-=+@\uff0d\uff1d\uff0b\uff20])')
 
 
 def escape_line(text: str) -> str:
@@ -40,11 +37,8 @@ def json_line(document: object) -> bytes:
 
 
 def csv_cell(text: str) -> str:
-    """Put an apostrophe before anything that a spreadsheet would evaluate as a formula.
-
-    See https://owasp.org/www-community/attacks/CSV_Injection.
-    """
-    return _FORMULA_START.sub(r"\1'", escape_text(text))
+    """Return a text that is safe both in a terminal and in a spreadsheet."""
+    return without_formulas(escape_text(text))
 
 
 def _escaped(found: re.Match[str]) -> str:

@@ -19,6 +19,7 @@ COMMANDS: Final = {
     "transfers": "ewallet.cli.transfers",
     "balance": "ewallet.cli.queries",
     "entries": "ewallet.cli.queries",
+    "statement": "ewallet.cli.queries",
     "totals": "ewallet.cli.queries",
     "follow": "ewallet.cli.operator.follow",
     "sql": "ewallet.cli.operator.sql",

@@ -1,4 +1,4 @@
-"""`ewallet balance`, `ewallet entries` and `ewallet totals`: queries about balances."""
+"""`ewallet balance`, `entries`, `statement` and `totals`: queries about balances."""
 
 from typing import Any, Final
 
@@ -7,6 +7,7 @@ import click
 from ewallet.cli.options import CONSISTENCY, IDENTIFIER
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
+from ewallet_client import AsyncWalletClient
 from ewallet_client.types import Statement, WalletTotals
 
 ENTRY_FIELDS: Final = (
@@ -52,6 +53,23 @@ def statement_text(page: Statement) -> str:
         for entry in page["entries"]
     )
     return page_text(ENTRY_FIELDS, signed, page["next_page_token"])
+
+
+@click.command()
+@click.argument("account_id", metavar="ID", type=IDENTIFIER)
+@click.option("--from", "since", help="First day (UTC), such as 2026-01-01, or an RFC 3339 time.")
+@click.option("--until", help="Last day (UTC), such as 2026-01-31, or an RFC 3339 time.")
+@wallet_options
+def statement(wallet: Wallet, **span: Any) -> None:
+    """Print a statement as CSV, with its opening and closing balance."""
+    if wallet.as_json:
+        raise click.UsageError("A statement is CSV. For JSON, use `ewallet entries --json`.")
+
+    async def download(client: AsyncWalletClient) -> None:
+        async for chunk in client.statement_csv(**span):
+            click.echo(chunk, nl=False)
+
+    wallet.request(download)
 
 
 @click.command()

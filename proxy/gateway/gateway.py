@@ -32,6 +32,7 @@ from contracts.messages.queries import (
     OutcomesQuery,
     Query,
     Response,
+    StatementQuery,
     TotalsQuery,
     TotalsResponse,
     TransferQuery,
@@ -76,7 +77,7 @@ _STATUS_EVERY_S: Final = 2.0
 """Interval between the status requests that feed admission control."""
 
 
-OneAccountQuery = AccountQuery | EntriesQuery | TransferQuery | CreditStepsQuery
+OneAccountQuery = AccountQuery | EntriesQuery | StatementQuery | TransferQuery | CreditStepsQuery
 """Queries about one account, which the readers of its partition serve."""
 
 

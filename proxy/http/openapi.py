@@ -178,7 +178,8 @@ def _reply(reply: Reply) -> dict[str, Any]:
     media: dict[str, Any] = {}
     if references:
         media["schema"] = references[0] if len(references) == 1 else {"oneOf": references}
-    described: dict[str, Any] = {"description": reply.description, "content": {JSON: media}}
+    content = {reply.content_type: media}
+    described: dict[str, Any] = {"description": reply.description, "content": content}
     if reply.headers:
         described["headers"] = _headers(reply.headers)
     return described

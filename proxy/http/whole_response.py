@@ -1,12 +1,14 @@
 """Fully buffered responses, whose status line, headers and body are sent in one write.
 
 aiohttp's Response builds and serialises a header map for every response, which costs a fifth of the
-proxy's time per transfer. This module concatenates precomputed bytes instead.
+proxy's time per transfer. This module concatenates precomputed bytes instead. Downloads that are
+too large to buffer get the same head, and a streamed body.
 """
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing
 from functools import lru_cache
 from http import HTTPStatus
 from typing import Any, Final
@@ -20,6 +22,7 @@ from proxy.problems import Problem, document
 JSON: Final = "application/json"
 JSON_LINES: Final = "application/x-ndjson"
 ARROW: Final = "application/vnd.apache.arrow.stream"
+CSV: Final = "text/csv"
 PROBLEM_JSON: Final = "application/problem+json"
 
 SEND_TIMEOUT_S: float = 10.0
@@ -117,6 +120,39 @@ class WholeResponse(web.StreamResponse):
     def _head_bytes(self, connection: bytes) -> bytes:
         length = b"Content-Length: %d\r\n\r\n" % len(self._content)
         return b"".join((self._head, _date_line(int(time.time())), connection, length))
+
+
+class StreamedResponse(WholeResponse):
+    """A 200 response whose body is produced only as fast as the client reads it.
+
+    If `chunks` raises Problem, the connection is aborted, so the client can tell that the body is
+    incomplete. No chunk may be empty.
+    """
+
+    def __init__(
+        self, content_type: str, chunks: AsyncGenerator[bytes], headers: HeaderLines = ()
+    ) -> None:
+        super().__init__(HTTPStatus.OK, content_type, b"", headers)
+        self._chunks = chunks
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        """Send the response and close the connection, which also ends the body in HTTP/1.0."""
+        self.force_close()
+        is_chunked = request.version != HttpVersion10
+        framing = b"Transfer-Encoding: chunked\r\n" * is_chunked + b"Connection: close\r\n\r\n"
+        await _send(request, self._head + _date_line(int(time.time())) + framing)
+        if request.method == "HEAD":
+            return
+        try:
+            async with aclosing(self._chunks) as chunks:
+                async for chunk in chunks:
+                    framed = b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk
+                    await _send(request, framed)
+        except Problem as problem:
+            if request.transport is not None:
+                request.transport.abort()
+            raise ConnectionResetError("the rest of the response is unavailable") from problem
+        await _send(request, b"0\r\n\r\n" * is_chunked)
 
 
 async def _send(request: web.BaseRequest, data: bytes) -> None:

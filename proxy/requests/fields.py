@@ -109,6 +109,10 @@ Timestamp = Annotated[
         extra_json_schema={"format": "date-time", "pattern": TIMESTAMP_PATTERN},
     ),
 ]
+DateOrTimestamp = Annotated[
+    str,
+    Meta(extra_json_schema={"anyOf": [{"format": "date"}, {"format": "date-time"}]}),
+]
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
 MinSequence = Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]
 PageLimit = Annotated[int, Meta(ge=1, le=PAGE_ENTRIES_MAX)]
@@ -161,6 +165,8 @@ FIELD_ERRORS: Final = {
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
     "unknown_consistency": "must be linearizable or stale",
     "invalid_timestamp": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
+    "invalid_date": "must be a date such as 2031-02-03, or a time such as 2031-02-03T04:05:06Z",
+    "reversed_range": "must not be before from",
     "invalid_number": "must be a non-negative integer",
     "number_out_of_range": "is out of range",
     "invalid_page_token": "must be the next_page_token of the previous page",
@@ -197,6 +203,16 @@ def _status(text: str) -> AccountStatus | InvalidValue:
 def _timestamp(text: str) -> int | InvalidValue:
     at_ms = parse_timestamp(text)
     return invalid("invalid_timestamp") if at_ms is None else at_ms
+
+
+def _date_or_timestamp(time_of_day: str) -> Callable[[str], int | InvalidValue]:
+    """Return a rule for timestamps that takes a date alone to mean this time of that day in UTC."""
+
+    def rule(text: str) -> int | InvalidValue:
+        at_ms = parse_timestamp(text if "T" in text.upper() else f"{text}T{time_of_day}Z")
+        return invalid("invalid_date") if at_ms is None else at_ms
+
+    return rule
 
 
 _DIGITS: Final = re.compile(r"[0-9]{1,19}")  # int() also accepts signs, `_` and Unicode digits
@@ -256,6 +272,8 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "status": _status,
     "at_ms": _timestamp,
     "from_ms": _timestamp,
+    "first_ms": _date_or_timestamp("00:00:00"),
+    "last_ms": _date_or_timestamp("23:59:59.999"),
     "at_sequence": _integer(1, SEQUENCE_MAX),
     "min_sequence": _integer(0, SEQUENCE_MAX),
     "consistency": _text(get_args(Consistency).__contains__, "unknown_consistency"),

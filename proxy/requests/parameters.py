@@ -16,6 +16,7 @@ from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     COORDINATION_HEADER,
     COORDINATIONS,
+    DateOrTimestamp,
     Identifier,
     InvalidValue,
     MinSequence,
@@ -96,6 +97,26 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
     before_entry: _PageToken | UnsetType = field(default=UNSET, name="page_token")
     min_sequence: _MinSequence = 0
     consistency: _Consistency = "linearizable"
+
+
+class StatementParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for downloading a statement."""
+
+    account_id: _Account
+    first_ms: (
+        Annotated[
+            DateOrTimestamp,
+            Meta(description="The first day (UTC) or instant. By default, the account's opening."),
+        ]
+        | UnsetType
+    ) = field(default=UNSET, name="from")
+    last_ms: (
+        Annotated[
+            DateOrTimestamp,
+            Meta(description="The last day (UTC) or instant. By default, and at most, now."),
+        ]
+        | UnsetType
+    ) = field(default=UNSET, name="until")
 
 
 class AccountsParameters(Struct, frozen=True, forbid_unknown_fields=True):

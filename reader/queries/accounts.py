@@ -25,6 +25,7 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
     Response,
+    StatementQuery,
     TotalsQuery,
     TotalsResponse,
 )
@@ -57,9 +58,11 @@ class AccountQueryHandler:
         self._lookups = lookups
 
     async def respond(
-        self, query: AccountQuery | EntriesQuery | AccountsQuery | TotalsQuery
+        self, query: AccountQuery | EntriesQuery | StatementQuery | AccountsQuery | TotalsQuery
     ) -> Response:
         """Respond to a query whose required sequence has been reached."""
+        if isinstance(query, StatementQuery):
+            return await self._statement(query)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         if query.at_ms is not None and query.at_ms >= at_ms:
             return NotFound(self._partition, tip, Missing.LATER_EVENT)
@@ -86,6 +89,24 @@ class AccountQueryHandler:
         return await self._lookups.run(
             lambda: self._account_as_of(account, query, tip), query.owner
         )
+
+    async def _statement(self, query: StatementQuery) -> Response:
+        """Return as many of the first entries in a range as fit in a page, in whole events."""
+        account = self._directory.account(query.account_id, query.owner)
+        if account is None:
+            return NotFound(self._partition, self._projection.cursor.tip.sequence, Missing.ACCOUNT)
+
+        def lookup() -> Response:
+            entries: list[Entry] = []
+            after, until = max(query.after_sequence, 0), query.min_sequence
+            for row in self._history.entries_after(account.number, after, until, PAGE_ENTRIES_MAX):
+                changes = changes_to(account.number, row, self._accounts.account_ids, 0)
+                if len(entries) + len(changes) > PAGE_ENTRIES_MAX:
+                    break
+                entries += map(_entry, changes)
+            return EntriesResponse(self._partition, until, account.currency, entries, None)
+
+        return await self._lookups.run(lookup, query.owner)
 
     def funds(self, query: FundsQuery) -> FundsResponse:
         """Return the current funds and headroom of many accounts."""

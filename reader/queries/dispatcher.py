@@ -36,6 +36,7 @@ from contracts.messages.queries import (
     Query,
     Rank,
     Response,
+    StatementQuery,
     TotalsQuery,
     TransferQuery,
     TransfersQuery,
@@ -145,7 +146,7 @@ class QueryDispatcher:
     def _needs_journal_end(self, query: Query) -> bool:
         """Return whether a query must reflect events that this reader may not have read yet."""
         match query:
-            case OutcomesQuery() | TotalsQuery():
+            case OutcomesQuery() | TotalsQuery() | StatementQuery():
                 return False  # the response is immutable from the query's sequence on
             case UnfinishedQuery():
                 return False  # operators need it most in an outage
@@ -159,7 +160,9 @@ class QueryDispatcher:
 
     async def _respond_now(self, query: Query) -> Response:  # noqa: C901, PLR0911  # a case per kind
         match query:
-            case AccountQuery() | EntriesQuery() | AccountsQuery() | TotalsQuery():
+            case (
+                AccountQuery() | EntriesQuery() | StatementQuery() | AccountsQuery() | TotalsQuery()
+            ):
                 return await self._account_handler.respond(query)
             case AssetsQuery():
                 projection = self._projection

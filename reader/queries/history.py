@@ -62,6 +62,23 @@ class History:
         found = self._sequences(account, sequence, limit)
         return [self._entry(at) for at in self._prefetched(found)]
 
+    def entries_after(self, account: int, after: int, until: int, limit: int) -> list[EntryRow]:
+        """Return the first `limit` of those rows in (after, until], oldest first.
+
+        The index is read newest first, so this advances in windows that it widens while they fit.
+        """
+        found: list[int] = []
+        stride = limit
+        while after < until and len(found) < limit:
+            end = min(after + stride, until)
+            window = self._sequences(account, end + 1, limit + 1, after)
+            if len(window) > limit:
+                stride = (end - after) // 2
+            else:
+                found += reversed(window)
+                after, stride = end, 2 * stride
+        return [self._entry(at) for at in self._prefetched(found[:limit])]
+
     def posted_at(self, account: int, sequence: int) -> int:
         """Return an account's posted balance after a sequence, in minor units."""
         newest = self._sequences(account, sequence + 1, 1)

@@ -44,6 +44,7 @@ from contracts.messages.queries import (
     OutcomesQuery,
     Rank,
     Response,
+    StatementQuery,
     StepRecord,
     TotalsResponse,
     TransferResponse,
@@ -420,6 +421,14 @@ class Books:
             entries=wanted[:limit],
             next_before_sequence=rest[0].sequence + 1 if rest else None,
         )
+
+    def statement(self, query: StatementQuery, *, tip: int) -> Response:
+        """Return the entries in a range, oldest first, assuming that they fit in one page."""
+        if not self.shows(query.account_id, query.owner, tip):
+            return NotFound(self.partition, tip, Missing.ACCOUNT)
+        page = self.entries(query.account_id, 999, None, tip=query.min_sequence)
+        wanted = [each for each in page.entries[::-1] if each.sequence > query.after_sequence]
+        return msgspec.structs.replace(page, entries=wanted)
 
     def transfer(self, payer_id: str, transaction_id: str, *, tip: int) -> Response:
         if sent := self.sent(payer_id, transaction_id):

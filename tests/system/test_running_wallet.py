@@ -124,6 +124,12 @@ def test_accounts_are_changed_and_found_with_their_transfers(wallet: Stack) -> N
     second, first = document(wallet, "entries guest")["entries"]
     assert document(wallet, f"entries guest --until {first['at']}")["entries"] == [first]
     assert document(wallet, f"entries guest --from {second['at']}")["entries"] == [second]
+    statement = output_of(wallet, f"statement guest --from {second['at']}").splitlines()
+    assert [line.split(",")[1:4] for line in statement[1:]] == [
+        ["opening_balance", "", "2.50"],
+        ["transfer", "2.50", "5.00"],
+        ["closing_balance", "", "5.00"],
+    ]
     assert "(account_in_use)" in ewallet(wallet, "accounts change guest --status closed").stderr
 
 

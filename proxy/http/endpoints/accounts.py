@@ -17,6 +17,7 @@ from proxy.http.endpoints.endpoint import (
     EndpointGroup,
     Reply,
 )
+from proxy.http.endpoints.statements import DOWNLOAD_STATEMENT
 from proxy.http.submission import query_reader, submit
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import INVALID_REQUEST, Problem
@@ -199,6 +200,7 @@ ACCOUNTS: Final = EndpointGroup(
             replies=(Reply(200, "A page of entries.", (Statement,)),),
             problems=(*_POINT_IN_TIME_PROBLEMS, problems.HISTORY_REPLACED),
         ),
+        DOWNLOAD_STATEMENT,
         Endpoint(
             "GET",
             "/wallet/totals",

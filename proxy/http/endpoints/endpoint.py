@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
+from proxy.http.whole_response import JSON
 from proxy.problems import ProblemKind
 from proxy.requests.parameters import NoParameters
 
@@ -22,6 +23,7 @@ class Reply(Struct, frozen=True):
     kinds: tuple[type, ...] = ()
     """Possible types of the JSON body."""
     headers: tuple[str, ...] = ()
+    content_type: str = JSON
 
 
 class Endpoint(Struct, frozen=True):

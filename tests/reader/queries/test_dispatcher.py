@@ -35,6 +35,7 @@ from contracts.messages.queries import (
     Query,
     Rank,
     Response,
+    StatementQuery,
     TotalsQuery,
     TransferQuery,
     TransferResponse,
@@ -92,6 +93,7 @@ queries = st.lists(
         ),
         st.builds(AccountsQuery, st.integers(1, 4), owner=owners, at_ms=moments),
         st.builds(TotalsQuery, moments),
+        st.builds(StatementQuery, account_ids, sequences, st.integers(0, 60), owners),
         st.builds(
             TransfersQuery,
             st.integers(1, 9),
@@ -263,6 +265,8 @@ def _claimed(query: Query) -> int:
     match query:
         case AccountQuery():
             return query.at_sequence or 0
+        case StatementQuery():
+            return query.min_sequence
         case ChangesQuery():
             return max((gap.after_sequence or 0 for gap in query.gaps), default=0)
         case _:
@@ -286,6 +290,8 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  #
         case ClockQuery():
             active = (fact for fact in books.facts if not isinstance(fact.event, TimestampClosed))
             return ClockResponse(tip, tip_ms, max(fact.at_ms for fact in active))
+        case StatementQuery():
+            return books.statement(query, tip=tip)
         case TotalsQuery():
             return books.totals(query.at_ms, tip=tip)
         case AccountsQuery():
@@ -367,6 +373,23 @@ async def test_pages_of_a_long_statement_join_without_a_gap(tmp_path: Path) -> N
                 before = page.next_before_sequence
             everything = writer.books.entries(account_id, 1_000, None, tip=tip)
             assert entries == everything.entries
+
+
+def test_entries_are_found_oldest_first_however_dense_they_are(tmp_path: Path) -> None:
+    writer, desk = busy_writer(150), Desk(tmp_path)
+    desk.take_all(writer.frames[:12])
+    desk.store_pending()
+    desk.take_all(writer.frames[12:])
+    tip = writer.tip.sequence
+    for account_id, after, limit in product(ACCOUNT_IDS, range(0, tip, 17), (1, 2, 9)):
+        every = [
+            each.fact.sequence
+            for each in writer.books.changes_of(account_id, tip - 9)
+            if each.posted
+        ]
+        number = desk.projection.accounts.numbers[account_id]
+        found = desk.history.entries_after(number, after, tip - 9, limit)
+        assert [row.sequence for row in found] == [each for each in every if each > after][:limit]
 
 
 @pytest.mark.parametrize("before", [None, 0, -1, 1, 99])

@@ -4,7 +4,7 @@
 
 import warnings
 import weakref
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from typing import Any, Final, Self
 from urllib.parse import quote
 
@@ -250,6 +250,17 @@ class AsyncWalletClient:
         return await self._query(
             path, "entries", **span, limit=limit, page_token=page_token, consistency=consistency
         )
+
+    def statement_csv(
+        self, account_id: str, *, since: str | None = None, until: str | None = None
+    ) -> AsyncGenerator[bytes]:
+        """Yield the chunks of a statement as CSV in UTF-8, with its opening and closing balance.
+
+        `since` and `until` are included. Each is a day in UTC, such as "2026-11-30", or an RFC 3339
+        timestamp. Iterating raises UnavailableError if the download breaks off; start it again.
+        """
+        span = _given({"from": since, "until": until})
+        return self._transport.download(f"{_account_path(account_id)}/statement", "text/csv", span)
 
     def subscribe(
         self,

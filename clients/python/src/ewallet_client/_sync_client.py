@@ -114,6 +114,20 @@ class WalletClient:
         warning = warn_when_dropped(iterator)
         return iterator
 
+    def statement_csv(
+        self, account_id: str, *, since: str | None = None, until: str | None = None
+    ) -> Iterator[bytes]:
+        """Yield the chunks of a statement as CSV. See `AsyncWalletClient.statement_csv`."""
+        loop = background_loop()
+        chunks = self._client().statement_csv(account_id, since=since, until=until)
+
+        async def next_chunk() -> bytes:
+            return await anext(chunks, b"")
+
+        # If the caller stops early, the loop's finaliser for generators closes the connection.
+        while chunk := loop.run(next_chunk()):
+            yield chunk
+
     def subscribe(
         self,
         *account_ids: str,

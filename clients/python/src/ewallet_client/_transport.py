@@ -1,7 +1,7 @@
 """HTTP requests to one wallet: the connection pool, retries, and errors for failed responses."""
 
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from http import HTTPStatus
 from io import BytesIO
 from typing import Any, Final, cast
@@ -115,6 +115,23 @@ class Transport:
                 break  # the rate limit used up the time, so report that
         return _result(response, parse)
 
+    async def download(
+        self, path: str, content_type: str, parameters: Mapping[str, str]
+    ) -> AsyncGenerator[bytes]:
+        """Yield the body of a GET request in chunks. The timeout applies to each of them."""
+        timeout = aiohttp.ClientTimeout(connect=self.timeout_s, sock_read=self.timeout_s)
+        try:
+            async with self.session.get(
+                self.url + path, params=parameters, timeout=timeout
+            ) as response:
+                if (response.status, response.content_type) != (HTTPStatus.OK, content_type):
+                    failed = Response(response.status, "", await response.read(), None)
+                    _result(failed, lambda _: None)  # raises the matching error
+                async for chunk in response.content.iter_any():
+                    yield chunk
+        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+            raise self.unreachable(error) from error
+
     async def write(self, request: Write, parse: Parser, backoff: Backoff | None = None) -> Any:
         """Retry a write until its outcome is known. Raise RejectedError or UnknownOutcomeError."""
         backoff = backoff or Backoff(self.timeout_s)
@@ -171,6 +188,8 @@ class Transport:
         """Return the error for a connection that failed."""
         if isinstance(cause, TimeoutError):
             return UnavailableError(f"{self.url} did not respond in time")
+        if isinstance(cause, aiohttp.ClientPayloadError):
+            return UnavailableError(f"The response of {self.url} is incomplete. Request it again")
         if isinstance(cause, aiohttp.ClientConnectorCertificateError):
             return UnavailableError(
                 f"The certificate of {self.url} is not trusted ({cause.certificate_error}). Give"

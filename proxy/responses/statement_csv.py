@@ -1,0 +1,43 @@
+"""A statement as CSV (RFC 4180): the opening balance, the entries, and the closing balance."""
+
+import csv
+import io
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from contracts.messages.queries import EntriesResponse
+from contracts.money import currency_code, format_amount
+from contracts.references import without_formulas
+from proxy.requests.timestamps import format_timestamp
+from proxy.responses.representations import KIND_NAMES
+
+HEADER: Final = b"at,kind,amount,balance,currency,counterparty_id,transaction_id,reference\r\n"
+
+
+def balance_line(kind: str, at_ms: int | None, balance_minor: int, currency: str) -> bytes:
+    """Return the line of a balance. It has no amount, so that the column can be summed."""
+    at = "" if at_ms is None else format_timestamp(at_ms)
+    balance = format_amount(balance_minor, currency)
+    return _lines([(at, kind, "", balance, currency_code(currency), "", "", "")])
+
+
+def entry_lines(page: EntriesResponse) -> bytes:
+    """Return a line for each entry. Texts that clients chose can't run as formulas."""
+    currency, code = page.currency, currency_code(page.currency)
+    return _lines(
+        (
+            format_timestamp(entry.at_ms),
+            KIND_NAMES[entry.kind],
+            format_amount(entry.amount_minor, currency),
+            format_amount(entry.balance_minor, currency),
+            code,
+            *map(without_formulas, (entry.counterparty_id, entry.transaction_id, entry.reference)),
+        )
+        for entry in page.entries
+    )
+
+
+def _lines(rows: Iterable[Sequence[str]]) -> bytes:
+    text = io.StringIO()
+    csv.writer(text).writerows(rows)
+    return text.getvalue().encode()

@@ -1,0 +1,130 @@
+"""Statements as CSV: their range, their balances, and what a client sees if they break off."""
+
+import asyncio
+import csv
+from collections.abc import AsyncIterator
+from decimal import Decimal
+from itertools import accumulate
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.limits import PAGE_ENTRIES_MAX
+from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, WalletClient
+from tests.proxy.conftest import Wallet
+from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet
+
+DAY_MS = 24 * 3_600_000
+PATH = "/wallet/accounts/ann/statement"
+
+
+@pytest.fixture
+async def live(tmp_path: Path) -> AsyncIterator[LiveWallet]:
+    """A wallet whose clock runs, as a statement that ends now needs."""
+    async with run_live_wallet(tmp_path) as served:
+        yield served
+
+
+def rows_in(data: bytes) -> list[dict[str, str]]:
+    return list(csv.DictReader(data.decode().splitlines()))
+
+
+async def three_days(wallet: Wallet) -> None:
+    """Pay ann 1.00 on 14 November 2023, 2.00 on the 15th and 4.00 on the 16th, at 22:13 UTC."""
+    for amount in "124":
+        await wallet.transfer(f"t{amount}", amount, reference=f'Nº {amount}, "late"')
+        wallet.time.passed_ms += DAY_MS
+
+
+async def test_a_statement_has_the_entries_between_its_two_balances(wallet: Wallet) -> None:
+    await three_days(wallet)
+    async with wallet.client.get(f"{PATH}?from=2023-11-15&until=2023-11-15") as response:
+        assert response.headers["Content-Type"] == "text/csv; charset=utf-8"
+        assert response.headers["Content-Disposition"] == 'attachment; filename="statement-ann.csv"'
+        assert (await response.text()).split("\r\n") == [
+            "at,kind,amount,balance,currency,counterparty_id,transaction_id,reference",
+            "2023-11-15T00:00:00.000Z,opening_balance,,1.00,USD,,,",
+            '2023-11-15T22:13:25.000Z,transfer,2.00,3.00,USD,issuer,t2,"Nº 2, ""late"""',
+            "2023-11-15T23:59:59.999Z,closing_balance,,3.00,USD,,,",
+            "",
+        ]
+
+
+async def test_a_range_includes_both_of_its_ends(wallet: Wallet) -> None:
+    await three_days(wallet)
+    for span, balances in {
+        "until=2023-11-16": "0 1 3 7 7",
+        "from=1969-01-01&until=2023-11-14": "0 1 1",
+        "from=2023-11-15T22:13:25Z&until=2023-11-15T22:13:25Z": "1 3 3",
+        "from=2023-11-15T22:13:25.001Z&until=2023-11-16T22:13:25.999Z": "3 3",
+        "from=2023-11-15T00:00:00+09:00&until=2023-11-15T23:59:59.999+09:00": "0 1 1",
+    }.items():
+        reply = await wallet.exchange(
+            f"GET {PATH}?{span} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode()
+        )
+        shown = [row["balance"] for row in rows_in(reply.partition(b"\r\n\r\n")[2])]
+        assert shown == [f"{each}.00" for each in balances.split()], span
+
+
+async def test_a_bad_range_gets_a_problem_document(live: LiveWallet) -> None:
+    async with AsyncWalletClient(live.url) as client:
+        for since, until, code, fields in (
+            ("2023-02-30", None, "invalid_request", ["from"]),
+            ("2023-11-15", "2023-11-14", "invalid_request", ["until"]),
+            ("9999-01-01", None, "timestamp_in_future", []),
+            (None, "2001-01-01", "account_not_yet_open", []),
+        ):
+            with pytest.raises(RejectedError) as raised:
+                await anext(client.statement_csv("ann", since=since, until=until))
+            problem: Any = raised.value.problem
+            assert problem["code"] == code
+            assert [each["field"] for each in problem.get("errors", [])] == fields
+
+
+async def test_texts_of_a_payer_do_not_run_as_formulas(live: LiveWallet) -> None:
+    def download() -> bytes:
+        with WalletClient(live.url) as client:
+            client.transfer("issuer", "ann", "1.00", "USD", "-2-2", reference="=1+1;@SUM(A1)")
+            return b"".join(client.statement_csv("issuer", until="9999-12-31"))
+
+    _, entry, closing = rows_in(await asyncio.to_thread(download))
+    assert (entry["transaction_id"], entry["reference"]) == ("'-2-2", "'=1+1;'@SUM(A1)")
+    assert entry["amount"] == closing["balance"] == "-1.00"
+    assert entry["at"] <= closing["at"] < "9999"
+
+
+async def pay_cents(client: AsyncWalletClient, count: int) -> None:
+    cent = {
+        "from_account_id": "issuer",
+        "to_account_id": "ann",
+        "amount": "0.01",
+        "currency": "USD",
+    }
+    transfers = ({**cent, "transaction_id": f"t{number}"} for number in range(count))
+    assert {each["status"] async for each in client.transfer_batch(transfers)} == {"completed"}
+
+
+async def test_a_long_statement_adds_up_although_transfers_go_on(live: LiveWallet) -> None:
+    count = 2 * PAGE_ENTRIES_MAX + 1
+    async with AsyncWalletClient(live.url) as client:
+        await pay_cents(client, count)
+        chunks: list[bytes] = []
+        async for chunk in client.statement_csv("ann"):
+            chunks.append(chunk)
+            await live.pay("ann", f"later-{len(chunks)}")
+    opening, *entries, closing = rows_in(b"".join(chunks))
+    assert [each["transaction_id"] for each in entries] == [f"t{n}" for n in range(count)]
+    sums = accumulate(Decimal(each["amount"]) for each in entries)
+    assert [Decimal(each["balance"]) for each in entries] == [*sums]
+    assert (opening["balance"], closing["balance"]) == ("0.00", entries[-1]["balance"])
+
+
+async def test_a_download_that_breaks_off_is_an_error(live: LiveWallet) -> None:
+    async with AsyncWalletClient(live.url) as client:
+        await pay_cents(client, 10 * PAGE_ENTRIES_MAX)
+        chunks = client.statement_csv("ann")
+        await anext(chunks)
+        live.gateway.stop_waiting()  # as on shutdown
+        with pytest.raises(UnavailableError):
+            _ = [chunk async for chunk in chunks]
