@@ -38,6 +38,9 @@ ASSET_DECIMALS_MAX: Final = 9
 PARTITION_CURRENCIES_MAX: Final = 2 * ASSETS_MAX
 """Currencies among one partition's accounts. Only forged commands can reach this limit."""
 
+TIMESTAMP_MS_MAX: Final = 2**47
+"""Latest timestamp in a command, Unix ms. It is in the year 6429."""
+
 HEADER_BYTES_MAX: Final = 16 * 1_024 + 64
 """One HTTP header: a token or cookies of 16 KB, and the header's name."""
 
@@ -65,6 +68,9 @@ RESULT_BYTES_MAX: Final = 64
 
 TRANSACTION_TRANSFERS_MAX: Final = 16
 """Transfers in one transaction."""
+
+TRANSACTION_BYTES_MAX: Final = TRANSACTION_TRANSFERS_MAX * BODY_BYTES_MAX
+"""Body size of a transaction at the API."""
 
 ACCOUNT_HOLDS_MAX: Final = 10_000
 """Open holds on one account."""

@@ -18,6 +18,7 @@ from contracts.limits import (
     HEADER_BYTES_MAX,
     JSON_BATCH_BYTES_MAX,
     JSON_BATCH_TRANSFERS_MAX,
+    TRANSACTION_BYTES_MAX,
 )
 from contracts.messages.queries import Missing
 from contracts.rejections import Rejection
@@ -57,16 +58,26 @@ class Problem(Exception):
         detail: str = "",
         *,
         errors: list[FieldProblem] | None = None,
+        leg: int | None = None,
         headers: Iterable[tuple[str, str]] = (),
         retry_after_s: int = RETRY_AFTER_S,
     ) -> None:
-        """`detail` overrides the kind's default text. `errors` lists field-level errors."""
+        """`detail` overrides the kind's default text. `errors` lists field-level errors.
+
+        `leg` is the index of the transfer that made a transaction fail.
+        """
         self.kind = kind
         self.detail = detail or kind.detail
         self.errors = errors or []
+        self.leg = leg
         self.headers = headers
         self.retry_after_s = retry_after_s
         super().__init__(self.detail)
+
+
+LegIndex = Annotated[
+    int, Meta(description="Index in a transaction's `transfers`, from 0, of the one that failed.")
+]
 
 
 class ProblemDocument(TypedDict):
@@ -77,6 +88,7 @@ class ProblemDocument(TypedDict):
     status: int
     detail: str
     code: Annotated[str, Meta(description="Stable, machine-readable error code.")]
+    leg: NotRequired[LegIndex]
     errors: NotRequired[
         Annotated[list[FieldProblem], Meta(description="One entry per invalid field.")]
     ]
@@ -92,6 +104,8 @@ def document(problem: Problem) -> ProblemDocument:
         "detail": problem.detail,
         "code": kind.code,
     }
+    if problem.leg is not None:
+        body["leg"] = problem.leg
     if problem.errors:
         body["errors"] = problem.errors
     return body
@@ -174,6 +188,7 @@ BODY_TOO_LARGE: Final = ProblemKind(
     "body_too_large",
     413,
     f"The body is too large, and nothing was done. The limit is {BODY_BYTES_MAX:,} bytes;"
+    f" for a transaction, {TRANSACTION_BYTES_MAX:,} bytes;"
     f" for a JSON batch, {JSON_BATCH_TRANSFERS_MAX:,} transfers and {JSON_BATCH_BYTES_MAX:,} bytes;"
     f" for an Arrow batch, {ARROW_TRANSFERS_MAX:,} transfers and {ARROW_BYTES_MAX:,} bytes. Send"
     " only the documented fields, or use smaller batches.",
@@ -333,8 +348,8 @@ BALANCE_LIMIT_EXCEEDED: Final = ProblemKind(
 )
 HOLD_EXPIRED: Final = ProblemKind(
     "hold_expired",
-    422,
-    "The transfer's hold expired before it completed, so no money moved." + _ID_IS_USED,
+    409,
+    "The hold had expired and its funds were released, so no money moved." + _ID_IS_USED,
 )
 COORDINATION_TIMED_OUT: Final = ProblemKind(
     "coordination_timed_out",
@@ -349,10 +364,12 @@ CANCELLED: Final = ProblemKind(
     " appears only on steps: see the transfer's own code for what to do.",
 )
 HOLD_NOT_FOUND: Final = ProblemKind(
-    "hold_not_found", 404, "The account has no hold with this id. Check both ids."
+    "hold_not_found",
+    404,
+    "The account had no hold with this id, so no money moved." + _ID_IS_USED,
 )
 HOLD_CAPTURED: Final = ProblemKind(
-    "hold_captured", 409, "The hold was already captured, so this request changed nothing."
+    "hold_captured", 409, "The hold was already captured, so no money moved." + _ID_IS_USED
 )
 HOLD_VOIDED: Final = ProblemKind(
     "hold_voided", 409, "The hold was already voided, so no money moved." + _ID_IS_USED
@@ -360,7 +377,7 @@ HOLD_VOIDED: Final = ProblemKind(
 HOLD_EXCEEDED: Final = ProblemKind(
     "hold_exceeded",
     422,
-    "The capture is larger than its hold, so no money moved and the hold is still open."
+    "The capture was larger than its hold, so no money moved and the hold stayed open."
     + _ID_IS_USED,
 )
 EXPIRY_IN_PAST: Final = ProblemKind(
@@ -439,6 +456,25 @@ BY_REJECTION: Final = {
     if reason not in RETIRED_REJECTIONS
 }
 
+_HOLD_ID_IS_USED: Final = " This hold id stays rejected: use a new one to try again."
+
+HOLD_DETAILS: Final = {
+    IDEMPOTENCY_CONFLICT: (
+        "The account has already used this hold id with another amount, expiry or reference, so"
+        " nothing was reserved. Use a new id for each hold."
+    ),
+    FROM_ACCOUNT_NOT_FOUND: "The account did not exist." + _HOLD_ID_IS_USED,
+    FROM_ACCOUNT_NOT_OPEN: "The account was frozen or closed." + _HOLD_ID_IS_USED,
+    INSUFFICIENT_FUNDS: "The account's available balance was too low." + _HOLD_ID_IS_USED,
+    BALANCE_LIMIT_EXCEEDED: (
+        "The account's holds would have exceeded the maximum amount." + _HOLD_ID_IS_USED
+    ),
+    HOLD_NOT_FOUND: "The account has no hold with this id. Check both ids.",
+    HOLD_CAPTURED: "The hold has been captured, so it can't be voided. Refund the payment instead.",
+    HOLD_EXPIRED: "The hold has expired, so its funds are already released. No action is needed.",
+}
+"""Details for the endpoints of holds, where a kind's own text is about a transfer."""
+
 BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.ACCOUNT: ACCOUNT_NOT_FOUND,
     Missing.TRANSFER: TRANSFER_NOT_FOUND,
@@ -448,4 +484,5 @@ BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.LATER_EVENT: TIMESTAMP_IN_FUTURE,
     Missing.HISTORY: HISTORY_REPLACED,
     Missing.JOURNAL_END: QUERY_TIMEOUT,
+    Missing.HOLD: HOLD_NOT_FOUND,
 }

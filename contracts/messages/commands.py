@@ -17,6 +17,7 @@ from contracts.limits import (
     CALLER_LENGTH_MAX,
     ID_LENGTH_MAX,
     REFERENCE_LENGTH_MAX,
+    TIMESTAMP_MS_MAX,
     TRANSACTION_TRANSFERS_MAX,
 )
 from contracts.messages.strict import StrictStruct
@@ -29,7 +30,7 @@ Limit = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
 OptionalId = Annotated[str, Meta(max_length=ID_LENGTH_MAX)]
 Reference = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
-Timestamp = Annotated[int, Meta(ge=0, le=2**47)]
+Timestamp = Annotated[int, Meta(ge=0, le=TIMESTAMP_MS_MAX)]
 """Unix ms."""
 
 

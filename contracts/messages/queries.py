@@ -385,6 +385,8 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     """See `Result.to_sequence`."""
     transaction: TransactionRecord | None = None
     """None for a plain transfer."""
+    sequences: tuple[tuple[int, int], ...] = ()
+    """See `Result.sequences`."""
 
     @property
     def rank(self) -> Rank:

@@ -32,6 +32,10 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     """
     transfer_index: int | None = None
     """For a rejected transaction, the 0-based index of the transfer that failed."""
+    sequences: tuple[tuple[int, int], ...] = ()
+    """For a completed transaction, `TransactionFinished.sequences`: (partition, sequence at which
+    it includes its share) of each other partition.
+    """
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):

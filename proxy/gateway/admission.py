@@ -3,11 +3,13 @@
 Such a command is rejected before it is sent, so it does not consume its idempotency key.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
+from contracts.messages.commands import Command, OpenAccount, Transaction
 from contracts.messages.status import WriterStatus
 from contracts.partitions import COORDINATOR
-from proxy.gateway.held import Route
+from contracts.slot_map import SlotMap
+from proxy.gateway.held import Route, partitions_of, route_of
 
 
 class Admission:
@@ -34,18 +36,20 @@ class Admission:
         """Return whether any command would be rejected."""
         return bool(self._quarantined or self._full or self._is_full)
 
+    def command_reason(self, command: Command, slots: SlotMap) -> str | None:
+        """Return the error detail if a command must be rejected, else None."""
+        if isinstance(command, Transaction):  # it needs neither an outbox nor the coordinator
+            return self._quarantine_reason(partitions_of(command, slots))
+        return self.reason(route_of(command, slots), is_opening=isinstance(command, OpenAccount))
+
     def reason(self, route: Route, *, is_opening: bool = False) -> str | None:
         """Return the error detail if a command on this route must be rejected, else None.
 
         `is_opening` means that the command opens an account.
         """
         payer, payee, is_coordinated = route
-        for partition in (payer, payee):
-            if partition in self._quarantined:
-                return (
-                    f"Partition {partition} is out of service until an operator has repaired it."
-                    " Nothing was sent. Accounts in other partitions still work."
-                )
+        if reason := self._quarantine_reason((payer, payee)):
+            return reason
         if is_opening and self._is_full:
             return (
                 "The wallet has no memory for more accounts. Nothing was sent. An operator must"
@@ -61,4 +65,14 @@ class Admission:
                 f"Too many transfers from partition {payer} to partition {payee} are unfinished."
                 " Nothing was sent. Try again later."
             )
+        return None
+
+    def _quarantine_reason(self, partitions: Iterable[int]) -> str | None:
+        """Return the error detail if any of these partitions is quarantined, else None."""
+        for partition in partitions:
+            if partition in self._quarantined:
+                return (
+                    f"Partition {partition} is out of service until an operator has repaired it."
+                    " Nothing was sent. Accounts in other partitions still work."
+                )
         return None

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from contracts.limits import QUEUE_OUTAGE_MS_MAX
-from contracts.messages.commands import Command, OpenAccount
+from contracts.messages.commands import Command
 from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, FrameDecodeError
 from contracts.messages.results import BatchResult, Result
 from contracts.slot_map import SlotMap
@@ -73,10 +73,8 @@ class Commands:
         route = route_of(command, self._slots)
         if not self._held.has_capacity(route):
             raise Problem(OVERLOADED)
-        if self.admission:
-            reason = self.admission.reason(route, is_opening=isinstance(command, OpenAccount))
-            if reason is not None:
-                raise Problem(UNAVAILABLE, reason)
+        if self.admission and (reason := self.admission.command_reason(command, self._slots)):
+            raise Problem(UNAVAILABLE, reason)
         waiter: Waiter = self._loop.create_future()
         held = self._held.add(command, route, waiter, now_ms=self._now_ms(), wait_ms=wait_ms)
         held.timing = timing

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.batches import COMPLETED, DUPLICATE
-from contracts.messages.commands import Command, Transfer
+from contracts.messages.commands import Command, Transaction, Transfer
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -27,6 +27,8 @@ from contracts.messages.queries import (
     Consistency,
     CreditStepsQuery,
     EntriesQuery,
+    HoldQuery,
+    HoldsQuery,
     Missing,
     NotFound,
     OutcomesQuery,
@@ -76,8 +78,18 @@ _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
 """Interval between the status requests that feed admission control."""
 
+PAYMENTS: Final = (Transfer, Transaction)
+"""The commands that move money. Their outcomes are recorded under an idempotency key."""
 
-OneAccountQuery = AccountQuery | EntriesQuery | StatementQuery | TransferQuery | CreditStepsQuery
+OneAccountQuery = (
+    AccountQuery
+    | EntriesQuery
+    | StatementQuery
+    | TransferQuery
+    | CreditStepsQuery
+    | HoldQuery
+    | HoldsQuery
+)
 """Queries about one account, which the readers of its partition serve."""
 
 
@@ -113,13 +125,13 @@ class Gateway:
     ) -> Result | None:
         """Send a command and return its result, or None if it is not known within `wait_ms`.
 
-        A duplicate transfer returns its original outcome. `timing` records the timestamps of the
-        stages. Raise Problem if nothing was sent.
+        A duplicate transfer or transaction returns its original outcome. `timing` records the
+        timestamps of the stages. Raise Problem if nothing was sent.
         """
         started_s = perf_counter()
         held = self._commands.hold(command, wait_ms, timing)
         result = await held.waiter
-        if result is None or not isinstance(command, Transfer):
+        if result is None or not isinstance(command, PAYMENTS):
             return result
         if result.duplicate:
             duplicates = {(command.from_account_id, command.transaction_id): result.sequence}
@@ -135,6 +147,8 @@ class Gateway:
                 at_ms=first.at_ms,
                 coordination=first.coordination,
                 to_sequence=first.to_sequence,
+                transfer_index=first.transaction.rejected_index if first.transaction else None,
+                sequences=first.sequences,
             )
         is_rejected = result.rejection is not None
         self.metrics.record(

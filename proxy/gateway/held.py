@@ -30,7 +30,7 @@ from msgspec import Struct
 
 from contracts.coordination import COORDINATED
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, HELD_REQUESTS_MAX, RESEND_AFTER_MS
-from contracts.messages.commands import ChangeAccount, Command, Transfer
+from contracts.messages.commands import ChangeAccount, Command, Transaction, Transfer, weight_of
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from contracts.rejections import PROVISIONAL
@@ -40,16 +40,30 @@ from proxy.responses.timing import Timing
 W = TypeVar("W")
 
 Route = tuple[int, int, bool]
-"""The payer's partition, the payee's partition, and whether a command needs the coordinator."""
+"""The payer's partition, the payee's partition, and whether a command needs the coordinator.
+
+All cross-partition transactions of one driver share the route (driver, driver, True). A route for
+each set of partitions would let one outage take nearly all capacity.
+"""
 
 
 def route_of(command: Command, slots: SlotMap) -> Route:
     """Return the partitions that a command involves."""
     payer = slots.partition_of(command.routing_account_id)
     if not isinstance(command, Transfer):
-        return payer, payer, False
+        is_spread = isinstance(command, Transaction) and len(partitions_of(command, slots)) > 1
+        return payer, payer, is_spread
     payee = slots.partition_of(command.to_account_id)
     return payer, payee, payee != payer and command.coordination in COORDINATED
+
+
+def partitions_of(transaction: Transaction, slots: SlotMap) -> set[int]:
+    """Return the partitions of all accounts of a transaction."""
+    return {
+        slots.partition_of(account_id)
+        for transfer in transaction.transfers
+        for account_id in (transfer.from_account_id, transfer.to_account_id)
+    }
 
 
 ACKNOWLEDGED_AFTER_MS: Final = 50
@@ -165,10 +179,12 @@ class HeldRequests(Generic[W]):
         if not self.has_work(partition):
             return None
         waiting, held = self._waiting[partition], list[Held[W]]()
-        while waiting and len(held) < COMMAND_FRAME_COMMANDS_MAX:
+        capacity = COMMAND_FRAME_COMMANDS_MAX
+        while waiting and (weight := weight_of(waiting[0].command)) <= capacity:
             request = waiting.popleft()
             if not request.is_settled:
                 held.append(request)
+                capacity -= weight
         if not held:
             return None
         first = self.reserve_numbers(len(held))

@@ -1,6 +1,6 @@
 """Submit client commands, and turn their outcomes into responses."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar
 
 from aiohttp import web
@@ -21,28 +21,29 @@ from contracts.messages.commands import (
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
+    Consistency,
     CreditStepsQuery,
     CreditStepsResponse,
     EntriesResponse,
+    HoldQuery,
+    HoldResponse,
+    HoldsResponse,
     NotFound,
     StepRecord,
     TransferResponse,
 )
 from contracts.messages.results import Result
 from infra.runtime.wall_clock import unix_us
-from proxy.gateway.gateway import OneAccountQuery
+from proxy.gateway.gateway import PAYMENTS, OneAccountQuery
 from proxy.http.app import App, Request
 from proxy.http.whole_response import WholeResponse, json_response, problem_response
-from proxy.problems import BY_MISSING, BY_REJECTION, Problem
+from proxy.problems import BY_MISSING, BY_REJECTION, HOLD_DETAILS, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.preferences import Preferences, parse_preferences
 from proxy.requests.timestamps import format_timestamp
+from proxy.responses.holds import hold_pending, hold_state
 from proxy.responses.recorded import credited_at
 from proxy.responses.representations import (
-    AccountOpened,
-    AccountState,
-    AssetDefinition,
-    TransferCompleted,
     account_opened,
     account_pending,
     account_state,
@@ -52,6 +53,7 @@ from proxy.responses.representations import (
     transfer_pending,
 )
 from proxy.responses.timing import Timing
+from proxy.responses.transactions import transaction_completed, transaction_pending
 
 _FINAL_AFTER_MS: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
 """How long after a 202 the command may still execute.
@@ -63,7 +65,13 @@ then wait WAIT_MS_DEFAULT for a locked account. The remainder allows for clock s
 _WAIT_MS_MIN: Final = 100
 """Long enough for a command to be sent, unless the broker is unreachable."""
 
-_Response = TypeVar("_Response", AccountResponse, EntriesResponse, TransferResponse)
+_OF_HOLDS: Final = (PlaceHold, VoidHold)
+_UPDATES: Final = (ChangeAccount, VoidHold)
+"""The commands that create nothing, and so succeed with 200."""
+
+_Response = TypeVar(
+    "_Response", AccountResponse, EntriesResponse, TransferResponse, HoldResponse, HoldsResponse
+)
 
 
 async def query_reader(app: App, query: OneAccountQuery, kind: type[_Response]) -> _Response:
@@ -72,7 +80,7 @@ async def query_reader(app: App, query: OneAccountQuery, kind: type[_Response]) 
     if isinstance(response, NotFound):
         missing = BY_MISSING[response.missing]
         where = f"Partition {response.partition} is at sequence {response.sequence}."
-        raise Problem(missing, f"{missing.detail} {where}")
+        raise Problem(missing, f"{HOLD_DETAILS.get(missing, missing.detail)} {where}")
     assert isinstance(response, kind)
     return response
 
@@ -96,12 +104,27 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
         headers.append(("Server-Timing", timing.header()))
     if result.duplicate:
         headers.append(("Idempotent-Replayed", "true"))
-    if isinstance(command, Transfer):
+    if isinstance(command, Transfer) or _is_capture(command):
         headers.append((COORDINATION_HEADER, COORDINATION_NAMES[result.coordination]))
     if result.rejection is not None:
-        return problem_response(Problem(BY_REJECTION[result.rejection], headers=headers))
+        kind = BY_REJECTION[result.rejection]
+        detail = HOLD_DETAILS.get(kind, "") if isinstance(command, _OF_HOLDS) else ""
+        leg = _failed_leg(command, result)
+        return problem_response(Problem(kind, detail, leg=leg, headers=headers))
     headers.append(("Location", _location(command)))
-    return json_response(200 if isinstance(command, ChangeAccount) else 201, body, headers)
+    return json_response(200 if isinstance(command, _UPDATES) else 201, body, headers)
+
+
+def _is_capture(command: ClientCommand) -> bool:
+    """Return whether the client sent a single transfer with a `hold_id`."""
+    return isinstance(command, Transaction) and len(command.transfers) == 1
+
+
+def _failed_leg(command: ClientCommand, result: Result) -> int | None:
+    """Return the index of the transfer that failed, if the client sent a transaction."""
+    if not isinstance(command, Transaction) or _is_capture(command):
+        return None
+    return result.transfer_index or 0  # no index is recorded if the first payer is not the caller's
 
 
 async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord]:
@@ -112,22 +135,25 @@ async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord
 
 def _pending(app: App, command: ClientCommand) -> WholeResponse:
     final_at = format_timestamp(app.now_ms() + _FINAL_AFTER_MS)
-    location = _location(command)
-    if isinstance(command, Transfer):
-        headers = [("Location", f"{location}?final_at={final_at}")]
-        return json_response(202, transfer_pending(command, final_at), headers)
-    if isinstance(command, DefineAsset):
-        return json_response(202, asset_pending(command, final_at), [("Location", location)])
-    assert not isinstance(command, Transaction | PlaceHold | VoidHold), "no endpoint sends these"
-    return json_response(202, account_pending(command, final_at), [("Location", location)])
+    body: Mapping[str, object]
+    match command:
+        case Transfer():
+            body = transfer_pending(command, final_at)
+        case Transaction():
+            body = transaction_pending(command, final_at)
+        case PlaceHold() | VoidHold():
+            body = hold_pending(command, final_at)
+        case DefineAsset():
+            body = asset_pending(command, final_at)
+        case OpenAccount() | ChangeAccount():
+            body = account_pending(command, final_at)
+    query = f"?final_at={final_at}" if isinstance(command, PAYMENTS) else ""
+    return json_response(202, body, [("Location", _location(command) + query)])
 
 
-async def _success_body(
-    app: App, command: ClientCommand, result: Result
-) -> TransferCompleted | AccountOpened | AccountState | AssetDefinition:
+async def _success_body(app: App, command: ClientCommand, result: Result) -> Mapping[str, object]:
     """Return the response body for a successful command."""
     partition = app.gateway.slots.partition_of(command.routing_account_id)
-    assert not isinstance(command, Transaction | PlaceHold | VoidHold), "no endpoint sends these"
     match command:
         case Transfer():
             to_partition = partition
@@ -140,6 +166,15 @@ async def _success_body(
                 steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
                 to_sequence = credited_at(steps)
             return transfer_completed(command, result, partition, to_partition, to_sequence)
+        case Transaction():
+            return transaction_completed(command, result, partition)
+        case PlaceHold() | VoidHold():
+            # A duplicate has the original's sequence, and the hold may be closed by now.
+            consistency: Consistency = "linearizable" if result.duplicate else "stale"
+            found = HoldQuery(
+                command.account_id, command.hold_id, result.sequence, consistency=consistency
+            )
+            return hold_state(await query_reader(app, found, HoldResponse))
         case OpenAccount():
             return account_opened(command, result, partition)
         case DefineAsset():
@@ -156,11 +191,13 @@ async def _success_body(
 
 def _location(command: ClientCommand) -> str:
     """Return the URL path at which a command's outcome can be retrieved."""
-    if isinstance(command, Transfer):
+    if isinstance(command, PAYMENTS):
         return f"/wallet/accounts/{command.from_account_id}/transfers/{command.transaction_id}"
     if isinstance(command, DefineAsset):
         return f"/wallet/assets/{command.code}"
-    return f"/wallet/accounts/{command.routing_account_id}"
+    if isinstance(command, _OF_HOLDS):
+        return f"/wallet/accounts/{command.account_id}/holds/{command.hold_id}"
+    return f"/wallet/accounts/{command.account_id}"
 
 
 def preferences_of(request: web.BaseRequest) -> Preferences:

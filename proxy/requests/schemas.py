@@ -19,7 +19,7 @@ from contracts.messages.commands import Caller, ChangeAccount, OpenAccount, Tran
 from contracts.messages.queries import AccountResponse
 from contracts.money import ISO_DECIMALS, AmountProblem, parse_amount
 from contracts.references import is_reference
-from proxy.problems import INVALID_JSON, INVALID_REQUEST, Problem
+from proxy.problems import INVALID_JSON, INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
     Amount,
     Currency,
@@ -30,7 +30,7 @@ from proxy.requests.fields import (
     Status,
     invalid,
 )
-from proxy.requests.validation import validate
+from proxy.requests.validation import Members, validate
 
 _LIMIT: Final = "How far the balance may go below zero."
 
@@ -101,11 +101,11 @@ def parse_transfer(
     body: bytes, coordination: Coordination, caller: Caller | None = None
 ) -> Transfer:
     """Parse a transfer. Raise Problem listing all validation errors."""
-    fast = _parse_transfer_fast(body, coordination, caller)
-    return fast or _transfer_of(_members(body), coordination, caller)
+    fast = parse_transfer_fast(body, coordination, caller)
+    return fast or _transfer_of(members_of(body), coordination, caller)
 
 
-def _parse_transfer_fast(
+def parse_transfer_fast(
     body: bytes, coordination: Coordination, caller: Caller | None
 ) -> Transfer | None:
     """Fast path: return the command if the body is certainly valid, otherwise None."""
@@ -144,7 +144,7 @@ def parse_transfer_message(
     message: bytes, coordination: Coordination, caller: Caller | None = None
 ) -> Transfer:
     """Parse a WebSocket transfer, which also has an `op`. Raise Problem listing all errors."""
-    members = _members(message)
+    members = members_of(message)
     members.remove(TRANSFER_OPERATION)
     return _transfer_of(members, coordination, caller)
 
@@ -152,7 +152,7 @@ def parse_transfer_message(
 def _transfer_of(
     members: Iterable[tuple[str, object]], coordination: Coordination, caller: Caller | None
 ) -> Transfer:
-    values = _valid(TransferRequest, members)
+    values = valid_values(TransferRequest, members)
     amount_minor = values.pop("amount")
     return Transfer(amount_minor=amount_minor, coordination=coordination, caller=caller, **values)
 
@@ -162,7 +162,7 @@ def parse_account(account_id: str, body: bytes, caller: Caller | None = None) ->
 
     The owner defaults to the caller.
     """
-    values = _valid(OpenAccountRequest, _members(body))
+    values = valid_values(OpenAccountRequest, members_of(body))
     owner = values["owner"]
     if owner is None:
         owner = "" if caller is None else caller.name
@@ -176,23 +176,33 @@ def parse_change(
 
     `known` is the account's current state according to a reader.
     """
-    values = _valid(ChangeAccountRequest, _members(body), known.currency)
+    values = valid_values(ChangeAccountRequest, members_of(body), known.currency)
     owner, limit_minor, status = values["owner"], values["overdraft_limit"], values["status"]
     return ChangeAccount(account_id, known.settings_sequence, owner, limit_minor, status, caller)
 
 
 def parse_sign_in(body: bytes) -> str:
     """Return the API key in a sign-in request. Raise Problem listing all validation errors."""
-    return str(_valid(SignInRequest, _members(body))["key"])
+    return str(valid_values(SignInRequest, members_of(body))["key"])
 
 
-def _valid(
+def valid_values(
     schema: type[Struct], members: Iterable[tuple[str, object]], currency: str | None = None
 ) -> dict[str, Any]:
     """Return validated values, with amounts in minor units. Raise Problem listing all errors.
 
     `currency` applies if the schema has no currency field.
     """
+    values, problems = validate_body(schema, members, currency)
+    if problems:
+        raise Problem(INVALID_REQUEST, errors=problems)
+    return values
+
+
+def validate_body(
+    schema: type[Struct], members: Iterable[tuple[str, object]], currency: str | None = None
+) -> tuple[dict[str, Any], list[FieldProblem]]:
+    """Like `valid_values`, but return the errors with the values."""
     values, problems = validate(schema, members)
     currency = values.get("currency", currency)
     for field, min_minor in _AMOUNTS.items():
@@ -204,29 +214,23 @@ def _valid(
                 problems.append(invalid(minor.value).of(field))
         elif minor < min_minor:
             problems.append(invalid("amount_not_positive").of(field))
-    if problems:
-        raise Problem(INVALID_REQUEST, errors=problems)
-    return values
+    return values, problems
 
 
-def _members(body: bytes) -> list[tuple[str, object]]:
+def members_of(body: bytes) -> list[tuple[str, object]]:
     """Return a JSON object's members in order, including duplicate keys.
 
     Raise Problem if the body is not a JSON object.
     """
     try:
         value = json.loads(
-            body.decode("utf-8"), object_pairs_hook=_Object, parse_constant=_reject_constant
+            body.decode("utf-8"), object_pairs_hook=Members, parse_constant=_reject_constant
         )
     except (ValueError, RecursionError) as error:
         raise Problem(INVALID_JSON, f"The body is not JSON: {error}.") from None
-    if not isinstance(value, _Object):
+    if not isinstance(value, Members):
         raise Problem(INVALID_JSON)
     return value
-
-
-class _Object(list[tuple[str, object]]):
-    """A JSON object's members, as a type distinct from a JSON array."""
 
 
 def _reject_constant(name: str) -> NoReturn:

@@ -15,6 +15,10 @@ Values = Mapping[str, Any]
 """Validated field values by name. An omitted field without a default is None."""
 
 
+class Members(list[tuple[str, object]]):
+    """A JSON object's members, as a type distinct from a JSON array."""
+
+
 def validate(
     schema: type[Struct], pairs: Iterable[tuple[str, object]]
 ) -> tuple[dict[str, Any], list[FieldProblem]]:

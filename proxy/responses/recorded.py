@@ -32,6 +32,7 @@ from proxy.responses.representations import (
     TransferFields,
     transfer_fields,
 )
+from proxy.responses.transactions import Leg, legs_of
 
 _START = "start"
 
@@ -73,8 +74,8 @@ Steps = Annotated[
     list[TransferStep],
     Meta(
         description=(
-            "Ordered by time. Empty for a transfer within one partition. The payee's newest steps"
-            " may be missing briefly. `status` does not depend on them."
+            "Ordered by time. Empty within one partition, and for a capture. The payee's newest"
+            " steps may be missing briefly. `status` does not depend on them."
         )
     ),
 ]
@@ -132,8 +133,11 @@ class UnfinishedTransfers(TypedDict):
 
 
 class TransferSummary(TransferFields):
-    """A finished transfer."""
+    """A finished transfer. For a transaction, the fields are those of its first transfer."""
 
+    transfers: Annotated[
+        list[Leg] | None, Meta(description="All transfers of a transaction; otherwise null.")
+    ]
     status: Literal["completed", "rejected"]
     code: Annotated[Reason | None, Meta(description="Why it was rejected; null if it completed.")]
     partition: PartitionNumber
@@ -161,7 +165,7 @@ def transfer_record(
     """Describe a recorded transfer. A completed one matches the original response."""
     steps = merge(response.steps, credit_steps, key=lambda each: (each.at_ms, _rank(each.step)))
     shared: _Recorded = {
-        **transfer_fields(response),
+        **_recorded_fields(response),
         "coordination": COORDINATION_NAMES[response.coordination],
         "partition": response.partition,
         "sequence": response.sequence,
@@ -173,6 +177,8 @@ def transfer_record(
         return {"status": "pending", **shared, "started_at": at}
     if response.rejection is None:
         to_sequence = response.to_sequence or credited_at(credit_steps)
+        if response.sequences:  # a capture
+            ((_, to_sequence),) = response.sequences
         is_one_event = response.coordination is Coordination.NONE
         return {
             "status": "completed",
@@ -189,6 +195,13 @@ def transfer_record(
         "detail": reason.detail,
         "rejected_at": at,
     }
+
+
+def _recorded_fields(response: TransferResponse) -> TransferFields:
+    fields = transfer_fields(response)
+    if response.transaction is not None and response.transaction.hold_id:
+        fields["hold_id"] = response.transaction.hold_id
+    return fields
 
 
 _BEGINNINGS: Final = frozenset(
@@ -256,8 +269,10 @@ def transfer_list(found: Sequence[TransferResponse], limit: int) -> TransferPage
 
 def _summary(transfer: TransferResponse) -> TransferSummary:
     reason, rank = transfer.rejection, transfer.rank
+    legs = legs_of(transfer.transaction.transfers) if transfer.transaction else []
     return {
-        **transfer_fields(transfer),
+        **_recorded_fields(transfer),
+        "transfers": legs if len(legs) > 1 else None,
         "status": "completed" if reason is None else "rejected",
         "code": None if reason is None else BY_REJECTION[reason].code,
         "partition": transfer.partition,

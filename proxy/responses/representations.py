@@ -5,7 +5,7 @@ Amounts are decimal strings, and timestamps use RFC 3339.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Final, Literal, TypedDict
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
@@ -29,6 +29,7 @@ from proxy.requests.timestamps import format_timestamp
 
 AccountId = Annotated[str, Meta(examples=["alice"])]
 TransactionId = Annotated[str, Meta(examples=["order-4711"])]
+HoldId = Annotated[str, Meta(examples=["ride-17"])]
 Currency = Annotated[str, Meta(examples=["USD"])]
 Text = Annotated[
     str,
@@ -119,6 +120,7 @@ class TransferFields(TypedDict):
     amount: Text
     currency: Currency
     reference: Reference
+    hold_id: NotRequired[Annotated[HoldId, Meta(description="The hold that it captures.")]]
 
 
 class TransferCompleted(TransferFields):

@@ -41,7 +41,11 @@ def test_every_rejection_has_a_problem_of_its_own_name() -> None:
         (Rejection.CURRENCY_MISMATCH, 422),
         (Rejection.INSUFFICIENT_FUNDS, 422),
         (Rejection.BALANCE_LIMIT_EXCEEDED, 422),
-        (Rejection.HOLD_EXPIRED, 422),
+        (Rejection.HOLD_NOT_FOUND, 404),
+        (Rejection.HOLD_CAPTURED, 409),
+        (Rejection.HOLD_VOIDED, 409),
+        (Rejection.HOLD_EXPIRED, 409),
+        (Rejection.HOLD_EXCEEDED, 422),
         (Rejection.COORDINATION_TIMED_OUT, 422),
         (Rejection.CANCELLED, 422),
     ],
@@ -53,7 +57,9 @@ def test_a_rejection_has_its_promised_status(reason: Rejection, status: int) -> 
 def test_a_rejection_that_consumes_its_transaction_id_says_so() -> None:
     """A retry gets the same response a year later, so its text is about the past."""
     of_accounts = {Rejection.ACCOUNT_EXISTS, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
-    of_transfers = set(BY_REJECTION) - of_accounts - {Rejection.CANCELLED}
+    of_holds = {Rejection.EXPIRY_IN_PAST, Rejection.TOO_MANY_HOLDS}
+    of_assets = {Rejection.ASSET_EXISTS, Rejection.TOO_MANY_ASSETS}
+    of_transfers = set(BY_REJECTION) - of_accounts - of_holds - of_assets - {Rejection.CANCELLED}
     for reason in of_transfers:
         detail = BY_REJECTION[reason].detail
         assert detail.endswith("use a new one to try again.") == (reason not in KEY_NOT_CONSUMED)

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.coordination import Coordination
-from contracts.messages.commands import Command, OpenAccount, Transfer
+from contracts.messages.commands import Command, LinkedTransfer, OpenAccount, Transaction, Transfer
 from contracts.messages.status import WriterCoordinator, WriterPartition, WriterStatus
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
@@ -19,12 +19,18 @@ def pay(payer: int, payee: int, protocol: Coordination = CHOREOGRAPHY) -> Transf
     return Transfer(NAMES[payer], NAMES[payee], 1, "USD", "t1", protocol)
 
 
+def split(payer: int, *payees: int) -> Transaction:
+    return Transaction(
+        "t1", tuple(LinkedTransfer(NAMES[payer], NAMES[to], 1, "USD") for to in payees)
+    )
+
+
 def led(partition: int, *full: tuple[int, bool]) -> WriterPartition:
     return WriterPartition(partition, 1, 1, 0, 0, 0, "", full=list(full))
 
 
 def reason(admission: Admission, command: Command) -> str | None:
-    return admission.reason(route_of(command, SLOTS), is_opening=isinstance(command, OpenAccount))
+    return admission.command_reason(command, SLOTS)
 
 
 COORDINATED = WriterCoordinator("c0", 1, 1, 0, 0)
@@ -40,6 +46,8 @@ COORDINATED = WriterCoordinator("c0", 1, 1, 0, 0)
         (OpenAccount(NAMES[0], "USD", 0), None),
         (pay(0, 0), None),
         (pay(0, 2, TCC), None),
+        (split(0, 2, 1), "Partition 1 is out of service"),
+        (split(0, 2, 0), None),
     ],
 )
 def test_commands_that_need_a_quarantined_partition_are_rejected(
@@ -56,6 +64,14 @@ def test_protocols_that_need_a_quarantined_coordinator_are_rejected() -> None:
     assert "choreography" in (reason(admission, pay(0, 1, TCC)) or "")
     assert reason(admission, pay(0, 1)) is None
     assert reason(admission, pay(0, 0, TCC)) is None
+    assert reason(admission, split(0, 1, 2)) is None
+
+
+def test_transactions_that_wait_for_a_partition_use_no_capacity_of_transfers() -> None:
+    transfers = {
+        route_of(pay(0, to, protocol), SLOTS) for to in NAMES for protocol in (CHOREOGRAPHY, TCC)
+    }
+    assert route_of(split(0, 1, 2), SLOTS) not in transfers
 
 
 def test_a_full_route_rejects_only_its_own_transfers() -> None:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, RESEND_AFTER_MS
-from contracts.messages.commands import OpenAccount
+from contracts.messages.commands import LinkedTransfer, OpenAccount, Transaction, weight_of
 from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from proxy.gateway.held import ACKNOWLEDGED_AFTER_MS, Held, HeldRequests
@@ -221,6 +221,15 @@ def test_a_request_that_times_out_before_it_is_sent_is_never_sent() -> None:
     assert given_up.numbers == []
     respond(held, 1)
     assert names(held) is None
+
+
+def test_a_frame_of_transactions_weighs_no_more_than_a_writer_accepts() -> None:
+    held, transfers = table(in_flight_max=9), (LinkedTransfer("a", "b", 1, "USD"),) * 16
+    for number in range(40):
+        held.add(Transaction(f"t{number}", transfers), (0, 0, False), "", now_ms=0, wait_ms=WAIT_MS)
+    frames = [sent.frame.commands for sent in iter(lambda: held.next_frame(0, 0), None)]
+    assert sum(map(len, frames)) == 40
+    assert max(sum(map(weight_of, frame)) for frame in frames) <= COMMAND_FRAME_COMMANDS_MAX
 
 
 def test_a_frame_holds_no_more_than_its_limit() -> None:

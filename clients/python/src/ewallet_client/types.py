@@ -4,6 +4,7 @@ Amounts are decimal strings with all of the currency's decimals, such as "10.50"
 RFC 3339 strings in UTC. A `sequence` numbers the events of one partition.
 """
 
+from decimal import Decimal
 from typing import Literal, NotRequired, TypedDict
 
 Consistency = Literal["linearizable", "stale"]
@@ -26,6 +27,7 @@ class Problem(TypedDict):
     code: str
     title: str
     detail: str
+    leg: NotRequired[int]
     errors: NotRequired[list[FieldProblem]]
 
 
@@ -115,6 +117,7 @@ class _Transfer(TypedDict):
     amount: str
     currency: str
     reference: str
+    hold_id: NotRequired[str]
     partition: int
     sequence: int
 
@@ -183,9 +186,101 @@ class RecordedPending(_Recorded):
     started_at: str
 
 
-class TransferSummary(_Transfer):
-    """A transfer that has its outcome."""
+class LegRequest(TypedDict):
+    """One transfer of a transaction that you send."""
 
+    from_account_id: str
+    to_account_id: str
+    amount: str | Decimal
+    currency: str
+    reference: NotRequired[str]
+
+
+class Leg(TypedDict):
+    """One transfer of a transaction."""
+
+    from_account_id: str
+    to_account_id: str
+    amount: str
+    currency: str
+    reference: str
+
+
+class _Transaction(TypedDict):
+    transaction_id: str
+    transfers: list[Leg]
+    hold_id: NotRequired[str]
+    partition: int
+    sequence: int
+
+
+class PartitionSequence(TypedDict):
+    """A sequence at which a partition includes a transaction."""
+
+    partition: int
+    sequence: int
+
+
+class TransactionCompleted(_Transaction):
+    """A transaction whose transfers have all moved, durably. `balance` is the first payer's."""
+
+    status: Literal["completed"]
+    balance: str
+    sequences: list[PartitionSequence]
+    completed_at: str
+
+
+class TransactionRejected(_Transaction):
+    """The record of a rejected transaction. `leg` is the index of the transfer that failed."""
+
+    status: Literal["rejected"]
+    code: str
+    detail: str
+    leg: int | None
+    rejected_at: str
+
+
+class TransactionStarted(_Transaction):
+    """The record of a cross-partition transaction that is still in flight."""
+
+    status: Literal["pending"]
+    started_at: str
+
+
+RecordedTransaction = TransactionCompleted | TransactionRejected | TransactionStarted
+"""The record of a transaction."""
+
+
+class Hold(TypedDict):
+    """Funds that are, or were, reserved on an account."""
+
+    account_id: str
+    hold_id: str
+    status: Literal["open", "captured", "voided", "expired", "rejected"]
+    code: NotRequired[str]
+    amount: str
+    currency: str
+    reference: str
+    expires_at: str | None
+    placed_at: str
+    closed_at: str | None
+    captured_amount: str | None
+    transaction_id: str | None
+    partition: int
+    sequence: int
+
+
+class HoldPage(TypedDict):
+    """A page of an account's open holds, ordered by id."""
+
+    holds: list[Hold]
+    next_page_token: str | None
+
+
+class TransferSummary(_Transfer):
+    """A transfer that has its outcome. A transaction has the fields of its first transfer."""
+
+    transfers: list[Leg] | None
     status: Literal["completed", "rejected"]
     code: str | None
     at: str

@@ -1,0 +1,112 @@
+"""Responses about holds: their types, and the functions that build them."""
+
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from msgspec import Meta
+
+from contracts.messages.commands import PlaceHold, VoidHold
+from contracts.messages.queries import HoldResponse, HoldsResponse, HoldStatus
+from contracts.money import currency_code, format_amount
+from proxy.problems import BY_REJECTION
+from proxy.requests.fields import Reference
+from proxy.requests.timestamps import format_timestamp
+from proxy.responses.representations import (
+    AccountId,
+    Currency,
+    FinalTimestamp,
+    HoldId,
+    PartitionNumber,
+    Text,
+    Timestamp,
+    TransactionId,
+)
+
+
+class Hold(TypedDict):
+    """A hold in its present state."""
+
+    account_id: AccountId
+    hold_id: HoldId
+    status: Annotated[
+        str,
+        Meta(
+            description="Only an `open` hold reserves funds. A `rejected` one never did.",
+            extra_json_schema={"enum": [status.name.lower() for status in HoldStatus]},
+        ),
+    ]
+    code: NotRequired[Annotated[str, Meta(description="Why it was rejected.")]]
+    amount: Text
+    currency: Currency
+    reference: Annotated[Reference, Meta(description="Free text from the request.")]
+    expires_at: Annotated[Timestamp | None, Meta(description="null if it never expires.")]
+    placed_at: Timestamp
+    closed_at: Annotated[
+        Timestamp | None, Meta(description="When it was captured, was voided or expired.")
+    ]
+    captured_amount: Annotated[
+        Text | None, Meta(description="What its capture spent. The rest was released.")
+    ]
+    transaction_id: Annotated[
+        TransactionId | None, Meta(description="The transfer or transaction that captured it.")
+    ]
+    partition: PartitionNumber
+    sequence: Annotated[int, Meta(description="Sequence of the event that gave it its status.")]
+
+
+class HoldPending(TypedDict):
+    """A request to place or void a hold, whose outcome is not known yet."""
+
+    status: Literal["pending"]
+    account_id: AccountId
+    hold_id: HoldId
+    final_at: FinalTimestamp
+
+
+class HoldPage(TypedDict):
+    """A page of an account's open holds."""
+
+    holds: Annotated[list[Hold], Meta(description="Sorted by id.")]
+    next_page_token: Annotated[str | None, Meta(description="null on the last page.")]
+
+
+def hold_state(found: HoldResponse) -> Hold:
+    """Describe a hold."""
+    currency, is_captured = found.currency, found.status is HoldStatus.CAPTURED
+    hold: Hold = {
+        "account_id": found.account_id,
+        "hold_id": found.hold_id,
+        "status": found.status.name.lower(),
+        "amount": format_amount(found.amount_minor, currency),
+        "currency": currency_code(currency),
+        "reference": found.reference,
+        "expires_at": _optional_timestamp(found.expires_at_ms),
+        "placed_at": format_timestamp(found.at_ms),
+        "closed_at": _optional_timestamp(found.closed_at_ms),
+        "captured_amount": format_amount(found.captured_minor, currency) if is_captured else None,
+        "transaction_id": found.transaction_id if is_captured else None,
+        "partition": found.partition,
+        "sequence": found.closed_sequence or found.sequence,
+    }
+    if found.rejection is not None:
+        hold["code"] = BY_REJECTION[found.rejection].code
+    return hold
+
+
+def _optional_timestamp(at_ms: int | None) -> str | None:
+    return None if at_ms is None else format_timestamp(at_ms)
+
+
+def hold_pending(command: PlaceHold | VoidHold, final_at: str) -> HoldPending:
+    """Describe a request about a hold whose outcome is not known yet."""
+    return {
+        "status": "pending",
+        "account_id": command.account_id,
+        "hold_id": command.hold_id,
+        "final_at": final_at,
+    }
+
+
+def hold_list(found: HoldsResponse) -> HoldPage:
+    """Describe a page of holds."""
+    holds = [hold_state(each) for each in found.holds]
+    return {"holds": holds, "next_page_token": found.next_after_hold_id}
