@@ -29,6 +29,9 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_indexed",
         "unsettled",  # the outboxes' entries by key, once for each of their transfers
         "is_probing",
+        "progress",  # the responses that a transaction's driver has seen
+        "_expiries",  # a heap with lazy deletion
+        "_due_ms",
         "_transfers_max",  # a setting
         "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found
@@ -43,6 +46,9 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "account_table",  # only used for batches
     }
 )
+
+_SHARED_PARTS: Final = frozenset({"_accounts", "_outcomes", "_owners", "_legs", "_funds", "_holds"})
+"""References between the parts of a partition, which are compared once."""
 
 
 def state_of(obj: Any) -> Any:
@@ -69,7 +75,7 @@ def _fields_of(obj: Any) -> list[tuple[str, Any]]:
     return [
         (name, state_of(getattr(obj, name)))
         for name in _names(obj)
-        if name not in _NOT_DERIVED_FROM_EVENTS
+        if name not in _NOT_DERIVED_FROM_EVENTS and name not in _SHARED_PARTS
     ]
 
 

@@ -157,7 +157,10 @@ class World:
     def is_settled(self) -> bool:
         waits = any(machine.waiting_count or machine.awaiting for machine in self.machines.values())
         partitions = self.partitions()
-        busy = any(each.unfinished_count or each.legs.payees for each in partitions)
+        busy = any(
+            each.unfinished_count or each.legs.payees or each.transactions.shares.reserved
+            for each in partitions
+        )
         return not (waits or busy or self.coordinator().running or self.bag)
 
     def columns(self, account_id: str) -> tuple[int, int, int]:

@@ -11,6 +11,7 @@ of credits from other partitions work the same way, but never wait.
 """
 
 from collections.abc import Iterator
+from itertools import chain, starmap
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -206,7 +207,7 @@ class _OneByOne:
         if (
             self._is_full[index]
             or (self._uncertain and self._is_uncertain(payer, payee, reason))
-            or partition.awaits_funds(command, reason)
+            or partition.funds.awaits(command, reason)
         ):
             self._uncertain.update(at for at in (payer, payee) if not self._is_sufficient[at])
             return DEFERRED
@@ -247,7 +248,8 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
 def _are_used(partition: Partition, records: Records) -> tuple[Mask, Mask]:
     """Return which keys have an outcome, and which belong to an unfinished transfer."""
     outcomes, unsettled = partition.outcomes, partition.outboxes.unsettled
-    unfinished = {*map(outcomes.key_fingerprint, partition.legs.payers.values())}
+    started = chain(partition.legs.payers, partition.transactions.driven)
+    unfinished = {*starmap(outcomes.fingerprint, started)}
     keys = records["key"].tolist() if outcomes.known or unfinished or unsettled else []
     unfinished |= unsettled.keys() & keys
     is_decided, is_unfinished = (
@@ -358,7 +360,7 @@ def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
     if caller is None or caller.may_debit_any:
         return ~may_be
     for payer in set(batch.columns.payers.tolist()):
-        may_be[payer] = partition.may_debit(caller, ids[payer].decode())
+        may_be[payer] = partition.owners.may_debit(caller, ids[payer].decode())
     return may_be
 
 

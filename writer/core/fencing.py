@@ -16,9 +16,9 @@ from typing import Final
 
 from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.messages.commands import Caller
-from contracts.messages.events import AccountChangeRejected, TransferForbidden
+from contracts.messages.events import AccountChangeRejected, HoldVoidRejected, TransferForbidden
 
-PROVISIONAL_EVENTS: Final = (TransferForbidden, AccountChangeRejected)
+PROVISIONAL_EVENTS: Final = (TransferForbidden, AccountChangeRejected, HoldVoidRejected)
 
 FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX
 """Minimum lifetime of a fence. By then the queue has long deleted the commands behind it."""

@@ -117,6 +117,14 @@ class TransferFingerprints:
         text = _CONTENT.pack(to_account_id.encode(), currency.encode(), amount_minor, short)
         return self._contents.of(text)[:CONTENT_BYTES]
 
+    def content_of(self, encoded: bytes) -> bytes:
+        """Return the content fingerprint of a MessagePack array. No id begins like one."""
+        return self._contents.of(encoded)[:CONTENT_BYTES]
+
+    def of_hold(self, account_id: str, hold_id: str) -> bytes:
+        """Return the fingerprint of a hold's key. Its input is longer than any transfer key's."""
+        return self._keys.of(_IDEMPOTENCY_KEY.pack(account_id.encode(), hold_id.encode()) + b"hold")
+
     def accounts(self, ids: list[str]) -> Words:
         """Return fingerprints of account ids."""
         valid_ids = legacy_formats.blank_unchecked_ids(ids)

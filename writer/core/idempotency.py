@@ -5,7 +5,7 @@ a sorted run on disk. Before a group is decided, the service looks its keys up i
 passes the records in, so the core does no I/O.
 
 A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
-(6) and outcome (1).
+(6) and outcome (1). Transactions and closed holds have records of the same shape.
 """
 
 from typing import Any, Final, Protocol
@@ -117,15 +117,33 @@ class IdempotencyStore:
 
     def insert(self, transfer: HasContent, sequence: int, reason: Rejection | None) -> None:
         """Record the outcome of an idempotency key that has none yet."""
-        fingerprint = self.key_fingerprint(transfer)
+        fingerprint = self._fingerprints().of_key(transfer.from_account_id, transfer.transaction_id)
+        self.put(fingerprint, sequence, self.content(transfer), reason)
+
+    def fingerprint(self, from_account_id: str, transaction_id: str) -> bytes:
+        """Return the fingerprint of an idempotency key."""
+        return self._fingerprints().of_key(from_account_id, transaction_id)
+
+    def hold_fingerprint(self, account_id: str, hold_id: str) -> bytes:
+        """Return the fingerprint of a hold's key, which no transfer's key has."""
+        return self._fingerprints().of_hold(account_id, hold_id)
+
+    def content_of(self, *fields: object) -> bytes:
+        """Return the content fingerprint of a transaction's or a hold's fields."""
+        return self._fingerprints().content_of(msgpack.encode(fields))
+
+    def get(self, fingerprint: bytes) -> IdempotencyRecord | None:
+        """Return the record with a prefetched key fingerprint, or None if there is none."""
+        record = self.recent.get(fingerprint) or self.known[fingerprint]
+        return _decoded(record) if record else None
+
+    def put(
+        self, fingerprint: bytes, sequence: int, content: bytes, reason: Rejection | None
+    ) -> None:
+        """Add the record of a key fingerprint that has none yet."""
         outcome = _COMPLETED if reason is None else bytes((reason,))
-        record = (
-            fingerprint
-            + sequence.to_bytes(_SEQUENCE_BYTES, "big")
-            + self.content(transfer)
-            + outcome
-        )
-        self.recent[fingerprint] = record
+        position = sequence.to_bytes(_SEQUENCE_BYTES, "big")
+        self.recent[fingerprint] = fingerprint + position + content + outcome
 
     def prefetch(self, keys: FingerprintList, stored: dict[bytes, bytes]) -> None:
         """Prepare `find` for these keys. `stored` holds their records from the sorted runs."""

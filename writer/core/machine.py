@@ -44,10 +44,10 @@ from contracts.messages.frames import (
 from contracts.messages.steps import (
     Acknowledgement,
     Coordinate,
+    Credit,
     CreditRange,
     TakeStep,
     Tick,
-    weight_of,
 )
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
@@ -60,10 +60,12 @@ from writer.core.rules import (
     Awaits,
     AwaitsCapacity,
     AwaitsFunds,
+    AwaitsHold,
     AwaitsOutcome,
     Blocked,
     Message,
     Outgoing,
+    weight_of,
 )
 
 
@@ -82,10 +84,7 @@ class QueuedFrame(Struct, frozen=True):
     @property
     def weight(self) -> int:
         """The number of events that its messages can cause."""
-        frame = self.frame
-        if isinstance(frame, CommandFrame):
-            return len(frame.commands)
-        return sum(map(weight_of, frame.steps))
+        return sum(map(weight_of, self.messages))
 
     @property
     def messages(self) -> Sequence[Message]:
@@ -148,7 +147,7 @@ class Envelope(Struct, frozen=True):
 
 _KEYED_MESSAGES: Final = (Transfer, TakeStep, Coordinate)
 """Messages whose idempotency keys may have an outcome."""
-_WAITS: Final = (Blocked, AwaitsFunds, AwaitsCapacity, AwaitsOutcome)
+_WAITS: Final = (Blocked, AwaitsFunds, AwaitsCapacity, AwaitsOutcome, AwaitsHold)
 
 _AWAITING_MAX: Final = 1_024
 """Messages that may wait for the same settlement. Any more are dropped, and are resent."""
@@ -195,8 +194,8 @@ class Machine:
     def needs_ticks(self) -> bool:
         """Whether anything is waiting that may have to be resent or forgotten."""
         rules = self.rules
-        has_shortfalls = isinstance(rules, Partition) and rules.shortfalls.payers
-        return bool(rules.unfinished_count or self.awaiting or has_shortfalls)
+        needs_ticks = rules.needs_ticks if isinstance(rules, Partition) else rules.unfinished_count
+        return bool(needs_ticks or self.awaiting)
 
     @property
     def partition(self) -> Partition:
@@ -223,10 +222,13 @@ class Machine:
             envelope.message for queue in self._waiting.values() for envelope in queue.values()
         )
         messages = chain(waiting, *(queued.messages for queued in group))
-        fingerprint = self.rules.outcomes.key_fingerprint
-        return [
-            fingerprint(message) for message in messages if isinstance(message, _KEYED_MESSAGES)
-        ]
+        rules, fingerprint, keys = self.rules, self.rules.outcomes.key_fingerprint, []
+        for message in messages:
+            if isinstance(message, _KEYED_MESSAGES):
+                keys.append(fingerprint(message))
+            elif type(message) is not Credit and isinstance(rules, Partition):
+                keys += rules.keys(message)
+        return keys
 
     def decide(
         self, group: Sequence[QueuedFrame], now_ms: int, stored: dict[bytes, bytes]
@@ -419,9 +421,10 @@ class Machine:
         queue = self._waiting.get(account, {})
         key = (envelope.sender_id, envelope.message)
         if key not in queue:
-            if self.waiting_count >= WAITING_COMMANDS_MAX:
+            weight = weight_of(envelope.message)
+            if self.waiting_count + weight > WAITING_COMMANDS_MAX:
                 return
-            self.waiting_count += 1
+            self.waiting_count += weight
         queue[key] = envelope
         self._waiting[account] = queue
 
@@ -434,7 +437,7 @@ class Machine:
         released = self.rules.released
         while released:
             queue = self._waiting.pop(released.pop(), {})
-            self.waiting_count -= len(queue)
+            self.waiting_count -= sum(weight_of(message) for _, message in queue)
             for envelope in queue.values():
                 is_step = not isinstance(envelope.message, Command)
                 if is_step or draft.now_ms - envelope.at_ms <= WAIT_MS_DEFAULT:

@@ -1,6 +1,6 @@
-"""Ownership history: who owned the payer's account when a transfer was made.
+"""Ownership: which partition has an account, who may debit it, and who owned it earlier.
 
-That caller may still retry the transfer after the account has changed owner. The history grows only
+A former owner may still retry what it requested while it owned the account. The history grows only
 with changes of owner, so the idempotency store needs no caller in each of its records.
 """
 
@@ -8,23 +8,56 @@ from collections.abc import Iterable
 
 from msgspec import msgpack
 
+from contracts.accounts import Accounts
 from contracts.identifiers import IdempotencyKey
+from contracts.messages.commands import Caller
+from contracts.slot_map import SlotMap
+from writer.core.idempotency import IdempotencyStore
 
 _OwnerChange = tuple[int, str]
 """(sequence of a change of owner, the owner before it)."""
 
 
-class FormerOwners:
-    """The former owners of one partition's accounts."""
+class Owners:
+    """The current and former owners of one partition's accounts."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, partition: int, slots: SlotMap, accounts: Accounts, outcomes: IdempotencyStore
+    ) -> None:
+        self.partition = partition
+        self.slots = slots
+        self._accounts = accounts
+        self._outcomes = outcomes
         self._owner_changes: dict[str, list[_OwnerChange]] = {}
         """By account id, the oldest first."""
         self._starters: dict[IdempotencyKey, str] = {}
         """The owner at the start of each transfer that was unfinished when the owner changed."""
 
-    def __contains__(self, account_id: str) -> bool:
-        return account_id in self._owner_changes
+    def is_here(self, account_id: str) -> bool:
+        """Return whether an account belongs to this partition, whether or not it was opened."""
+        return self.slots.partition_of(account_id) == self.partition
+
+    def may_debit(self, caller: Caller | None, account_id: str) -> bool:
+        """Return whether a caller may debit an account. Without authentication, everyone may."""
+        if caller is None or caller.may_debit_any:
+            return True
+        number = self._accounts.numbers.get(account_id)
+        return number is not None and self._accounts.current_owner(number) == caller.name
+
+    def owned_when_made(self, caller: Caller | None, key: IdempotencyKey) -> bool:
+        """Return whether a transaction id was used while the caller owned the payer's account."""
+        if caller is None or key[0] not in self._owner_changes:
+            return False
+        outcome = self._outcomes.find(*key)
+        sequence = None if outcome is None else outcome.first_sequence
+        return self._owner_at_start(key, sequence) == caller.name
+
+    def owned_since(self, caller: Caller | None, account_id: str, sequence: int) -> bool:
+        """Return whether the caller lost an account after an event."""
+        changes = self._owner_changes.get(account_id, ())
+        return caller is not None and any(
+            sequence < until and owner == caller.name for until, owner in changes
+        )
 
     def add(
         self, account_id: str, owner: str, sequence: int, unfinished: Iterable[IdempotencyKey]
@@ -35,7 +68,7 @@ class FormerOwners:
             if key[0] == account_id:
                 self._starters.setdefault(key, owner)
 
-    def owner_at_start(self, key: IdempotencyKey, outcome_sequence: int | None) -> str | None:
+    def _owner_at_start(self, key: IdempotencyKey, outcome_sequence: int | None) -> str | None:
         """Return the former owner under whom a transfer was made, None if there is none.
 
         outcome_sequence is None for a transfer that has no outcome.

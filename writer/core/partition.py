@@ -15,7 +15,7 @@ from msgspec import msgpack
 from contracts.accounts import Accounts
 from contracts.assets import Asset, Assets
 from contracts.coordination import COORDINATED, Coordination, Step
-from contracts.limits import OUTBOX_TRANSFERS_MAX, PARTITION_CURRENCIES_MAX
+from contracts.limits import DUE_EVENTS_MAX, OUTBOX_TRANSFERS_MAX, PARTITION_CURRENCIES_MAX
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
@@ -42,13 +42,25 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
-    HoldEvent,
+    HoldDeduplicated,
+    HoldExpired,
+    HoldPlaced,
+    HoldRejected,
+    HoldVoided,
+    HoldVoidRejected,
     OutboxSettled,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
     StepRejected,
     StepResponseRecorded,
     StepTaken,
     TimestampClosed,
+    TransactionBegun,
+    TransactionCompleted,
     TransactionEvent,
+    TransactionFinished,
+    TransactionRejected,
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
@@ -84,8 +96,10 @@ from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.assets import decide_definition
 from writer.core.checks import check_transfer
-from writer.core.idempotency import HasContent, IdempotencyStore
-from writer.core.ownership import FormerOwners
+from writer.core.funds import Funds
+from writer.core.holds import Holds
+from writer.core.idempotency import IdempotencyStore
+from writer.core.ownership import Owners
 from writer.core.protocols.inbox import Inboxes
 from writer.core.protocols.legs import (
     LANE_TRANSFERS_MAX,
@@ -101,16 +115,14 @@ from writer.core.protocols.outbox import Outboxes
 from writer.core.rules import (
     Awaits,
     AwaitsCapacity,
-    AwaitsFunds,
     AwaitsOutcome,
     Blocked,
     Message,
     Outgoing,
 )
-from writer.core.shortfalls import Shortfalls
+from writer.core.transactions.driver import TransactionMessage, Transactions, payer_ids_of
 
 _CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY  # an enum's members cost more to look up
-_INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
 _FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
 
 
@@ -130,7 +142,7 @@ class Partition:
         """The idempotency store: outcomes of transfers whose payer is here, and of credit steps
         for payees here. Their keys never overlap.
         """
-        self._former_owners = FormerOwners()
+        self.owners = Owners(number, slots, self.accounts, self.outcomes)
         self.legs = Legs(self.accounts, self.outcomes)
         self.released = self.legs.released
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
@@ -140,20 +152,32 @@ class Partition:
         self.inboxes = Inboxes(number)
         self.woken: list[Awaits] = []
         """Settlements that happened, for which messages may wait. The machine clears the list."""
-        self.shortfalls = Shortfalls(self._has_debit, self.woken.append)
+        self.funds = Funds(
+            self.accounts, self.legs, self.outboxes, self.woken.append, self._latest_sequence
+        )
+        self.shortfalls = self.funds.shortfalls
+        parts = (self.accounts, self.outcomes, self.owners, self.funds)
+        self.holds = Holds(*parts, self.woken)
+        self.transactions = Transactions(*parts, self.holds, self.legs, self.outboxes)
         self.latest_sequence = 0
         """Sequence of the latest event."""
 
     @property
     def unfinished_count(self) -> int:
-        """Number of transfers waiting for another partition. Ticks run while there are any."""
-        return len(self.legs.payers) + len(self.outboxes.unsettled)
+        """Number of transfers and transactions that wait for another partition."""
+        return len(self.legs.payers) + len(self.outboxes.unsettled) + len(self.transactions.driven)
+
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether anything may have to be resent, forgotten or expired."""
+        return bool(self.unfinished_count or self.shortfalls.payers or self.holds.expiring_count)
 
     @property
     def oldest_started_at_ms(self) -> int:
         """When the oldest unfinished transfer was started, Unix ms; 0 if there is none."""
         legs = (leg.started_at_ms for leg in islice(self.legs.payers.values(), 1))
-        return min((*legs, *self.outboxes.started_at_ms), default=0)
+        driven = (each.begun_at_ms for each in islice(self.transactions.driven.values(), 1))
+        return min((*legs, *driven, *self.outboxes.started_at_ms), default=0)
 
     @property
     def full_lanes(self) -> list[Lane]:
@@ -166,9 +190,16 @@ class Partition:
 
         Evolve them before the next call.
         """
-        return self.legs.expired(at_ms)
+        events = self.legs.expired(at_ms)
+        return events + self.holds.expired(at_ms, DUE_EVENTS_MAX - len(events))
 
-    def decide(self, message: Message) -> Event | Blocked | Awaits | None:  # noqa: C901  # a case per kind
+    def keys(self, message: Message) -> list[bytes]:
+        """Return the fingerprints of the keys that a message of a transaction or hold may need."""
+        if isinstance(message, PlaceHold | VoidHold):
+            return [self.outcomes.hold_fingerprint(message.account_id, message.hold_id)]
+        return self.transactions.keys(message) if isinstance(message, TransactionMessage) else []
+
+    def decide(self, message: Message) -> Event | Blocked | Awaits | None:  # noqa: C901, PLR0912  # a case per kind
         """Return the event that a message causes, or the lock or settlement it must wait for.
 
         Return None if it changes nothing, or if there is no capacity and its sender will resend it.
@@ -182,6 +213,12 @@ class Partition:
                 return self._decide_step(message)
             case StepResponse():
                 return self.legs.decide_response(message)
+            case ShareResponse() | ReserveShare() | PostShare() | Transaction() | ReleaseShare():
+                return self.transactions.decide(message)
+            case PlaceHold():
+                return self.holds.decide_place(message)
+            case VoidHold():
+                return self.holds.decide_void(message)
             case OpenAccount():
                 return self._decide_opening(message)
             case ChangeAccount():
@@ -190,19 +227,7 @@ class Partition:
                 return decide_definition(message, self.number, self.assets)
             case CloseTimestamp():
                 return TimestampClosed()
-            case (
-                Tick()
-                | Coordinate()
-                | Probe()
-                | Resend()
-                | Transaction()
-                | PlaceHold()
-                | VoidHold()
-                | ReserveShare()
-                | PostShare()
-                | ReleaseShare()
-                | ShareResponse()
-            ):
+            case Tick() | Coordinate() | Probe() | Resend():
                 return None
             case Acknowledgement() | CreditRange():
                 return None  # they cause many events: see `Outboxes.decide`, `batches.receive`
@@ -215,9 +240,11 @@ class Partition:
         Debits and account changes are authorised here, everything else in the proxy.
         """
         if isinstance(event, TransferCompleted | TransferSent | TransferStarted):
-            return self.may_debit(caller, event.from_account_id)
-        if isinstance(event, AccountChanged):
-            return self.may_debit(caller, event.account_id)
+            return self.owners.may_debit(caller, event.from_account_id)
+        if isinstance(event, AccountChanged | HoldPlaced | HoldVoided):
+            return self.owners.may_debit(caller, event.account_id)
+        if isinstance(event, TransactionEvent):
+            return all(self.owners.may_debit(caller, payer_id) for payer_id in payer_ids_of(event))
         return True
 
     def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912, PLR0915  # a case per kind
@@ -237,6 +264,16 @@ class Partition:
                 self.accounts.post_move(RECEIVE, payee, event.amount_minor)
             case OutboxSettled():
                 self._settle(event, sequence)
+            case (
+                TransactionBegun()
+                | ShareReserved()
+                | SharePosted()
+                | TransactionFinished()
+                | TransactionCompleted()
+                | TransactionRejected()
+                | ShareReleased()
+            ):
+                self.transactions.evolve(event, sequence, at_ms)
             case CreditRejected():
                 self.inboxes.advance(event.sender, event.offset, 1, [(event.offset, event.reason)])
             case TransferReturned():
@@ -257,6 +294,8 @@ class Partition:
             case TransferRejected() | StepRejected():
                 if event.reason not in KEY_NOT_CONSUMED:
                     self.outcomes.insert(event, sequence, event.reason)
+            case HoldPlaced() | HoldVoided() | HoldExpired() | HoldRejected():
+                self.holds.evolve(event, sequence)
             case AccountOpened():
                 self.accounts.open(event, sequence, at_ms)
             case AccountChanged():
@@ -270,6 +309,8 @@ class Partition:
                 | TransferAwaited()
                 | TransferDeferred()
                 | TransferForbidden()
+                | HoldDeduplicated()
+                | HoldVoidRejected()
                 | AccountOpenDeduplicated()
                 | AccountOpenRejected()
                 | AccountChangeRejected()
@@ -281,7 +322,6 @@ class Partition:
             case CoordinationBegun() | StepResponseRecorded() | CoordinationTimedOut():
                 raise AssertionError("a coordinator's event in an account partition's journal")
             case _:
-                assert not isinstance(event, TransactionEvent | HoldEvent), "not decided yet"
                 assert_never(event)
 
     def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
@@ -298,6 +338,8 @@ class Partition:
                     outgoing = self._requests_of([self.legs.payers[key_of(event)]])
             case Credit():
                 self.inboxes.owe(message.sender, message.offset)
+            case ShareResponse() | ReserveShare() | PostShare() | Transaction() | ReleaseShare():
+                outgoing = self.transactions.after(message, event)
             case TakeStep():
                 response = self.legs.respond(message, event)
                 outgoing = () if response is None else (Outgoing(message.reply_to, response),)
@@ -308,14 +350,14 @@ class Partition:
             case Tick():
                 self.shortfalls.tick()
                 overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
-                outgoing = self._requests_of(overdue) + self.outboxes.probes(is_tick=True)
+                outgoing = self._pending(overdue, is_tick=True)
             case _:
                 pass
         return outgoing
 
     def pending_requests(self) -> Iterable[Outgoing]:
         """Return every request that other partitions have yet to respond to."""
-        return self._requests_of(self.legs.payers.values()) + self.outboxes.probes(is_tick=False)
+        return self._pending(self.legs.payers.values(), is_tick=False)
 
     def check(self) -> None:
         """Assert that posted balances and the amounts sent to other partitions sum to 0."""
@@ -330,26 +372,43 @@ class Partition:
         self.check()
         small = [
             self.outcomes.dump_state(),
-            self._former_owners.dump_state(),
+            self.owners.dump_state(),
             msgpack.encode(self.assets),
             self.inboxes.dump_state(),
         ]
         return chain(
-            small, self.outboxes.dump_state(), self.legs.dump_state(), self.accounts.dump_state()
+            small,
+            self.outboxes.dump_state(),
+            self.legs.dump_state(),
+            self.transactions.dump_state(),
+            self.holds.dump_state(),
+            self.accounts.dump_state(),
         )
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
         """Restore the output of `dump_state` into a fresh partition. Discard it if this fails."""
         self.outcomes.load_state(next(chunks))
-        self._former_owners.load_state(next(chunks))
+        self.owners.load_state(next(chunks))
         self.assets = msgpack.decode(next(chunks), type=Assets)
         self.inboxes.load_state(next(chunks))
         self.outboxes.load_state(chunks)
-        legs = next(chunks)
+        legs, transactions, holds = next(chunks), next(chunks), Holds.take_chunks(chunks)
         self.accounts.load_state(chunks)
         self.legs.load_state(legs)
+        self.holds.load_state(holds)
+        self.transactions.load_state(transactions)
         for leg in self.legs.payers.values():
             self._lanes[self._lane(leg)] += 1
+
+    def _latest_sequence(self) -> int:
+        return self.latest_sequence
+
+    def _pending(self, legs: Iterable[Leg], *, is_tick: bool) -> list[Outgoing]:
+        return [
+            *self._requests_of(legs),
+            *self.outboxes.probes(is_tick=is_tick),
+            *self.transactions.pending_requests(is_tick=is_tick),
+        ]
 
     def _requests_of(self, legs: Iterable[Leg]) -> list[Outgoing]:
         """Return the requests that these payer legs send in their current states."""
@@ -369,7 +428,7 @@ class Partition:
 
     def _decide_opening(self, command: OpenAccount) -> Event:
         # Checks run in the order of the Rejection enum: the first failure wins.
-        if not self.owns(command.account_id):
+        if not self.owners.is_here(command.account_id):
             return AccountOpenRejected(command.account_id, Rejection.WRONG_PARTITION)
         accounts = self.accounts
         number = accounts.numbers.get(command.account_id)
@@ -388,10 +447,10 @@ class Partition:
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
 
     def _decide_change(self, command: ChangeAccount) -> Event | Blocked:
-        if not self.owns(command.account_id):
+        if not self.owners.is_here(command.account_id):
             return AccountChangeRejected(command.account_id, Rejection.WRONG_PARTITION)
         caller = command.caller
-        if caller is not None and not self.may_debit(caller, command.account_id):
+        if caller is not None and not self.owners.may_debit(caller, command.account_id):
             return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_NOT_OWNED)
         number = self.accounts.numbers.get(command.account_id)
         if number is None:
@@ -413,8 +472,8 @@ class Partition:
         owner = self.accounts.current_owner(number)
         if owner != event.owner:
             sent = self.outboxes.keys_of(number) if self.accounts.incoming_minor[number] else ()
-            unfinished = chain(self.legs.payers, sent)
-            self._former_owners.add(event.account_id, owner, sequence, unfinished)
+            unfinished = chain(self.legs.payers, self.transactions.driven, sent)
+            self.owners.add(event.account_id, owner, sequence, unfinished)
         self.accounts.change(event, sequence)
 
     # --- moving money ---
@@ -423,14 +482,12 @@ class Partition:
         # Checks run in this order: partition, caller, duplicate, capacity, locks, then those of
         # the Rejection enum. An unauthorised caller can't consume an owner's idempotency keys, and
         # a former owner can only retry its own transfers.
-        if not self.owns(command.from_account_id):
+        if not self.owners.is_here(command.from_account_id):
             return _rejected(command, Rejection.WRONG_PARTITION)
         caller = command.caller
-        if caller is not None and not self.may_debit(caller, command.from_account_id):
-            duplicate = (
-                self._decide_duplicate(command) if self._owned_when_made(caller, command) else None
-            )
-            return duplicate or TransferForbidden()
+        if caller is not None and not self.owners.may_debit(caller, command.from_account_id):
+            is_own = self.owners.owned_when_made(caller, key_of(command))
+            return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
         duplicate = self._decide_duplicate(command)
         if duplicate is not None:
             return duplicate
@@ -447,7 +504,7 @@ class Partition:
         if blocked is not None:
             return blocked
         reason = check_transfer(self.accounts, command)
-        if (reason or self.shortfalls.payers) and (awaits := self.awaits_funds(command, reason)):
+        if (reason or self.shortfalls.payers) and (awaits := self.funds.awaits(command, reason)):
             return awaits
         if reason is not None:
             return _rejected(command, reason)
@@ -468,7 +525,7 @@ class Partition:
         if blocked is not None:
             return blocked
         reason = self.legs.check(command.from_account_id, SEND, command)
-        if awaits := self.awaits_funds(command, reason):
+        if awaits := self.funds.awaits(command, reason):
             return awaits
         if reason is not None:
             return _rejected(command, reason)
@@ -489,7 +546,7 @@ class Partition:
         event = self.legs.decide(request)
         if request.step in _FIRST_DEBITS and isinstance(event, StepTaken | TransferFinished):
             reason = event.reason if isinstance(event, TransferFinished) else None
-            return self.awaits_funds(request, reason) or event
+            return self.funds.awaits(request, reason) or event
         return event
 
     def _decide_start(self, command: Transfer) -> Event | Blocked | Awaits | None:
@@ -500,7 +557,7 @@ class Partition:
         # The funds check runs although the start moves no money. Otherwise a client could probe
         # with amounts it does not have, and infer the payee's balance from the rejections.
         reason = self.legs.check(command.from_account_id, start, command)
-        if awaits := self.awaits_funds(command, reason):
+        if awaits := self.funds.awaits(command, reason):
             return awaits
         if reason is None:
             return TransferStarted(*content_of(command), command.coordination, command.reference)
@@ -515,6 +572,8 @@ class Partition:
             if not is_same or leg.reference != command.reference:
                 return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
             return TransferAwaited(*key)
+        if (driven := self.transactions.driven) and key in driven:
+            return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
         outboxes = self.outboxes
         if outboxes.unsettled and (sent := outboxes.find(self.outcomes.key_fingerprint(command))):
             receiver, content = sent
@@ -530,25 +589,6 @@ class Partition:
 
     # --- money that may come back ---
 
-    def awaits_funds(self, debit: HasContent, reason: Rejection | None) -> AwaitsFunds | None:
-        """Return the wait that takes the place of a debit's checked outcome, if it must wait."""
-        if reason is not _INSUFFICIENT_FUNDS and (reason or not self.shortfalls.payers):
-            return None
-        accounts, amount_minor = self.accounts, debit.amount_minor
-        payer = accounts.numbers[debit.from_account_id]
-        set_aside_minor = accounts.incoming_minor[payer] + accounts.held_minor[payer]
-        must_wait = self.shortfalls.must_wait(
-            payer,
-            (debit.transaction_id, amount_minor),
-            amount_minor - accounts.available_minor(payer),
-            set_aside_minor - self.legs.reserved_minor[payer],
-            self.latest_sequence,
-        )
-        return AwaitsFunds(payer) if must_wait else None
-
-    def _has_debit(self, payer: int, sequence: int) -> bool:
-        return self.legs.has_debit(payer, sequence) or self.outboxes.has_debit(payer, sequence)
-
     def _resolved(self, account_id: str, returned_minor: int) -> None:
         self.shortfalls.resolved(self.accounts.numbers[account_id], returned_minor)
 
@@ -561,31 +601,9 @@ class Partition:
                 self.shortfalls.resolved(payer)
         self.woken += (AwaitsOutcome(event.receiver), AwaitsCapacity(event.receiver))
 
-    # --- ownership ---
-
-    def _owned_when_made(self, caller: Caller, command: Transfer) -> bool:
-        """Return whether a transaction id was used while the caller owned the payer's account."""
-        if command.from_account_id not in self._former_owners:
-            return False
-        key = key_of(command)
-        outcome = self.outcomes.find(*key)
-        sequence = None if outcome is None else outcome.first_sequence
-        return self._former_owners.owner_at_start(key, sequence) == caller.name
-
-    def may_debit(self, caller: Caller, account_id: str) -> bool:
-        """Return whether a caller may debit an account."""
-        if caller.may_debit_any:
-            return True
-        number = self.accounts.numbers.get(account_id)
-        return number is not None and self.accounts.current_owner(number) == caller.name
-
     def _lane(self, transfer: Transfer | TransferStarted | Leg) -> Lane:
         payee = self.slots.partition_of(transfer.to_account_id)
         return payee, transfer.coordination in COORDINATED
-
-    def owns(self, account_id: str) -> bool:
-        """Return whether an account belongs to this partition."""
-        return self.slots.partition_of(account_id) == self.number
 
 
 def _rejected(command: Transfer, reason: Rejection) -> TransferRejected:

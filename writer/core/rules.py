@@ -2,10 +2,18 @@
 
 from msgspec import Struct
 
-from contracts.messages.commands import Command
+from contracts.messages import commands, steps
+from contracts.messages.commands import Command, Transfer
 from contracts.messages.steps import StepMessage
 
 Message = Command | StepMessage
+
+
+def weight_of(message: Message) -> int:
+    """Return the number of commands or steps that a message counts as in a group."""
+    if type(message) is Transfer:
+        return 1
+    return commands.weight_of(message) if isinstance(message, Command) else steps.weight_of(message)
 
 
 class Outgoing(Struct, frozen=True):
@@ -41,5 +49,12 @@ class AwaitsOutcome(Struct, frozen=True):
     receiver: int
 
 
-Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome
+class AwaitsHold(Struct, frozen=True):
+    """A capture or void can't be decided until another capture of the hold, or its expiry, is."""
+
+    account_id: str
+    hold_id: str
+
+
+Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome | AwaitsHold
 """The settlement that a message waits for."""

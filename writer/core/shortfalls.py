@@ -1,7 +1,8 @@
 """Debits that lack only money which may still come back. They wait, to avoid phantom rejections.
 
 Such a debit waits for the payer's transfers that were unsettled when it arrived: those in an
-outbox, orchestrated debits and TCC holds. (A 2PC vote locks the account, so debits wait anyway.)
+outbox, orchestrated debits, TCC holds and transactions' reservations. (A 2PC vote locks the
+account, so debits wait anyway.)
 
     enough is available ──────────────────────────────▶ it passes
     not even all unsettled money would be enough ─────▶ it is rejected

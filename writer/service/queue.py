@@ -14,7 +14,16 @@ from contracts.limits import (
     ID_LENGTH_MAX,
 )
 from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
-from contracts.messages.commands import ClientCommand, Command, DefineAsset, OpenAccount, Transfer
+from contracts.messages.commands import (
+    ClientCommand,
+    Command,
+    DefineAsset,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
 from contracts.messages.frames import (
     STEP_FRAME,
     CommandFrame,
@@ -104,8 +113,11 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         return None
     if not all(map(_is_valid, frame.commands)):
         return None
-    bytes_max = len(frame.commands) * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
-    return QueuedFrame(message.sequence, frame) if len(message.data) <= bytes_max else None
+    commands = QueuedFrame(message.sequence, frame)
+    weight = commands.weight
+    bytes_max = weight * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
+    fits = weight <= COMMAND_FRAME_COMMANDS_MAX and len(message.data) <= bytes_max
+    return commands if fits else None
 
 
 def queued_steps(sequence: int, frame: StepFrame) -> QueuedFrame | QueuedCredits:
@@ -129,6 +141,12 @@ def _ids_in(frame: CommandFrame) -> list[str]:
     for each in frame.commands:
         if isinstance(each, Transfer):
             ids += (each.from_account_id, each.to_account_id, each.transaction_id)
+        elif isinstance(each, Transaction):
+            ids += (each.transaction_id, each.hold_id)
+            for transfer in each.transfers:
+                ids += (transfer.from_account_id, transfer.to_account_id)
+        elif isinstance(each, PlaceHold | VoidHold):
+            ids += (each.account_id, each.hold_id)
         else:
             ids.append(each.routing_account_id)
     return ids

@@ -157,7 +157,10 @@ def test_a_batch_has_the_same_outcomes_as_its_transfers_in_order(
             events = quick.decide_batch(transfers, at)
             assert events == plain.decide(transfers, at)
             every = [event for data in plain.journal for event in decode_event_frame(data).events]
-            decided, may_debit = decode_events(quick.journal[-1]), quick.machine.partition.may_debit
+            decided, may_debit = (
+                decode_events(quick.journal[-1]),
+                quick.machine.partition.owners.may_debit,
+            )
             if caller is None or all(may_debit(caller, each.from_account_id) for each in transfers):
                 assert isinstance(decided, DecidedBatch)
                 assert decided.outcomes == outcomes_of(decided.transfers, events, every)

@@ -1,0 +1,1 @@
+"""Atomic transactions: the checks, each partition's share, and the driver."""

@@ -1,0 +1,394 @@
+"""The driver of atomic transactions: the partition of the first payer.
+
+A transaction within one partition is one event. Any other is TCC over the partitions' shares:
+
+    BEGUN ─ all rounds reserved ─▶ COMMITTED ─ all others posted ───▶ FINISHED
+       └─── a share is rejected ─▶ ABORTED ─── all others released ─▶ FINISHED
+
+Only these states are journaled, not the responses that lead to them. Requests are idempotent, so a
+new leader just asks again. `contracts.messages.events` lists the events.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+
+from msgspec import Struct, msgpack
+
+from contracts.accounts import Accounts
+from contracts.coordination import Sides
+from contracts.identifiers import IdempotencyKey
+from contracts.messages.commands import OfTransaction, Transaction
+from contracts.messages.events import (
+    Event,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionEvent,
+    TransactionFinished,
+    TransactionRejected,
+    TransferAwaited,
+    TransferDeduplicated,
+    TransferForbidden,
+)
+from contracts.messages.steps import (
+    PostShare,
+    ReleaseShare,
+    ReserveShare,
+    ShareRequest,
+    ShareResponse,
+)
+from contracts.postings import transaction_postings
+from contracts.rejections import Rejection
+from writer.core.funds import Funds
+from writer.core.holds import Holds
+from writer.core.idempotency import IdempotencyStore
+from writer.core.ownership import Owners
+from writer.core.protocols.legs import LANE_TRANSFERS_MAX, Legs, count_tick, key_of
+from writer.core.protocols.outbox import Outboxes
+from writer.core.rules import Awaits, Blocked, Outgoing
+from writer.core.transactions.rounds import Round, rounds_of
+from writer.core.transactions.shares import Share, Shares
+from writer.core.transactions.side_checks import Failure, Passed, ShareChecks
+
+TransactionMessage = Transaction | ShareRequest | ShareResponse
+
+
+class _Progress(Struct):
+    """What the responses have shown. Not derived from events."""
+
+    rounds: list[Round]
+    """The reservations that are still to be confirmed, the current round first."""
+    ends: dict[int, int] = {}
+    """By partition, the sequence at which its share ended."""
+    ticks: int = 0
+    """Ticks since the latest requests were first sent."""
+
+
+class Driven(Struct):
+    """An unfinished transaction."""
+
+    begun: TransactionBegun
+    begun_at_ms: int
+    others: list[int]
+    """The other partitions that have a share, in ascending order."""
+    progress: _Progress
+    is_decided: bool = False
+    failure: Failure | None = None
+
+
+class _Snapshot(Struct, frozen=True, array_like=True):
+    driven: list[tuple[TransactionBegun, int, bool, Failure | None]]
+    shares: list[tuple[IdempotencyKey, Share]]
+
+
+class Transactions:
+    """One partition's part in transactions: as their driver, and through its `shares`."""
+
+    def __init__(  # noqa: PLR0917  # the parts of a partition
+        self,
+        accounts: Accounts,
+        outcomes: IdempotencyStore,
+        owners: Owners,
+        funds: Funds,
+        holds: Holds,
+        legs: Legs,
+        outboxes: Outboxes,
+    ) -> None:
+        self._accounts = accounts
+        self._outcomes = outcomes
+        self._owners = owners
+        self._holds = holds
+        self._legs = legs
+        self._outboxes = outboxes
+        self._checks = ShareChecks(accounts, owners, funds, holds, self._is_used)
+        self.shares = Shares(accounts, outcomes, owners, funds, self._checks)
+        self.driven: dict[IdempotencyKey, Driven] = {}
+        """The unfinished transactions that began here, oldest first."""
+        self._lanes = Counter[int]()
+        """The same transactions, counted for each other partition that has a share."""
+
+    def keys(self, message: TransactionMessage) -> list[bytes]:
+        """Return the fingerprints of the keys that deciding a message may look up."""
+        key, outcomes = key_of(message), self._outcomes
+        driven = self.driven.get(key)
+        if isinstance(message, ShareResponse):
+            if driven is None or message.reason is None:
+                return []
+            message = Transaction(message.transaction_id, driven.begun.transfers)
+        elif key in self.shares.reserved and not isinstance(message, Transaction):
+            return []
+        payer_ids = {key[0]: 0} | self._checks.payers(message)
+        keys = [outcomes.fingerprint(payer_id, key[1]) for payer_id in payer_ids]
+        hold_ids = [message.hold_id] if isinstance(message, Transaction) else []
+        hold_ids += [driven.begun.hold_id] if driven else []
+        return keys + [outcomes.hold_fingerprint(key[0], each) for each in hold_ids if each]
+
+    # --- decide ---
+
+    def decide(self, message: TransactionMessage) -> Event | Blocked | Awaits | None:
+        """See `Partition.decide`."""
+        if isinstance(message, ShareResponse):
+            return self._decide_response(message)
+        if isinstance(message, Transaction):
+            return self._decide_command(message)
+        if not self._owners.is_here(message.from_account_id):
+            return self.shares.decide(message)
+        driven = self.driven.get(key_of(message))
+        if driven is None or driven.is_decided:
+            return None
+        return self.shares.decide(message, driven.begun.hold_id)
+
+    def _decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
+        # The same order as for a transfer: partition, caller, duplicate, capacity, the rest.
+        owners = self._owners
+        if not owners.is_here(command.from_account_id):
+            return _rejected(command, Failure(Rejection.WRONG_PARTITION, 0))
+        if not owners.may_debit(command.caller, command.from_account_id):
+            is_own = owners.owned_when_made(command.caller, key_of(command))
+            return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
+        return self._decide_duplicate(command) or self._decide_new(command)
+
+    def _decide_duplicate(self, command: Transaction) -> Event | None:
+        key = key_of(command)
+        if not self._is_used(key):
+            return None
+        driven, outcome = self.driven.get(key), self._outcomes.find(*key)
+        content = self._content(command, command.hold_id)
+        if driven and self._content(driven.begun, driven.begun.hold_id) == content:
+            return TransferAwaited(*key)
+        if outcome and outcome.content == content:
+            return TransferDeduplicated(*key, outcome.first_sequence)
+        return _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
+
+    def _decide_new(self, command: Transaction) -> Event | Blocked | Awaits | None:
+        """Return None if a partition that has a share is at capacity (backpressure)."""
+        rounds = rounds_of(command.transfers, self._owners.slots)
+        others = self._others(rounds)
+        if any(self._lanes[other] >= LANE_TRANSFERS_MAX for other in others):
+            return None
+        head = (command.transaction_id, command.transfers, command.hold_id, command.caller)
+        sides = rounds[0].get(self._owners.partition)
+        if sides is None:
+            return TransactionBegun(*head)
+        verdict = self._checks.check(command, sides, command.caller, command.hold_id)
+        if isinstance(verdict, Passed):
+            if others:
+                return TransactionBegun(*head, sides, verdict.payer_ids, verdict.reservations)
+            return TransactionCompleted(*head[:2], self._checks.capture(command, command.hold_id))
+        if not isinstance(verdict, Failure):
+            return verdict
+        if not all(self._owners.is_here(each.from_account_id) for each in command.transfers):
+            return TransactionBegun(*head)  # an abort consumes the other partitions' keys too
+        free = self._checks.free_payers(command, command.caller)
+        return _rejected(command, verdict, (command.from_account_id, *free))
+
+    def _decide_response(self, response: ShareResponse) -> Event | None:
+        """Return the decision or the outcome, if this response is the last that it needs."""
+        key = key_of(response)
+        driven = self.driven.get(key)
+        if driven is None:
+            return None
+        begun, progress = driven.begun, driven.progress
+        if driven.is_decided:
+            ends = progress.ends | {response.partition: response.end_sequence}
+            if not response.end_sequence or len(ends) < len(driven.others):
+                return None
+            failure, sequences = driven.failure, tuple(sorted(ends.items()))
+            if failure is None:
+                return TransactionFinished(*key, None, None, sequences)
+            return TransactionFinished(*key, failure.reason, failure.transfer_index, sequences)
+        if not response.transfer_count:
+            return None  # it follows a later leader's decision, and left no room for an event
+        if response.reason is not None:
+            failure = Failure(response.reason, response.transfer_index)
+            return self.shares.released(begun, failure, begun.caller)
+        current, *later = progress.rounds
+        if later or len(current) > 1 or not _confirms(response, current):
+            return None
+        return self.shares.posted(begun, begun.hold_id)
+
+    def _is_used(self, key: IdempotencyKey) -> bool:
+        """Return whether a key has an outcome, or belongs to something that will have one."""
+        return (
+            key in self.driven
+            or key in self._legs.payers
+            or self._outcomes.fingerprint(*key) in self._outboxes.unsettled
+            or self._outcomes.find(*key) is not None
+        )
+
+    def _content(self, transaction: OfTransaction, hold_id: str) -> bytes:
+        return self._outcomes.content_of(transaction.transfers, hold_id)
+
+    def _others(self, rounds: list[Round]) -> list[int]:
+        return sorted({each for round_ in rounds for each in round_} - {self._owners.partition})
+
+    # --- messages to send ---
+
+    def after(self, message: TransactionMessage, event: Event | None) -> list[Outgoing]:
+        """See `Partition.after`. This is also where a response counts as progress."""
+        driven = self.driven.get(key_of(message))
+        if driven is not None and isinstance(event, TransactionBegun | SharePosted | ShareReleased):
+            return self._requests(driven)
+        if isinstance(message, ShareResponse):
+            return [] if driven is None else self._advance(driven, message)
+        driver = self._owners.slots.partition_of(message.from_account_id)
+        is_own = driver == self._owners.partition
+        if isinstance(message, Transaction) or (is_own and (driven is None or driven.is_decided)):
+            return []
+        response = self.shares.respond(message, self._owners.partition)
+        return [] if response is None else [Outgoing(driver, response)]
+
+    def pending_requests(self, *, is_tick: bool) -> list[Outgoing]:
+        """Return the requests that have no response yet; on a tick, only the overdue ones."""
+        return [
+            request
+            for driven in self.driven.values()
+            if not is_tick or count_tick(driven.progress)
+            for request in self._requests(driven)
+        ]
+
+    def _advance(self, driven: Driven, response: ShareResponse) -> list[Outgoing]:
+        progress = driven.progress
+        if driven.is_decided:
+            if response.end_sequence:
+                progress.ends[response.partition] = response.end_sequence
+        elif _confirms(response, progress.rounds[0]):
+            del progress.rounds[0][response.partition]
+            if not progress.rounds[0]:
+                del progress.rounds[0]
+                progress.ticks = 0
+                return self._requests(driven)
+        return []
+
+    def _requests(self, driven: Driven) -> list[Outgoing]:
+        begun, progress, failure = driven.begun, driven.progress, driven.failure
+        head = (begun.transaction_id, begun.transfers)
+        if not driven.is_decided:
+            return [
+                Outgoing(partition, ReserveShare(*head, sides, begun.caller))
+                for partition, sides in progress.rounds[0].items()
+            ]
+        request = (
+            PostShare(*head)
+            if failure is None
+            else ReleaseShare(*head, failure.reason, failure.transfer_index, begun.caller)
+        )
+        return [Outgoing(other, request) for other in driven.others if other not in progress.ends]
+
+    # --- evolve ---
+
+    def evolve(self, event: TransactionEvent, sequence: int, at_ms: int) -> None:
+        """Apply an event of a transaction."""
+        key = key_of(event)
+        self._accounts.post(transaction_postings(event))
+        match event:
+            case ShareReserved():
+                self._reserve(event, sequence)
+            case SharePosted() | ShareReleased():
+                self._end_share(event, sequence)
+            case TransactionBegun():
+                self._begin(event, at_ms)
+                if event.sides:
+                    self._reserve(event, sequence)
+            case TransactionFinished():
+                driven = self.driven.pop(key)
+                assert driven.is_decided, "a transaction finishes after its decision"
+                self._lanes.subtract(driven.others)
+                self._record(driven.begun, driven.begun.hold_id, sequence, event.reason)
+            case TransactionCompleted():
+                if hold_id := event.capture.hold_id if event.capture else "":
+                    self._holds.close((key[0], hold_id), Rejection.HOLD_CAPTURED)
+                self.shares.consume(key, payer_ids_of(event), sequence)
+                self._record(event, hold_id, sequence, None)
+            case TransactionRejected():
+                if event.payer_ids:
+                    self.shares.consume(key, event.payer_ids, sequence)
+                    self._record(event, event.hold_id, sequence, event.reason)
+
+    def _begin(self, begun: TransactionBegun, at_ms: int) -> Driven:
+        rounds = rounds_of(begun.transfers, self._owners.slots)
+        progress = _Progress(rounds[1:] if begun.sides else rounds)
+        driven = self.driven[key_of(begun)] = Driven(begun, at_ms, self._others(rounds), progress)
+        self._lanes.update(driven.others)
+        return driven
+
+    def _reserve(self, event: TransactionBegun | ShareReserved, sequence: int) -> None:
+        self.shares.reserve(event, sequence)
+        if event.sides is not Sides.CREDITS and (hold := self._hold_of(key_of(event))):
+            self._holds.begin_capture(hold)
+
+    def _end_share(self, event: SharePosted | ShareReleased, sequence: int) -> None:
+        key = key_of(event)
+        driven, hold = self.driven.get(key), self._hold_of(key)
+        self.shares.end(event, sequence, is_driver=driven is not None)
+        if driven is None:
+            return
+        assert not driven.is_decided, "a transaction is decided once"
+        driven.is_decided, driven.progress.ticks = True, 0
+        if isinstance(event, ShareReleased):
+            driven.failure = Failure(event.reason, event.transfer_index)
+            if hold:
+                self._holds.abort_capture(hold)
+        elif hold:
+            self._holds.close(hold, Rejection.HOLD_CAPTURED)
+
+    def _hold_of(self, key: IdempotencyKey) -> tuple[str, str] | None:
+        """Return the hold that a transaction driven here has reserved with its debits, if any."""
+        driven = self.driven.get(key)
+        if driven is None or not driven.begun.hold_id or key not in self.shares.reserved:
+            return None
+        return key[0], driven.begun.hold_id
+
+    def _record(
+        self, transaction: OfTransaction, hold_id: str, sequence: int, reason: Rejection | None
+    ) -> None:
+        fingerprint = self._outcomes.key_fingerprint(transaction)
+        self._outcomes.put(fingerprint, sequence, self._content(transaction, hold_id), reason)
+
+    # --- snapshots ---
+
+    def dump_state(self) -> Iterator[bytes]:
+        """Return one lazily encoded chunk."""
+        driven = [
+            (each.begun, each.begun_at_ms, each.is_decided, each.failure)
+            for each in self.driven.values()
+        ]
+        return map(msgpack.encode, [_Snapshot(driven, [*self.shares.reserved.items()])])
+
+    def load_state(self, chunk: bytes) -> None:
+        """Restore the output of `dump_state`, after the accounts and the holds."""
+        frozen = msgpack.decode(chunk, type=_Snapshot)
+        for begun, at_ms, is_decided, failure in frozen.driven:
+            driven = self._begin(begun, at_ms)
+            driven.is_decided, driven.failure = is_decided, failure
+        for key, share in frozen.shares:
+            self.shares.restore(key, share)
+            if hold := self._hold_of(key):
+                self._holds.begin_capture(hold)
+
+
+def payer_ids_of(event: TransactionEvent) -> tuple[str, ...]:
+    """Return the payers in its partition that an event's caller must be allowed to debit."""
+    if isinstance(event, SharePosted | TransactionFinished):
+        return ()  # authorised when the debits were reserved
+    payer_ids: Iterable[str]
+    if isinstance(event, TransactionCompleted):
+        payer_ids = (each.from_account_id for each in event.transfers)
+    elif isinstance(event, TransactionBegun):
+        payer_ids = (event.from_account_id, *event.payer_ids)
+    else:
+        payer_ids = event.payer_ids
+    return tuple(dict.fromkeys(payer_ids))
+
+
+def _confirms(response: ShareResponse, round_: Round) -> bool:
+    return bool(response.reserved & round_.get(response.partition, Sides.NONE))
+
+
+def _rejected(
+    command: Transaction, failure: Failure, payer_ids: tuple[str, ...] = ()
+) -> TransactionRejected:
+    head = (command.transaction_id, command.transfers, command.hold_id)
+    return TransactionRejected(*head, failure.reason, failure.transfer_index, payer_ids)

@@ -1,0 +1,29 @@
+"""The order in which a transaction's driver has the shares reserved.
+
+Only debits can wait: for funds, a lock or a hold. They are reserved one partition at a time in
+ascending order, so whatever a transaction waits for belongs to one that needs only higher
+partitions, and there is no cycle (ordered resource acquisition: Havender, 1968).
+
+Credits never wait. They are reserved once all funds are, so that a caller can neither probe nor use
+up a payee's headroom with money that it doesn't have.
+"""
+
+from contracts.coordination import Sides
+from contracts.messages.commands import LinkedTransfer
+from contracts.slot_map import SlotMap
+
+Round = dict[int, Sides]
+"""Requests that are sent in parallel: the sides to reserve, by partition."""
+
+
+def rounds_of(transfers: tuple[LinkedTransfer, ...], slots: SlotMap) -> list[Round]:
+    """Return the rounds in order. The last payers' partition reserves both sides at once."""
+    payers = sorted({slots.partition_of(each.from_account_id) for each in transfers})
+    payees = {slots.partition_of(each.to_account_id) for each in transfers}
+    rounds = [{partition: Sides.DEBITS} for partition in payers]
+    if payers[-1] in payees:
+        payees.remove(payers[-1])
+        rounds[-1] = {payers[-1]: Sides.BOTH}
+    if payees:
+        rounds.append(dict.fromkeys(sorted(payees), Sides.CREDITS))
+    return rounds

@@ -1,0 +1,190 @@
+"""One partition's shares of cross-partition transactions: the participant's part of TCC.
+
+    ABSENT ─ reserve ─▶ DEBITS ─ reserve ─▶ BOTH         every state ─ reject, release ─▶ RELEASED
+       └──── reserve ─▶ CREDITS, or BOTH at once         all sides reserved ─ post ─▶ POSTED
+
+Reservations never expire. An ended share leaves a tombstone in the idempotency store, under the
+first payer's key, so a late request reserves nothing and gets the same response. In the driver's
+partition that key holds the transaction's outcome instead.
+"""
+
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.accounts import Accounts
+from contracts.coordination import Sides
+from contracts.identifiers import IdempotencyKey
+from contracts.messages.commands import Caller, OfTransaction
+from contracts.messages.events import (
+    Event,
+    Reservation,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
+    TransactionBegun,
+)
+from contracts.messages.steps import (
+    PostShare,
+    ReleaseShare,
+    ReserveShare,
+    ShareRequest,
+    ShareResponse,
+)
+from writer.core.fingerprints import CONTENT_BYTES
+from writer.core.funds import Funds
+from writer.core.idempotency import IdempotencyStore
+from writer.core.ownership import Owners
+from writer.core.protocols.legs import key_of
+from writer.core.rules import Awaits, Blocked
+from writer.core.transactions.side_checks import Failure, Passed, ShareChecks, merged
+
+_NO_CONTENT: Final = bytes(CONTENT_BYTES)
+"""A transaction has duplicates only at its first payer. At the others, any reuse is a conflict."""
+
+
+class Share(Struct, frozen=True, array_like=True):
+    """What a transaction has reserved in this partition."""
+
+    sides: Sides
+    reservations: tuple[Reservation, ...]
+    sequence: int
+    """Sequence of its first reservation."""
+
+
+class Shares:
+    """The reserved shares of one partition, including those of the transactions that it drives."""
+
+    def __init__(
+        self,
+        accounts: Accounts,
+        outcomes: IdempotencyStore,
+        owners: Owners,
+        funds: Funds,
+        checks: ShareChecks,
+    ) -> None:
+        self._accounts = accounts
+        self._outcomes = outcomes
+        self._owners = owners
+        self._funds = funds
+        self.checks = checks
+        self.reserved: dict[IdempotencyKey, Share] = {}
+        """By the first payer's key, oldest first."""
+
+    # --- decide ---
+
+    def decide(self, request: ShareRequest, hold_id: str = "") -> Event | Blocked | Awaits | None:
+        """Return the event that a request causes, or None for a duplicate."""
+        key = key_of(request)
+        share = self.reserved.get(key)
+        if share is None and self._outcomes.find(*key) is not None:
+            return None
+        match request:
+            case ReserveShare():
+                is_duplicate = share is not None and share.sides & request.sides
+                return None if is_duplicate else self._reserve(request, hold_id)
+            case PostShare():
+                # Only a stale leader, whose events would be fenced, can lack a reservation.
+                is_whole = share is not None and not self._lacks_credits(request, share)
+                return self.posted(request) if is_whole else None
+            case ReleaseShare():
+                failure = Failure(request.reason, request.transfer_index)
+                return self.released(request, failure, request.caller)
+
+    def posted(self, transaction: OfTransaction, hold_id: str = "") -> SharePosted:
+        """Return the event that posts a reserved share."""
+        return SharePosted(
+            transaction.transaction_id,
+            transaction.transfers,
+            self.reserved[key_of(transaction)].reservations,
+            self.checks.capture(transaction, hold_id),
+        )
+
+    def released(
+        self, transaction: OfTransaction, failure: Failure, caller: Caller | None
+    ) -> ShareReleased:
+        """Return the event that ends a share without posting it."""
+        share = self.reserved.get(key_of(transaction))
+        return ShareReleased(
+            transaction.transaction_id,
+            transaction.transfers,
+            failure.reason,
+            failure.transfer_index,
+            payer_ids=self.checks.free_payers(transaction, caller) if share is None else (),
+            reservations=() if share is None else share.reservations,
+        )
+
+    def respond(self, request: ShareRequest, partition: int) -> ShareResponse | None:
+        """Return the share's state after a request was decided; None if there is none."""
+        key = key_of(request)
+        head = (*key, partition, len(request.transfers) if type(request) is ReserveShare else 0)
+        share = self.reserved.get(key)
+        if share is not None:
+            return ShareResponse(*head, share.sides)
+        end = self._outcomes.find(*key)
+        if end is None:
+            return None
+        return ShareResponse(*head, Sides.NONE, end.first_sequence, end.reason, end.content[0])
+
+    def _reserve(self, request: ReserveShare, hold_id: str) -> Event | Blocked | Awaits:
+        verdict = self.checks.check(request, request.sides, request.caller, hold_id)
+        if isinstance(verdict, Passed):
+            return ShareReserved(
+                *key_of(request), request.sides, verdict.payer_ids, verdict.reservations
+            )
+        if isinstance(verdict, Failure):
+            return self.released(request, verdict, request.caller)
+        return verdict
+
+    def _lacks_credits(self, transaction: OfTransaction, share: Share) -> bool:
+        return share.sides is Sides.DEBITS and any(
+            self._owners.is_here(transfer.to_account_id) for transfer in transaction.transfers
+        )
+
+    # --- evolve: the caller applies the event's postings ---
+
+    def reserve(self, event: TransactionBegun | ShareReserved, sequence: int) -> None:
+        """Add reserved sides to a share, and consume its payers' keys."""
+        key, added = key_of(event), Share(event.sides, event.reservations, sequence)
+        debits = self.reserved.get(key)
+        self.restore(key, added)
+        if debits is not None:
+            assert (debits.sides, added.sides) == (Sides.DEBITS, Sides.CREDITS), "debits come first"
+            reservations = merged(debits.reservations, added.reservations)
+            self.reserved[key] = Share(Sides.BOTH, reservations, debits.sequence)
+        self.consume(key, event.payer_ids, sequence)
+
+    def restore(self, key: IdempotencyKey, share: Share) -> None:
+        """Add a share, and index what it sets aside."""
+        self.reserved[key] = share
+        for each in share.reservations:
+            number = self._accounts.numbers[each.account_id]
+            if each.held_minor:
+                self._funds.reserved(number, key, share.sequence)
+            if each.incoming_minor:
+                self._funds.exclude(number, each.incoming_minor)
+
+    def end(self, event: SharePosted | ShareReleased, sequence: int, *, is_driver: bool) -> None:
+        """Forget a share's reservations, and leave its tombstone."""
+        key, is_posted = key_of(event), isinstance(event, SharePosted)
+        share = self.reserved.pop(key, None)
+        assert event.reservations == (share.reservations if share else ()), "all is released"
+        for each in event.reservations:
+            number = self._accounts.numbers[each.account_id]
+            if each.held_minor:
+                self._funds.ended(number, key, 0 if is_posted else each.held_minor)
+            if each.incoming_minor:
+                self._funds.exclude(number, -each.incoming_minor)
+        reason, content = None, _NO_CONTENT
+        if isinstance(event, ShareReleased):
+            self.consume(key, event.payer_ids, sequence)
+            reason, content = event.reason, bytes((event.transfer_index,)) + _NO_CONTENT[1:]
+        if not is_driver:
+            self._outcomes.put(self._outcomes.fingerprint(*key), sequence, content, reason)
+
+    def consume(self, key: IdempotencyKey, payer_ids: tuple[str, ...], sequence: int) -> None:
+        """Consume a transaction's id for payers, except for its first payer, whose key is `key`."""
+        for payer_id in payer_ids:
+            if payer_id != key[0]:
+                fingerprint = self._outcomes.fingerprint(payer_id, key[1])
+                self._outcomes.put(fingerprint, sequence, _NO_CONTENT, None)
