@@ -12,6 +12,8 @@ a recording of each format.
                  steps; an outbox could credit them twice. This code is elsewhere:
                  `protocols.saga.CHOREOGRAPHY`, `Protocol.requests` and `Protocol.reactions`, and
                  the writer's `Legs.decide_response`.
+    formats 1-7  An epoch does not record its format, and before format 7 a step could be dated
+                 before its cause: `ewallet.backup.restore.check_restorable`.
     any early    `RETIRED_REJECTIONS`, and unchecked account ids: `blank_unchecked_ids`.
     archive      An early part, the only copy of its frames, lacks a name: `name_archived_part`.
 """

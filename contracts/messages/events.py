@@ -29,10 +29,15 @@ the decision, and the others follow it. Only a partition that rejects its own sh
 before the decision, which is then an abort.
 """
 
+from typing import Final
+
 from contracts.coordination import Coordination, Sides, Step
 from contracts.messages.commands import AccountStatus, Caller, OfTransaction
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
+
+JOURNAL_FORMAT: Final = 8
+"""The format that writers produce. Increase it with each new recording in `tests/journals`."""
 
 
 class _OfKey(StrictStruct, frozen=True):
@@ -60,6 +65,8 @@ class EpochOpened(StrictStruct, frozen=True, tag=0):
     """Secret key for the partition's transfer fingerprints. The first epoch chooses it at random,
     and every later epoch carries it forward.
     """
+    journal_format: int = 0
+    """The format of the epoch's frames: JOURNAL_FORMAT. Formats 1 to 7 did not record it."""
 
 
 class AccountOpened(StrictStruct, frozen=True, tag=1):

@@ -225,7 +225,7 @@ class _Journal:
             except BrokenChainError as error:
                 evidence = f"the hash chain is broken: {error.evidence}"
                 raise DamagedHistoryError(
-                    self.partition, error.sequence, evidence, error.ADVICE
+                    self.partition, error.sequence, evidence, str(error)
                 ) from error
         return self._verified[0].tip.at_ms if self._verified else -1
 

@@ -1,4 +1,4 @@
-"""Run a standalone nats-server on a data folder, as the target of a restore."""
+"""Run a standalone nats-server on a data folder, to restore it or to read a stopped wallet."""
 
 import asyncio
 import os

@@ -22,7 +22,7 @@ from msgspec import Meta, Struct
 from contracts.chain import Tip, Unchained, UnsupportedFormatError, genesis, verify_frame
 from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX
 from contracts.messages.frames import DECODE_ERRORS
-from contracts.partitions import all_partitions, partition_name
+from contracts.partitions import all_partitions, partition_name, partition_title
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import parse_timestamp
@@ -213,5 +213,6 @@ class Backup(History):
     def _damaged(self, partition: int | None, sequence: int, evidence: str) -> DamagedHistoryError:
         advice = f"Use another copy of {self._path}, or another backup."
         if partition is None:
-            return DamagedHistoryError(None, None, evidence.capitalize(), advice)
-        return DamagedHistoryError(partition, sequence, evidence, advice)
+            return DamagedHistoryError(None, None, evidence, f"{evidence.capitalize()}. {advice}")
+        message = f"{partition_title(partition)}, sequence {sequence}: {evidence}. {advice}"
+        return DamagedHistoryError(partition, sequence, evidence, message)

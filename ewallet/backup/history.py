@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from contracts.chain import Tip
 from contracts.messages.frames import JournalFrame
-from contracts.partitions import partition_title
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
 
@@ -43,17 +42,17 @@ class DamagedHistoryError(FatalError):
     """
 
     def __init__(
-        self, partition: int | None, sequence: int | None, evidence: str, advice: str
+        self, partition: int | None, sequence: int | None, evidence: str, message: str
     ) -> None:
         """`sequence` is that of the last event that the partition's chain reaches.
 
-        Both are None if the damage is outside all frames, such as in a file's header.
+        Both are None if the damage is outside all frames, such as in a file's header. `evidence` is
+        a phrase that says what is wrong there. The message has all three, and says what to do.
         """
+        super().__init__(message)
         self.partition = partition
         self.sequence = sequence
         self.evidence = evidence
-        where = "" if partition is None else f"{partition_title(partition)}, sequence {sequence}: "
-        super().__init__(f"{where}{evidence}. {advice}")
 
 
 class IncompleteHistoryError(FatalError):

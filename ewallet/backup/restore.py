@@ -1,4 +1,4 @@
-"""Restore the journals of a backup into an empty broker.
+"""Restore the journals of a backup into an empty broker, whole or up to a point in time.
 
 The slot map is stored last, and no service starts without it. To resume an interrupted restore, run
 it again.
@@ -9,6 +9,17 @@ from collections import Counter, deque
 from typing import Final
 
 from contracts.chain import Tip
+from contracts.messages.events import (
+    CoordinationBegun,
+    CoordinationTimedOut,
+    EpochOpened,
+    StepRejected,
+    StepResponseRecorded,
+    StepTaken,
+    TransferFinished,
+    TransferStarted,
+)
+from contracts.messages.frames import EventFrame
 from contracts.partitions import all_partitions, partition_title
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream, journal_subject
@@ -18,10 +29,52 @@ from ewallet.backup.history import Progress, no_progress
 from infra.broker.port import Broker
 from infra.broker.slot_map import RESTORING
 from infra.runtime.process import FatalError
+from proxy.requests.timestamps import format_timestamp
 
 APPEND_TIMEOUT_S: Final = 30.0
 """Enough for _IN_FLIGHT_MAX appends in a row on a slow disk."""
 _IN_FLIGHT_MAX: Final = 16
+
+_STEP_EVENTS: Final = (
+    TransferStarted,
+    StepTaken,
+    StepRejected,
+    TransferFinished,
+    CoordinationBegun,
+    StepResponseRecorded,
+    CoordinationTimedOut,
+)
+"""The only events that had causes or effects in other partitions before journal format 7."""
+
+
+async def check_restorable(backup: Backup, until_ms: int, progress: Progress = no_progress) -> None:
+    """Raise FatalError unless the backup has a consistent state at a timestamp.
+
+    Early writers dated events by their own clocks alone, so a timestamp could separate a debit from
+    its credit. It can't if all their steps precede it. Format 7 is treated alike, because a journal
+    does not tell it from earlier ones.
+    """
+    backup.check_covers(until_ms)
+    formats: dict[int, int] = {}
+    safe_ms, first_ms = 0, backup.complete_ms
+    async for partition, tip, frame, _ in backup.frames(progress=progress):
+        first_ms = min(first_ms, tip.at_ms)
+        if not isinstance(frame, EventFrame):
+            continue
+        if isinstance(opened := frame.events[0], EpochOpened):
+            formats[partition] = opened.journal_format
+        if not formats.get(partition) and any(type(each) in _STEP_EVENTS for each in frame.events):
+            safe_ms = max(safe_ms, tip.at_ms)
+    if until_ms < first_ms:
+        raise FatalError(
+            f"The wallet's history begins at {format_timestamp(first_ms)}. Name a later time."
+        )
+    if until_ms < safe_ms:
+        raise FatalError(
+            f"Until {format_timestamp(safe_ms)}, an early version of ewallet wrote this history. It"
+            " may have dated a credit before its debit, so restoring to an earlier time could"
+            " create money. Name a later time, or restore an older backup whole."
+        )
 
 
 async def restore_into(
@@ -29,8 +82,8 @@ async def restore_into(
 ) -> None:
     """Store a backup's journals up to a timestamp, verify them, and then allow services to start.
 
-    Raise FatalError or FatalBrokerError if the broker holds other data. After a BrokerError,
-    calling again resumes.
+    Call `check_restorable` for the timestamp first. Raise FatalError or FatalBrokerError if the
+    broker holds other data. After a BrokerError, calling again resumes.
     """
     revision = await _mark_restoring(broker, backup, until_ms)
     tips, lengths = await _append_all(broker, backup, until_ms, progress)

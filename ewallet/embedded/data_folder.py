@@ -85,6 +85,15 @@ async def lock_folder(folder: DataFolder) -> int:
     return descriptor
 
 
+def is_locked(folder: DataFolder) -> bool:
+    """Return whether a wallet or a nats-server runs on the folder."""
+    try:
+        with folder.lock.open("rb") as file:
+            return not _try_lock(file.fileno())
+    except FileNotFoundError:
+        return False
+
+
 def _try_lock(descriptor: int) -> bool:
     """Take the advisory lock on an open file without waiting. Return whether that worked."""
     try:

@@ -31,11 +31,6 @@ another message displaced the first one, the rest were stored without it.
 class BrokenChainError(FatalBrokerError):
     """A journal was modified or has lost a frame."""
 
-    ADVICE: Final = (
-        "Stop the wallet and keep a copy of its data."
-        " Then restore the damaged file from a copy, or the newest backup into a new folder."
-    )
-
     def __init__(self, partition: int, sequence: int, evidence: str) -> None:
         """`sequence` is that of the last event that the chain reaches."""
         self.sequence = sequence
@@ -43,7 +38,8 @@ class BrokenChainError(FatalBrokerError):
         super().__init__(
             f"{partition_title(partition)}: the hash chain of the journal"
             f" {journal_stream(partition)} is broken at sequence {sequence}: {evidence}."
-            f" {self.ADVICE}"
+            " Stop the wallet and keep a copy of its data."
+            " Then restore the damaged file from a copy, or the newest backup into a new folder."
         )
 
 

@@ -14,6 +14,7 @@ from contracts.chain import Chained, genesis, verify_frame
 from contracts.partitions import all_partitions, partition_name
 from contracts.subjects import journal_stream
 from ewallet.backup.file import Backup, JournalEnd
+from infra.runtime.wall_clock import unix_ms
 from tests.ewallet.backup.backup_world import by_partition, frames_of, restored
 from tests.journal_files import stream_folders
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, Bank, minor, open_accounts, read_model
@@ -59,6 +60,55 @@ async def test_a_backup_under_load_restores_everything_acknowledged_before_it(
         _check_journals(new, reported)
     finally:
         new.end()
+
+
+async def test_a_restore_to_a_time_under_load_has_the_state_of_that_time(
+    stack: Stack, tmp_path: Path
+) -> None:
+    stack.configure(
+        EWALLET_PARTITIONS=str(PARTITIONS),
+        EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS),
+    ).start()
+    bank, file = Bank(stack.url, PROTOCOLS), tmp_path / "wallet.backup"
+    await open_accounts(stack.url)
+    async with _session() as session:
+        clients = [asyncio.create_task(bank.run_client(session, n)) for n in range(CLIENTS)]
+        await bank.reach(LOADED)
+        reported = dict(bank.reported)
+        async with asyncio.timeout(COMMAND_S_MAX):
+            totals = await _get(session, f"{stack.url}/wallet/totals")
+            while not any(minor(each["in_transit"]) for each in totals["totals"]):
+                totals = await _get(session, f"{stack.url}/wallet/totals")
+        await bank.reach(len(bank.reported) + LOADED)
+        for client in clients:
+            client.cancel()
+        await asyncio.gather(*clients, return_exceptions=True)
+        await _settled(session, stack.url)
+        at = totals["at"]
+        listed = await _get(session, f"{stack.url}/wallet/accounts?at={at}")
+    idle_ms = unix_ms()
+    await asyncio.to_thread(ewallet, "backup", file, "--data-dir", stack.data)
+    assert Backup(file).complete_ms >= idle_ms, "an idle wallet's backup reaches the present"
+    stack.stop()
+    new = Stack(tmp_path / "restored")
+    try:
+        await asyncio.to_thread(ewallet, "restore", file, "--until", at, "--data-dir", new.data)
+        new.start()
+        async with _session() as session:
+            assert await _get(session, f"{new.url}/wallet/totals?at={at}") == totals
+            again = await _get(session, f"{new.url}/wallet/accounts?at={at}")
+            assert again["accounts"] == listed["accounts"]
+            await _check_restored(session, new.url, reported, {each: [] for each in ACCOUNTS})
+        new.stop()
+        journaled = _check_journals(new, reported)
+        assert len(journaled.outcomes) < len(bank.reported), "later transfers are gone"
+    finally:
+        new.end()
+
+
+async def _get(session: aiohttp.ClientSession, url: str) -> Any:
+    async with session.get(url, raise_for_status=True) as response:
+        return await response.json()
 
 
 def _backup_under_load(stack: Stack, folder: Path) -> Path:
@@ -151,7 +201,7 @@ async def _check_retries(
             assert (await response.json()) | {"http": 201} == reply
 
 
-def _check_journals(stack: Stack, reported: dict[tuple[str, str], dict[str, Any]]) -> None:
+def _check_journals(stack: Stack, reported: dict[tuple[str, str], dict[str, Any]]) -> Journaled:
     """Check that both legs of every transfer agree, and that known outcomes are unchanged."""
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     outcomes = {name: outcome.is_completed for name, outcome in journaled.outcomes.items()}
@@ -160,6 +210,7 @@ def _check_journals(stack: Stack, reported: dict[tuple[str, str], dict[str, Any]
     )
     check_legs(journaled)
     assert journaled.survivors > 0, "some were in progress in the backup"
+    return journaled
 
 
 # --- from outside ---

@@ -1,4 +1,4 @@
-"""After a restore, cursors into the lost events are rejected and older cursors still work."""
+"""After a restore to a point in time, cursors into lost events are rejected; older ones work."""
 
 import json
 import os
@@ -9,7 +9,9 @@ from typing import NamedTuple
 
 import pytest
 
+from ewallet.backup.file import Backup
 from ewallet_client import RejectedError, WalletClient
+from infra.runtime.wall_clock import unix_ms
 from infra.storage.partition_store import history_folder
 from tests.system.bank import STALL_S_MAX
 from tests.system.commands import ewallet, run
@@ -33,8 +35,10 @@ class Restored(NamedTuple):
     stack: Stack
     client: WalletClient
     old_data: Path
+    at: str
+    """The time to which it was restored, from a backup of the stopped wallet."""
     kept: Cursors
-    """Cursors from the time of the backup."""
+    """Cursors from that time."""
     lost: Cursors
     """From after the lost transfers."""
 
@@ -64,15 +68,19 @@ def restored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restored]:
                 client.open_account(account_id, "USD", overdraft_limit="1000.00")
             pay(client, "5.00", 2)
             kept = cursors_of(old, client)
-            ewallet("backup", folder / "backup", "--data-dir", old.data)
+            kept_at = client.totals()["at"]
             pay(client, "100.00", 3)
             lost = cursors_of(old, client)
             ewallet("sql", "from accounts", "--data-dir", old.data)
         old.stop()
-        ewallet("restore", folder / "backup", "--data-dir", new.data)
+        stopped_ms = unix_ms()
+        ewallet("backup", folder / "backup", "--data-dir", old.data)
+        assert Backup(folder / "backup").complete_ms >= stopped_ms
+        ended = run("restore", folder / "backup", "--until", kept_at, "--data-dir", new.data)
+        assert (ended.returncode, "forgets their idempotency keys" in ended.stderr) == (0, True)
         with WalletClient(new.start().url, timeout_s=STALL_S_MAX) as client:
             pay(client, "1.00", 3)
-            yield Restored(new, client, old.data, kept, lost)
+            yield Restored(new, client, old.data, kept_at, kept, lost)
     finally:
         old.end()
         new.end()
@@ -82,7 +90,7 @@ def test_follow_resumes_only_within_the_backup(restored: Restored) -> None:
     command = ("follow", "--resume", "-", "--until-now", "--data-dir", restored.stack.data)
     ended = run(*command, stdin=restored.lost.lines)
     assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
-    assert "Partition 0 was read up to sequence 8, but its journal has another" in ended.stderr
+    assert "Partition 0 was read up to sequence 9, but its journal has another" in ended.stderr
     lines = ewallet(*command, stdin=restored.kept.lines).splitlines()
     assert [json.loads(line)["amount"] for line in lines] == 3 * ["1.00"]
 
@@ -119,6 +127,7 @@ def test_pagination_resumes_only_within_the_backup(restored: Restored) -> None:
 def test_files_of_the_lost_history_are_rejected(
     restored: Restored, role: str, stack: Stack
 ) -> None:
-    ewallet("restore", restored.old_data.parent / "backup", "--data-dir", stack.data)
+    file = restored.old_data.parent / "backup"
+    ewallet("restore", file, "--until", restored.at, "--data-dir", stack.data)
     shutil.copytree(history_folder(restored.old_data, 0, role), history_folder(stack.data, 0, role))
     assert "held events up to sequence" in stack.refuses_to_start()

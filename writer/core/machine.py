@@ -29,7 +29,7 @@ from contracts.limits import (
 )
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
-from contracts.messages.events import EpochOpened, Event
+from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event
 from contracts.messages.frames import (
     DECIDED_BATCH,
     EVENT_FRAME,
@@ -210,7 +210,7 @@ class Machine:
         decision also resends all requests that other partitions have yet to respond to.
         """
         known = self.rules.outcomes.key
-        opened = EpochOpened(writer_id, fresh_key if known is None else known)
+        opened = EpochOpened(writer_id, fresh_key if known is None else known, JOURNAL_FORMAT)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         self._evolve(draft, opened)
         draft.outgoing += self.rules.pending_requests()

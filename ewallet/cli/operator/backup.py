@@ -15,9 +15,9 @@ from contracts.chain import UnsupportedFormatError
 from ewallet.backup.backup import take_backup
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup, BackupWriter, End, Header
-from ewallet.backup.restore import APPEND_TIMEOUT_S, restore_into
+from ewallet.backup.restore import APPEND_TIMEOUT_S, check_restorable, restore_into
 from ewallet.cli.operator.connection import connected, exit_fatal, nats_options, run_command
-from ewallet.cli.operator.history import checked_backup, opened_history, shown_progress
+from ewallet.cli.operator.history import TIMESTAMP, checked_backup, opened_history, shown_progress
 from ewallet.cli.options import setting
 from ewallet.embedded.data_folder import new_private_file
 from infra.runtime.process import FatalError
@@ -31,7 +31,7 @@ _MIB: Final = 1_024 * 1_024
 @click.argument("target", type=click.Path(path_type=Path, allow_dash=True))
 @nats_options
 def backup(target: Path, **servers: Any) -> None:
-    """Back up a running wallet to TARGET.
+    """Back up a wallet to TARGET, while it runs or while it is stopped.
 
     TARGET is a new file, a folder, or - for stdout.
     """
@@ -41,6 +41,12 @@ def backup(target: Path, **servers: Any) -> None:
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.option("--check", "only_check", is_flag=True, help="Only check FILE; restore nothing.")
+@click.option(
+    "--until",
+    "until_ms",
+    type=TIMESTAMP,
+    help="Restore the state at this time (RFC 3339), and discard all later events.",
+)
 @nats_options
 @setting(
     "--replicas",
@@ -53,19 +59,22 @@ def restore(
     file: Path,
     *,
     only_check: bool,
+    until_ms: int | None,
     replicas: int,
     nats_server: str | None,
     **servers: Any,
 ) -> None:
-    """Restore the backup FILE.
+    """Restore the backup FILE, whole or up to a point in time.
 
     It needs a new data folder (--data-dir), or empty servers (--nats-url).
     """
     found = _checked(file)
+    if until_ms is not None:
+        run_command(_check_point_in_time(found, until_ms))
     if only_check:
         click.echo(f"{file} is a complete backup.")
     else:
-        run_command(_restore(found, servers, replicas, nats_server))
+        run_command(_restore(found, until_ms, servers, replicas, nats_server))
 
 
 # --- backup ---
@@ -141,8 +150,23 @@ def _checked(file: Path) -> Backup:
     return found
 
 
+async def _check_point_in_time(found: Backup, until_ms: int) -> None:
+    with shown_progress("checking the time") as progress:
+        await check_restorable(found, until_ms, progress)
+    click.echo(
+        f"warning: a restore to {format_timestamp(until_ms)} discards all later events and forgets"
+        " their idempotency keys. A client that retries one of those transfers makes it again."
+        " Cursors and page tokens that point to later events are rejected.",
+        err=True,
+    )
+
+
 async def _restore(
-    found: Backup, servers: Mapping[str, Any], replicas: int, nats_server: str | None
+    found: Backup,
+    until_ms: int | None,
+    servers: Mapping[str, Any],
+    replicas: int,
+    nats_server: str | None,
 ) -> None:
     started_s = time.monotonic()
     async with AsyncExitStack() as stack:
@@ -154,5 +178,5 @@ async def _restore(
         )
         broker = await stack.enter_async_context(connecting)
         with shown_progress("restoring") as progress:
-            await restore_into(broker, found, None, progress)
+            await restore_into(broker, found, until_ms, progress)
     click.echo(f"restored in {time.monotonic() - started_s:.1f} s; now start the wallet")

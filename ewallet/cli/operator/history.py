@@ -1,19 +1,22 @@
 """Options and progress for commands that read a wallet's history, running or from a backup."""
 
+import os
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from ewallet.backup.cut import WalletHistory
+from ewallet.backup.cut import CLOSE_TIMEOUT_S, WalletHistory
+from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup
 from ewallet.backup.history import History, Progress
 from ewallet.cli.operator.connection import connected, marks_folder, nats_options
 from ewallet.cli.options import Function
+from ewallet.embedded.data_folder import DataFolder, is_locked
 from infra.broker.slot_map import read_slot_map
 from proxy.requests.timestamps import parse_timestamp
 
@@ -50,14 +53,26 @@ def history_options(command: Function) -> Function:
 async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[History]:
     """Yield the history that `history_options` chose. `name` is the NATS connection's name.
 
-    A running wallet needs the writers' password. Raise the errors of `History.frames`.
+    A running wallet needs the writers' password. For a stopped embedded wallet, this runs its
+    nats-server meanwhile. Raise the errors of `History.frames`.
     """
     if source.get("backup") is not None:
         yield checked_backup(source["backup"])
         return
-    async with connected(name, source) as broker:
+    async with AsyncExitStack() as stack:
+        folder = DataFolder(source["data_dir"].expanduser().absolute())
+        is_stopped = not source["nats_url"] and folder.partitions and not is_locked(folder)
+        if is_stopped:
+            binary = os.environ.get("EWALLET_NATS_SERVER") or None
+            await stack.enter_async_context(server_on(folder.root, folder.partitions, binary))
+        broker = await stack.enter_async_context(connected(name, source))
         slots = await read_slot_map(broker)
-        yield WalletHistory(broker, slots.partition_count, marks_folder(source))
+        yield WalletHistory(
+            broker,
+            slots.partition_count,
+            marks_folder(source),
+            close_timeout_s=0 if is_stopped else CLOSE_TIMEOUT_S,
+        )
 
 
 def checked_backup(path: Path) -> Backup:

@@ -71,3 +71,19 @@ def test_two_backups_with_one_name_at_the_same_time_are_both_whole(tmp_path: Pat
         assert path.read_bytes() == b"first"
     assert path.read_bytes() == b"second"
     assert list(tmp_path.iterdir()) == [path]
+
+
+@pytest.mark.parametrize(
+    ("time", "why"),
+    [
+        ("2031-01-01T00:00:00Z", "The history is complete only through 1970-01-01T"),
+        ("1970-01-01T00:00:00Z", "history begins at 1970-01-01T00:00:01.000Z"),
+        ("yesterday", "is not an RFC 3339 time"),
+    ],
+)
+def test_a_time_outside_the_backup_is_rejected_and_nothing_is_written(
+    file: Path, tmp_path: Path, time: str, why: str
+) -> None:
+    code, output = run("restore", file, "--until", time, "--data-dir", tmp_path / "restored")
+    assert (code != 0, why in output) == (True, True), output
+    assert not (tmp_path / "restored").exists()

@@ -15,8 +15,8 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.backup import take_backup
 from ewallet.backup.cut import WalletHistory
-from ewallet.backup.file import Backup, BackupWriter
-from ewallet.backup.restore import restore_into
+from ewallet.backup.file import Backup, BackupWriter, Header
+from ewallet.backup.restore import check_restorable, restore_into
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.memory.broker import MemoryBroker
 from infra.broker.nats.broker import NatsBroker
@@ -34,8 +34,10 @@ from tests.ewallet.backup.backup_world import (
     history,
     restored,
     sealed,
+    until,
 )
 from tests.infra.broker.implementations import Connect, in_memory, over_nats
+from tests.journals.recorded import FOLDER, read
 
 SLOTS = SlotMap(PARTITIONS)
 
@@ -219,3 +221,48 @@ async def test_servers_with_journals_are_not_changed_by_a_restore(
             await restore_into(broker, Backup(path))
         with pytest.raises(BrokerError, match="no slot map yet"):
             await read_slot_map(broker)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_wallet_recovers_from_a_restore_to_any_time(seed: int, tmp_path: Path) -> None:
+    world, path = history(seed), tmp_path / "a.backup"
+    path.write_bytes(sealed(world.written))
+    backup = Backup(path)
+    times = sorted({tip_after(data).at_ms for _, data in world.written})
+    for at_ms in Random(seed).sample(times, 4):
+        await check_restorable(backup, at_ms)
+        async with in_memory(tmp_path) as connect:
+            broker = await connect()
+            await restore_into(broker, backup, at_ms)
+            kept = await frames_of(WalletHistory(broker, PARTITIONS, close_timeout_s=None))
+        assert by_partition(kept) == by_partition(until(world.written, at_ms))
+        check_recovers(restored(by_partition(kept)), world.transfers)
+
+
+async def test_an_interrupted_restore_resumes_only_with_the_same_time(
+    memory: Connect, tmp_path: Path
+) -> None:
+    def interrupt(_fraction: float) -> None:
+        raise InterruptedError
+
+    path, broker = tmp_path / "a.backup", await memory()
+    path.write_bytes(sealed(history(1).written))
+    backup = Backup(path)
+    with pytest.raises(InterruptedError):
+        await restore_into(broker, backup, 1_000, interrupt)
+    with pytest.raises(FatalError, match="another backup or point in time"):
+        await restore_into(broker, backup)
+    await restore_into(broker, backup, 1_000)
+
+
+@pytest.mark.parametrize("name", ["format-2", "format-6"])
+async def test_a_time_among_the_steps_of_an_early_version_is_rejected(
+    name: str, tmp_path: Path
+) -> None:
+    frames = [(each.partition, each.data) for each in read(FOLDER / f"{name}.jsonl").stored]
+    path = tmp_path / "a.backup"
+    path.write_bytes(sealed(frames, header=Header(HEADER.begun_at, 2)))
+    backup = Backup(path)
+    with pytest.raises(FatalError, match="an early version of ewallet wrote this history"):
+        await check_restorable(backup, tip_after(frames[0][1]).at_ms)
+    await check_restorable(backup, backup.complete_ms)
