@@ -4,7 +4,17 @@ import logging
 
 import pytest
 
-from contracts.messages.commands import Caller, CloseTimestamp, Command, OpenAccount, Transfer
+from contracts.messages.commands import (
+    Caller,
+    CloseTimestamp,
+    Command,
+    LinkedTransfer,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.subjects import command_subject
 from infra.broker.port import StoredMessage
@@ -69,6 +79,15 @@ def test_a_batch_counts_like_its_transfers() -> None:
 def test_commands_with_ids_that_no_client_can_choose_are_dropped(strange: str) -> None:
     """Two such ids may have the same fingerprint. Then one of two debits would have no credit."""
     alone: list[Command] = [OpenAccount(strange, "USD", 0), CloseTimestamp(strange)]
+    first = LinkedTransfer("a", "b", 1, "USD")
+    alone += [
+        Transaction(strange, (first,)),
+        Transaction("t", (first,), strange),
+        Transaction("t", (first, LinkedTransfer(strange, "b", 1, "USD"))),
+        Transaction("t", (first, LinkedTransfer("a", strange, 1, "USD"))),
+        PlaceHold("a", strange, 1),
+        VoidHold("a", strange),
+    ]
     transfers = [
         Transfer(strange, "b", 1, "USD", "t"),
         Transfer("a", strange, 1, "USD", "t"),
@@ -89,6 +108,15 @@ def test_accounts_in_currencies_that_no_client_can_choose_are_not_opened() -> No
         frame = CommandFrame("proxy", 1, [OpenAccount("a", currency, 0)])
         message = StoredMessage(1, 1, command_subject(0), COMMAND_FRAME.encode(frame))
         assert len(list(queued_frames(0, [message]))) == counts
+
+
+@pytest.mark.parametrize(("count", "counts"), [(128, 1), (129, 0)])
+def test_a_frame_of_transactions_whose_events_may_not_fit_is_dropped(
+    count: int, counts: int
+) -> None:
+    transaction = Transaction("t", (LinkedTransfer("a", "b", 1, "USD"),) * 3)
+    data = COMMAND_FRAME.encode(CommandFrame("proxy", 1, [transaction] * count))
+    assert len(list(queued_frames(0, [StoredMessage(1, 1, command_subject(0), data)]))) == counts
 
 
 def test_a_flood_of_invalid_messages_is_logged_once_a_second() -> None:
