@@ -472,6 +472,8 @@ class TransfersResponse(Struct, frozen=True, array_like=True, tag=10):
 
     transfers: list[TransferResponse]
     """Fewer than the query's limit if these are the last. Keys without an outcome are omitted."""
+    is_truncated: bool = False
+    """Whether there are fewer only because large transactions filled the response."""
 
 
 class ClockResponse(Struct, frozen=True, array_like=True, tag=20):

@@ -273,8 +273,14 @@ class Gateway:
         The next page begins before the `rank` of the last transfer, and the last page is shorter
         than the query's limit. Raise Problem if a query fails.
         """
-        responses = await self.query_all_partitions(query, TransfersResponse)
-        found = [transfer for response in responses for transfer in response.transfers]
+        found: list[TransferResponse] = []
+        for partition in range(self.slots.partition_count):
+            page, rest = await self._query_for(partition, query, TransfersResponse), query
+            found += page.transfers
+            while page.is_truncated:
+                rest = replace(rest, limit=rest.limit - len(page.transfers), before=found[-1].rank)
+                page = await self._query_for(partition, rest, TransfersResponse)
+                found += page.transfers
         return sorted(found, key=attrgetter("rank"), reverse=True)[: query.limit]
 
     async def query_all_partitions(self, query: Query, kind: type[_T]) -> list[_T]:

@@ -3,18 +3,20 @@
 A change is identical whether it is pushed as its event is projected or queried later.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
 from contracts.accounts import Accounts
 from contracts.coordination import Step
 from contracts.messages.changes import Change, Direction, Kind
-from reader.core.rows import NO_ACCOUNT, EntryRow, StepRow, TransferRow
+from reader.core.rows import NO_ACCOUNT, EntryRow, PostingsRow, StepRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT
 _TRANSFER: Final = Kind.TRANSFER
 _RETURN: Final = Kind.RETURN
+_OF_HOLDS: Final = frozenset({Kind.HOLD, Kind.CAPTURE, Kind.VOID, Kind.EXPIRY})
 
 
 def changes_of(row: TransferRow, accounts: Accounts) -> list[Change]:
@@ -36,9 +38,37 @@ def changes_to(account: int, row: EntryRow, ids: Sequence[str], held_minor: int)
 
     `ids` are the account ids by number. `held_minor` is the amount on hold before the row.
     """
+    if isinstance(row, PostingsRow):
+        return [each for each in line_changes(row, ids) if each.account_id == ids[account]]
     if isinstance(row, StepRow):
         return [_step(row, ids[account])]
     return [(_debit if account == row.payer else _credit)(row, ids, held_minor)]
+
+
+def line_changes(row: PostingsRow, ids: Sequence[str]) -> list[Change]:
+    """Return the changes that an event of a transaction or a hold made to all its accounts."""
+    remaining = Counter(line.account for line in row.lines)
+    changes = []
+    for line in row.lines:
+        remaining[line.account] -= 1
+        changes.append(
+            Change(
+                ids[line.account],
+                row.sequence,
+                row.at_ms,
+                line.balance_minor,
+                line.held_minor,
+                row.transaction_id,
+                line.amount_minor,
+                line.direction,
+                line.reference,
+                line.counterparty_id,
+                line.kind,
+                row.hold.hold_id if row.hold and line.kind in _OF_HOLDS else "",
+                remaining[line.account],
+            )
+        )
+    return changes
 
 
 def _debit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:

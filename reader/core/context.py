@@ -1,12 +1,17 @@
-"""The context in which the projection applies an event."""
+"""The context in which the projection applies an event, and the requests that await one."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 
 from contracts.messages.changes import Change
-from contracts.messages.results import BatchResult, Result
+from contracts.messages.results import BatchResult, Result, duplicate_transfer
+
+WAITING_REQUESTS_MAX: Final = 64
+"""How many requests may await one outcome: the first, plus the most recent others. An evicted
+request is resent by its proxy after a second.
+"""
 
 
 class Results(Struct, frozen=True, gc=False):
@@ -33,3 +38,25 @@ class Context(Struct, frozen=True, gc=False):
 
 Applier = Callable[[Any, int, int, Context], Result | None]
 """(event, sequence, request number, context) → the result for the event's sender, if any."""
+
+
+class WaitingRequests:
+    """The requests that await one outcome. They are not persisted, because proxies resend them."""
+
+    __slots__ = ("_requests",)
+
+    def __init__(self) -> None:
+        self._requests: list[tuple[str, int, bool]] = []
+        """(proxy id, request number, whether it is a duplicate)"""
+
+    def add(self, proxy_id: str, request_number: int, *, duplicate: bool) -> None:
+        """Register another request."""
+        self._requests.append((proxy_id, request_number, duplicate))
+        if len(self._requests) > WAITING_REQUESTS_MAX:
+            del self._requests[1]  # keep the first: only its result is not marked as a duplicate
+
+    def resolve(self, sequence: int, first: Callable[[int], Result], results: Results) -> None:
+        """Report the outcome at `sequence`. `first` makes the result of the original request."""
+        for proxy_id, number, duplicate in self._requests:
+            result = duplicate_transfer(number, sequence) if duplicate else first(number)
+            results.singles.setdefault(proxy_id, []).append(result)

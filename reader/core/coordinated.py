@@ -4,6 +4,7 @@ Tracks the unfinished transfers, the row of each step, and the requests awaiting
 independent of the commit protocol: `contracts.postings` says what each step does to its account.
 """
 
+from functools import partial
 from itertools import islice
 from typing import Final
 
@@ -15,15 +16,14 @@ from contracts.identifiers import IdempotencyKey
 from contracts.messages.events import (
     StepRejected,
     StepTaken,
-    TransferAwaited,
     TransferFinished,
     TransferStarted,
 )
-from contracts.messages.results import Result, duplicate_transfer
+from contracts.messages.results import Result
 from contracts.postings import LegEvent, leg_after, leg_postings
 from contracts.rejections import Rejection
 from reader.core.changes import changes_to
-from reader.core.context import Applier, Context
+from reader.core.context import Applier, Context, WaitingRequests
 from reader.core.memtable import Memtable
 from reader.core.rows import (
     HOLDS,
@@ -35,11 +35,6 @@ from reader.core.rows import (
     UnfinishedRow,
     credit_key,
 )
-
-WAITING_REQUESTS_MAX: Final = 64
-"""How many requests may await one outcome: the first, plus the most recent others. An evicted
-request is resent by its proxy after a second.
-"""
 
 # Plain numbers, because looking up an enum's member is slow.
 _START: Final = int(StepKind.START)
@@ -56,16 +51,7 @@ class StartedTransfer:
 
     def __init__(self, row: UnfinishedRow) -> None:
         self.start, self.newest = row
-        self.requests: list[tuple[str, int, bool]] = []
-        """Requests awaiting the outcome: (proxy id, request number, whether it is a duplicate). Not
-        persisted, because the proxies resend them after a restart.
-        """
-
-    def add_request(self, proxy_id: str, request_number: int, *, duplicate: bool) -> None:
-        """Register another request that awaits the outcome."""
-        self.requests.append((proxy_id, request_number, duplicate))
-        if len(self.requests) > WAITING_REQUESTS_MAX:
-            del self.requests[1]  # keep the first: only its result is not marked as a duplicate
+        self.requests = WaitingRequests()
 
 
 class CoordinatedTransfers:
@@ -87,7 +73,6 @@ class CoordinatedTransfers:
         """Methods that apply events, by the event's type. None of them returns a result."""
         return {
             TransferStarted: self._transfer_started,
-            TransferAwaited: self._transfer_awaited,
             TransferFinished: self._transfer_finished,
             StepTaken: self._step_taken,
             StepRejected: self._add_credit_step,
@@ -136,13 +121,7 @@ class CoordinatedTransfers:
         key = (event.from_account_id, event.transaction_id)
         assert key not in self._unfinished, "an idempotency key is used once"
         self._unfinished[key] = transfer = StartedTransfer(UnfinishedRow(start, start))
-        transfer.add_request(context.sender_id, request_number, duplicate=False)
-
-    def _transfer_awaited(
-        self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
-    ) -> None:
-        transfer = self._unfinished[event.from_account_id, event.transaction_id]
-        transfer.add_request(context.sender_id, request_number, duplicate=True)
+        transfer.requests.add(context.sender_id, request_number, duplicate=False)
 
     def _transfer_finished(
         self, event: TransferFinished, sequence: int, _number: int, context: Context
@@ -152,12 +131,8 @@ class CoordinatedTransfers:
         pending = self._memtable.pending
         pending.sequence_by_key[key] = sequence
         pending.sequences_of[OUTCOMES].append(sequence)
-        for proxy_id, request_number, duplicate in self._unfinished.pop(key).requests:
-            if duplicate:
-                result = duplicate_transfer(request_number, sequence)
-            else:
-                result = _outcome_result(outcome, request_number)
-            context.results.singles.setdefault(proxy_id, []).append(result)
+        requests = self._unfinished.pop(key).requests
+        requests.resolve(sequence, partial(_outcome_result, outcome), context.results)
 
     def _step_taken(self, event: StepTaken, sequence: int, number: int, context: Context) -> None:
         if event.step in CREDIT_STEPS:

@@ -20,6 +20,7 @@ from contracts.messages.events import (
     AccountOpenRejected,
     EpochOpened,
     TimestampClosed,
+    TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
     TransferDeferred,
@@ -49,6 +50,7 @@ from reader.core.rows import (
     TimestampRow,
     TransferRow,
 )
+from reader.core.transactions import Transactions
 
 COLUMNS_MIN: Final = 256
 """Smaller batches are applied as single events: columns would save little time, and lookups would
@@ -79,6 +81,7 @@ class Projection:
         self.directory = Directory(accounts)
         self.coordinated = CoordinatedTransfers(state, accounts, memtable)
         self.outboxes = Outboxes(state, accounts, memtable)
+        self.transactions = Transactions(state, accounts, memtable)
         # A dict is the fastest way to dispatch on the event's type.
         self._appliers: dict[type, Applier] = {
             EpochOpened: self._epoch_opened,
@@ -94,7 +97,9 @@ class Projection:
             TimestampClosed: self._timestamp_closed,
             TransferDeferred: self._transfer_deferred,
             **asset_appliers(self.assets),
+            TransferAwaited: self._transfer_awaited,
             **self.outboxes.appliers,
+            **self.transactions.appliers,
             **self.coordinated.appliers,
         }
 
@@ -343,6 +348,14 @@ class Projection:
         self, _event: TransferDeferred, _sequence: int, _number: int, _context: Context
     ) -> None:
         """Do nothing: the batch's result tells the proxy to resend the transfer."""
+
+    def _transfer_awaited(
+        self, event: TransferAwaited, _sequence: int, request_number: int, context: Context
+    ) -> None:
+        key = (event.from_account_id, event.transaction_id)
+        transfer = self.coordinated.unfinished(key)
+        requests = transfer.requests if transfer else self.transactions.requests[key]
+        requests.add(context.sender_id, request_number, duplicate=True)
 
     def _transfer_deduplicated(
         self, event: TransferDeduplicated, _sequence: int, request_number: int, _context: Context

@@ -7,12 +7,17 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Final, NamedTuple, get_args
 
-from msgspec import Struct
+from msgspec import Struct, convert
 
 from contracts.assets import Asset
 from contracts.chain import Tip
+from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
+from contracts.messages.changes import Direction, Kind
+from contracts.messages.commands import LinkedTransfer
+from contracts.messages.queries import HoldStatus
 from contracts.postings import OpenLeg
+from contracts.rejections import Rejection
 from infra.storage.rows import Row, StoredRow
 
 BEFORE_ANY_TIME: Final = -1
@@ -20,11 +25,13 @@ BEFORE_ANY_TIME: Final = -1
 
 # Keys of rows. The entries of an account's statement have the account's number as their key.
 HOLDS: Final = 1 << 28
-"""Plus an account's number: the steps that changed its amount on hold."""
+"""Plus an account's number: the rows that changed its amount on hold."""
 SETTINGS: Final = 2 << 28
 """Plus an account's number: the changes to its settings."""
 OUTCOMES: Final = 3 << 28
-"""All transfers of the partition's payers: their outcomes, or with an outbox their debits."""
+"""All transfers of the partition's payers: their outcomes, or with an outbox their debits. A
+transaction is listed once, in its first payer's partition.
+"""
 SETTLEMENTS: Final = OUTCOMES + 1
 """Plus a partition's number: the settlements of the outbox for it."""
 TOTALS: Final = OUTCOMES + (1 << 16)
@@ -184,15 +191,86 @@ class StepRow(Row, frozen=True, tag=5):
         return self.balance_minor
 
 
-EntryRow = TransferRow | StepRow
-"""An entry of an account's statement."""
+class Line(Struct, frozen=True, array_like=True, gc=False):
+    """One change of one account, and its balances afterwards."""
 
-OutcomeRow = TransferRow | RejectionRow | StepRow
+    account: int
+    direction: Direction
+    kind: Kind
+    amount_minor: int
+    balance_minor: int
+    held_minor: int
+    counterparty_id: str = ""
+    reference: str = ""
+
+
+class Hold(Struct, frozen=True, array_like=True, gc=False):
+    """The state of a client's hold: see `HoldResponse`."""
+
+    account_id: str
+    hold_id: str
+    sequence: int
+    at_ms: int
+    amount_minor: int
+    expires_at_ms: int
+    """0 if it never expires."""
+    reference: str
+    status: HoldStatus = HoldStatus.OPEN
+    rejection: Rejection | None = None
+    captured_minor: int = 0
+
+
+class TransactionState(Struct, frozen=True, array_like=True):
+    """A transaction as its first payer's partition knows it, finished or not."""
+
+    transaction_id: str
+    transfers: tuple[LinkedTransfer, ...]
+    hold_id: str
+    started_sequence: int
+    started_at_ms: int
+    balance_minor: int
+    """Posted balance of the first payer after the outcome, or after the start."""
+    coordination: Coordination = Coordination.NONE
+    rejection: Rejection | None = None
+    rejected_index: int | None = None
+    sequences: tuple[tuple[int, int], ...] = ()
+    """See `Result.sequences`."""
+    last_step: Step | None = None
+    """What the first payer's partition last did with its debits, while there is no outcome."""
+
+
+class PostingsRow(Row, frozen=True, tag=7):
+    """An event of a transaction or a hold. It may change several accounts, each several times."""
+
+    transaction_id: str
+    """Empty for the events of a hold, except its capture."""
+    lines: Sequence[Line] = ()
+    """In posting order. One account's lines are either all statement entries, or none is."""
+    hold: Hold | None = None
+    """The hold that the event placed, rejected or closed."""
+    outcome: TransactionState | None = None
+    """The transaction that the event finished."""
+
+    def last_line(self, account: int) -> Line:
+        """Return the line with an account's balances after this event."""
+        return next(line for line in reversed(self.lines) if line.account == account)
+
+    def balance_of(self, account: int) -> int:
+        """Return an account's posted balance in minor units after this event."""
+        return self.last_line(account).balance_minor
+
+
+EntryRow = TransferRow | StepRow | PostingsRow
+"""A row that changed an account's posted balance, or its amount on hold."""
+
+OutcomeRow = TransferRow | RejectionRow | StepRow | PostingsRow
 """The outcome of a transfer. A step is one if its kind is OUTCOME. A debit into an outbox stands
 in for its outcome, which is in a `SettlementRow`.
 """
 
-AnyRow = TimestampRow | SettingsRow | TransferRow | RejectionRow | SettlementRow | StepRow
+AnyRow = (
+    TimestampRow | SettingsRow | TransferRow | RejectionRow | SettlementRow | StepRow | PostingsRow
+)
 
 _KINDS: Final[dict[int, type[AnyRow]]] = {
     kind.__struct_config__.tag: kind for kind in get_args(AnyRow)
@@ -201,12 +279,18 @@ _KINDS: Final[dict[int, type[AnyRow]]] = {
 
 def row_of(stored: StoredRow) -> AnyRow:
     """Return a stored row as an instance of its kind."""
-    return _KINDS[stored[0]](*stored[1:])
+    kind = _KINDS[stored[0]]
+    return convert(stored, PostingsRow) if kind is PostingsRow else kind(*stored[1:])
 
 
 def credit_key(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
     """Return the lookup key of a step of the payee's leg. It is unique, as ids have no spaces."""
     return payer_id, f"{transaction_id} {step:d}"
+
+
+def hold_key(account_id: str, hold_id: str) -> IdempotencyKey:
+    """Return the lookup key of a hold that is not open. No transfer or step has the same one."""
+    return account_id, f"{hold_id} h"
 
 
 class UnfinishedRow(NamedTuple):
@@ -226,7 +310,7 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=7):
+class State(Struct, frozen=True, array_like=True, tag=8):
     """A projection's state, excluding its history.
 
     Increase the tag when a field or a row changes, so that older snapshots are skipped.
@@ -247,5 +331,9 @@ class State(Struct, frozen=True, array_like=True, tag=7):
     recorded_totals: Sequence[str] = ()
     """For each currency, the totals in its newest `TimestampRow`."""
     assets: Mapping[str, Asset] = {}
+    transactions: Sequence[TransactionState] = ()
+    """The unfinished transactions that this partition drives, oldest first."""
+    holds: Sequence[Hold] = ()
+    """The open holds."""
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

@@ -21,6 +21,8 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         [*projection.coordinated.legs.items()],
         projection.outboxes.states,
         assets={**projection.assets},
+        transactions=[*projection.transactions.unfinished.values()],
+        holds=[*projection.transactions.holds],
         active_ms=projection.active_ms,
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
     )

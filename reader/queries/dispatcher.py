@@ -51,6 +51,7 @@ from reader.core.projection import Projection
 from reader.queries.accounts import AccountQueryHandler
 from reader.queries.changes import changed_accounts
 from reader.queries.history import History
+from reader.queries.holds import HoldQueryHandler
 from reader.queries.lookups import Lookups, OverloadedError
 from reader.queries.transfers import TransferQueryHandler
 
@@ -77,6 +78,7 @@ class QueryDispatcher:
         self._projection = projection
         self._directory = projection.directory
         self._account_handler = AccountQueryHandler(partition, projection, history, lookups)
+        self._hold_handler = HoldQueryHandler(partition, projection, history)
         self.transfers = TransferQueryHandler(partition, projection, history, lookups)
         self._projected = projected
         self._catch_up = catch_up
@@ -184,7 +186,7 @@ class QueryDispatcher:
             case ChangesQuery():
                 return await self._respond_changes(query)
             case HoldQuery() | HoldsQuery():
-                return self._missing(Missing.HOLD)
+                return self._hold_handler.respond(query)
             case _:
                 assert_never(query)
 

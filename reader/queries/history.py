@@ -30,13 +30,14 @@ from reader.core.rows import (
     AnyRow,
     EntryRow,
     OutcomeRow,
-    RejectionRow,
+    PostingsRow,
     SettingsRow,
     SettlementRow,
     StepRow,
     TimestampRow,
     TransferRow,
     credit_key,
+    hold_key,
     row_of,
 )
 
@@ -87,7 +88,11 @@ class History:
     def held_at(self, account: int, sequence: int) -> int:
         """Return the amount on hold after a sequence, in minor units."""
         newest = self._sequences(HOLDS + account, sequence + 1, 1)
-        return self._step(newest[0]).held_minor if newest else 0
+        if not newest:
+            return 0
+        row = self._row(newest[0])
+        assert isinstance(row, StepRow | PostingsRow)
+        return (row if isinstance(row, StepRow) else row.last_line(account)).held_minor
 
     def settings_at(self, account: int, sequence: int) -> AccountSettings | None:
         """Return an account's settings as of a sequence; None if unchanged since it was opened."""
@@ -117,6 +122,15 @@ class History:
         if len(found) > limit:
             return None
         return [self._entry(at) for at in self._prefetched(sorted(found))]
+
+    def ended_hold(self, account_id: str, hold_id: str) -> PostingsRow | None:
+        """Return the row that closed or rejected a hold, if there is one."""
+        key = hold_key(account_id, hold_id)
+        if (sequence := self._find_keys([key]).get(key)) is None:
+            return None
+        row = self._row(sequence)
+        assert isinstance(row, PostingsRow)
+        return row
 
     # --- transfers ---
 
@@ -251,7 +265,7 @@ class History:
 
     def _entry(self, sequence: int) -> EntryRow:
         row = self._row(sequence)
-        assert isinstance(row, TransferRow | StepRow)
+        assert isinstance(row, EntryRow)
         return row
 
     def _step(self, sequence: int) -> StepRow:
@@ -261,7 +275,7 @@ class History:
 
     def _outcome(self, sequence: int) -> OutcomeRow:
         row = self._row(sequence)
-        assert isinstance(row, TransferRow | StepRow | RejectionRow)
+        assert isinstance(row, OutcomeRow)
         return row
 
     def _find_keys(self, keys: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:

@@ -5,6 +5,7 @@ which is faster than handing it to a thread.
 """
 
 from collections.abc import Iterable
+from itertools import accumulate, islice
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -32,9 +33,17 @@ from contracts.messages.queries import (
 )
 from contracts.rejections import Rejection
 from reader.core.projection import Projection
-from reader.core.rows import OutcomeRow, RejectionRow, SettlementRow, StepRow, TransferRow
+from reader.core.rows import (
+    OutcomeRow,
+    PostingsRow,
+    RejectionRow,
+    SettlementRow,
+    StepRow,
+    TransferRow,
+)
 from reader.queries.history import History
 from reader.queries.lookups import Lookups
+from reader.queries.transactions import transaction_response, unfinished_transaction
 
 
 class TransferQueryHandler:
@@ -61,7 +70,7 @@ class TransferQueryHandler:
             return self._find(key) or self._no_transfer(query, Missing.TRANSFER)
         payer = self._accounts.numbers.get(query.account_id)
         if payer is not None and payer in self._accounts.changed and (found := self._find(key)):
-            start = found.steps[0].sequence if found.steps else found.sequence
+            start = self._start_of(found)
             opening = self._accounts.opening_settings(payer)
             settings = self._history.settings_at(payer, start) or opening
             # A rejection may be older than the account, and then it had no owner.
@@ -69,7 +78,18 @@ class TransferQueryHandler:
                 return found
         return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
 
+    def _start_of(self, found: TransferResponse) -> int:
+        """Return the sequence of the event that the request of a transfer or transaction caused."""
+        if found.transaction is None or not found.is_finished:
+            return found.steps[0].sequence if found.steps else found.sequence
+        row = self._history.outcome((found.from_account_id, found.transaction_id))
+        assert isinstance(row, PostingsRow)
+        assert row.outcome is not None
+        return row.outcome.started_sequence
+
     def _find(self, key: IdempotencyKey) -> TransferResponse | None:
+        if (begun := self._projection.transactions.unfinished.get(key)) is not None:
+            return transaction_response(begun, None, self._partition)
         transfer = self._projection.coordinated.unfinished(key)
         if transfer is not None:
             steps = transfer.start, transfer.newest
@@ -166,7 +186,9 @@ class TransferQueryHandler:
 
         def lookup() -> Response:
             before = tip + 1 if query.before is None else self._until(query.before, tip, at_ms)
-            return self._finished(self._history.outcomes_before(before, limit, unsettled), tip)
+            rows = self._history.outcomes_before(before, limit, unsettled)
+            count = sum(size <= PAGE_ENTRIES_MAX for size in accumulate(map(_size, rows)))
+            return replace(self._finished(rows[:count], tip), is_truncated=count < len(rows))
 
         return await self._lookups.run(lookup)
 
@@ -182,7 +204,7 @@ class TransferQueryHandler:
         """Return the oldest transfers that were started here and have no outcome."""
         limit = min(max(query.limit, 0), PAGE_ENTRIES_MAX)
         tip, coordinated = self._projection.cursor.tip, self._projection.coordinated
-        outboxes = self._projection.outboxes
+        outboxes, transactions = self._projection.outboxes, self._projection.transactions.unfinished
         found = [
             _unfinished_transfer(transfer.start, transfer.newest, self._accounts)
             for transfer in coordinated.oldest_unfinished(limit)
@@ -191,11 +213,12 @@ class TransferQueryHandler:
             _unsettled_transfer(self._history.transfer_at(sequence), self._accounts)
             for sequence in outboxes.oldest_unsettled(limit)
         )
+        found += map(unfinished_transaction, islice(transactions.values(), limit))
         return UnfinishedResponse(
             partition=self._partition,
             sequence=tip.sequence,
             at_ms=tip.at_ms,
-            count=coordinated.unfinished_count + outboxes.unsettled_count,
+            count=coordinated.unfinished_count + outboxes.unsettled_count + len(transactions),
             transfers=sorted(found, key=attrgetter("started_sequence"))[:limit],
         )
 
@@ -214,6 +237,14 @@ def _outcome_response(
             return _rejected(row, partition)
         case StepRow():
             return _step_response(row, row, partition, accounts, history)
+        case PostingsRow():
+            assert row.outcome is not None
+            return transaction_response(row.outcome, row, partition)
+
+
+def _size(row: OutcomeRow) -> int:
+    """Return the size of an outcome's response, in units of ENTRY_BYTES_MAX."""
+    return 1 + len(row.outcome.transfers) if isinstance(row, PostingsRow) and row.outcome else 1
 
 
 def _step_response(

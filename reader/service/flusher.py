@@ -57,7 +57,7 @@ class Flusher:
         *,
         due_events: int,
     ) -> None:
-        """Flush every `due_events` events, or less often if there are many accounts.
+        """Flush every `due_events` events, or less often if there are many accounts or holds.
 
         `compaction` is held during a compaction.
         """
@@ -98,7 +98,8 @@ class Flusher:
         """Start a flush if one is due, after waiting for the previous flush to finish."""
         sequence, slim = self._projection.cursor.tip.sequence, self._memtable.slim_count
         new_events = sequence - self._taken_sequence - slim + slim // _SLIM_OF_EVENT
-        if not self._snapshotter.is_due(new_events, len(self._projection.accounts)):
+        state_size = len(self._projection.accounts) + len(self._projection.transactions.holds)
+        if not self._snapshotter.is_due(new_events, state_size):
             return
         await self._snapshotter.written()  # backpressure, so that the memtable stays bounded
         self._taken_sequence = sequence

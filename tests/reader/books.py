@@ -121,38 +121,43 @@ class Books:
     def _read_on(self) -> None:
         """Index the new facts by account and by transfer."""
         while self._read < len(self.facts):
-            fact = self.facts[self._read]
             self._read += 1
-            event = fact.event
-            if isinstance(event, AccountOpened):
-                self._openings.setdefault(event.account_id, fact)
-            if isinstance(event, AccountOpened | AccountChanged):
-                self._settings.setdefault(event.account_id, []).append(
-                    AccountSettings(
-                        fact.sequence,
-                        event.owner,
-                        event.overdraft_limit_minor,
-                        getattr(event, "status", AccountStatus.OPEN),
-                    )
+            self._index(self.facts[self._read - 1])
+
+    def _index(self, fact: Fact) -> None:
+        event = fact.event
+        if isinstance(event, AccountOpened):
+            self._openings.setdefault(event.account_id, fact)
+        if isinstance(event, AccountOpened | AccountChanged):
+            self._settings.setdefault(event.account_id, []).append(
+                AccountSettings(
+                    fact.sequence,
+                    event.owner,
+                    event.overdraft_limit_minor,
+                    getattr(event, "status", AccountStatus.OPEN),
                 )
-            if isinstance(event, AccountChanged):
-                self._changes.append(Change(fact, event.account_id, 0, 0, "", "", ""))
-            if isinstance(event, _ABOUT_TRANSFERS):
-                name = (event.from_account_id, event.transaction_id)
-                self._named.setdefault(name, []).append(fact)
-                for account_id, posted, held, counterparty_id in self._effects(fact):
-                    change = Change(
-                        fact,
-                        account_id,
-                        posted,
-                        held,
-                        counterparty_id,
-                        name[1],
-                        self._reference(event),
-                        Kind.RETURN if posted > 0 and account_id == name[0] else Kind.TRANSFER,
-                    )
-                    self._changes.append(change)
-                    self._changes_of.setdefault(account_id, []).append(change)
+            )
+        if isinstance(event, AccountChanged):
+            self._changes.append(Change(fact, event.account_id, 0, 0, "", "", ""))
+        if isinstance(event, _ABOUT_TRANSFERS):
+            name = (event.from_account_id, event.transaction_id)
+            self._named.setdefault(name, []).append(fact)
+            for account_id, posted, held, counterparty_id in self._effects(fact):
+                change = Change(
+                    fact,
+                    account_id,
+                    posted,
+                    held,
+                    counterparty_id,
+                    name[1],
+                    self._reference(event),
+                    Kind.RETURN if posted > 0 and account_id == name[0] else Kind.TRANSFER,
+                )
+                self._note(change)
+
+    def _note(self, change: Change) -> None:
+        self._changes.append(change)
+        self._changes_of.setdefault(change.account_id, []).append(change)
 
     # --- facts ---
 
@@ -217,11 +222,13 @@ class Books:
                 return fact, fact.event
         return None
 
+    def first_fact(self, payer_id: str, transaction_id: str) -> Fact | None:
+        started = self.sent(payer_id, transaction_id) or self.start(payer_id, transaction_id)
+        return started[0] if started else self.outcome(payer_id, transaction_id)
+
     def owner_at_start(self, payer_id: str, transaction_id: str) -> str | None:
         """Return who owned the payer's account when a transfer began; None if either is missing."""
-        started = self.sent(payer_id, transaction_id) or self.start(payer_id, transaction_id)
-        opening = self.opening(payer_id)
-        first = started[0] if started else self.outcome(payer_id, transaction_id)
+        opening, first = self.opening(payer_id), self.first_fact(payer_id, transaction_id)
         if first is None or opening is None or first.sequence < opening.sequence:
             return None
         return self.settings(payer_id, first.sequence).owner
@@ -385,6 +392,7 @@ class Books:
         *,
         tip: int,
         from_ms: int | None = None,
+        remaining: int = 0,
     ) -> EntriesResponse:
         """Return a page of the statement at a sequence."""
         entries: list[Entry] = []
@@ -405,12 +413,11 @@ class Books:
                     )
                 )
         before = tip + 1 if before_sequence is None else before_sequence
-        wanted = [
-            entry
-            for entry in reversed(entries)
-            if entry.sequence < before and (from_ms is None or entry.at_ms >= from_ms)
-        ]
+        older = [entry for entry in entries if entry.sequence < before]
+        older += [entry for entry in entries if entry.sequence == before][:remaining]
+        wanted = [entry for entry in reversed(older) if from_ms is None or entry.at_ms >= from_ms]
         rest = wanted[limit:]
+        split = [entry for entry in rest if entry.sequence == wanted[limit - 1].sequence]
         opening = self.opening(account_id)
         assert opening is not None
         assert isinstance(opening.event, AccountOpened)
@@ -419,7 +426,8 @@ class Books:
             sequence=tip,
             currency=opening.event.currency,
             entries=wanted[:limit],
-            next_before_sequence=rest[0].sequence + 1 if rest else None,
+            next_before_sequence=rest[0].sequence + (0 if split else 1) if rest else None,
+            next_remaining=len(split),
         )
 
     def statement(self, query: StatementQuery, *, tip: int) -> Response:

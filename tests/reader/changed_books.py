@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from contracts.messages.changes import Change, Direction
 from contracts.messages.events import AccountChanged
 from contracts.messages.queries import (
@@ -13,13 +15,15 @@ from contracts.messages.queries import (
 from tests.reader.books import Books
 
 
-def changes(books: Books, account_id: str, after: int, tip: int) -> list[Change]:
-    """Return an account's changes after a sequence, the oldest first."""
+def changes(
+    books: Books, account_id: str, after: int, tip: int, remaining: int = 0
+) -> list[Change]:
+    """Return an account's changes after a sequence and its last `remaining`, the oldest first."""
     return [
         each
         for each in all_changes(books, tip)
         if each.account_id == account_id
-        and each.sequence > after
+        and (each.sequence > after or (each.sequence == after and each.remaining < remaining))
         and each.direction is not Direction.SETTINGS
     ]
 
@@ -58,7 +62,11 @@ def all_changes(books: Books, tip: int) -> list[Change]:
                 each.hold_id,
             )
         )
-    return made
+    events = [(each.account_id, each.sequence) for each in made]
+    return [
+        replace(each, remaining=events[at + 1 : at + 32].count(events[at]))
+        for at, each in enumerate(made)
+    ]
 
 
 def changes_response(
@@ -72,7 +80,7 @@ def changes_response(
             accounts.append(None)
             continue
         after = gap.after_sequence
-        found = None if after is None else changes(books, gap.account_id, after, tip)
+        found = None if after is None else changes(books, gap.account_id, after, tip, gap.remaining)
         if found is not None and len(found) > query.limit:
             found = None
         accounts.append(

@@ -1,6 +1,7 @@
 """Random and busy histories of one partition, with few enough ids that they often collide."""
 
 from collections.abc import Sequence
+from random import Random
 from typing import Final, NamedTuple
 
 from hypothesis import strategies as st
@@ -11,8 +12,12 @@ from contracts.messages.commands import (
     Caller,
     ChangeAccount,
     Command,
+    LinkedTransfer,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
+    VoidHold,
 )
 from tests.reader.journal_writer import (
     AS_KNOWN_NOW,
@@ -25,6 +30,7 @@ from tests.reader.journal_writer import (
     Settle,
     Writer,
 )
+from tests.reader.transaction_events import TOO_MUCH, Expire, Proceed, Share
 from tests.strategies import combinations_of
 
 ACCOUNT_IDS: Final = ("issuer", "anna", "bert", "carl")
@@ -83,7 +89,52 @@ steps: Final = st.one_of(
         REFERENCES,
     ),
 )
+
+LINKED_IDS: Final = tuple(f"x{number}" for number in range(8))
+"""Ids of transactions."""
+HOLD_IDS: Final = ("t0", "t1", "x0", "h" * 64)
+"""Holds have their own namespace, so most of these are ids of transfers or transactions too."""
+
+
+def _transaction(rng: Random, payer_id: str, transaction_id: str, hold_id: str = "") -> Transaction:
+    account_ids = (*ACCOUNT_IDS[:-1], *FAR_IDS[: rng.randrange(2)])
+    transfers = []
+    for _ in range(rng.choice((1, 2, 3, 6))):
+        payee_id = rng.choice([each for each in account_ids if each != payer_id])
+        amount_minor = rng.choice((1, 2, 7, 10, 24, TOO_MUCH))
+        transfers.append(
+            LinkedTransfer(payer_id, payee_id, amount_minor, "USD", rng.choice(REFERENCES))
+        )
+        payer_id = rng.choice(account_ids)
+    return Transaction(transaction_id, tuple(transfers), hold_id)
+
+
+def transaction_cause(seed: int) -> Cause:
+    """Return a cause of an event of a transaction or a hold."""
+    rng = Random(seed)
+    account_id, hold_id = rng.choice(ACCOUNT_IDS[:2]), rng.choice(HOLD_IDS)
+    transaction_id, choice = rng.choice(LINKED_IDS), rng.randrange(4)
+    content = Random(f"{account_id} {transaction_id} {rng.random() < 0.1}")  # most are retries
+    request = _transaction(content, account_id, transaction_id, content.choice(("", *HOLD_IDS)))
+    foreign = _transaction(Random(transaction_id), FAR_IDS[0], transaction_id)
+    amount_minor = rng.choice((30, 30, 30, 40, TOO_MUCH))
+    causes: list[Cause] = [
+        request,
+        PlaceHold(account_id, hold_id, amount_minor, choice * 10**12, rng.choice(REFERENCES)),
+        Proceed(rng.randrange(3), choice),
+        Share(foreign, choice),
+        VoidHold(account_id, hold_id),
+        Expire(account_id),
+    ]
+    return rng.choices(causes, (10, 8, 10, 6, 1, 1))[0]
+
+
 sources: Final = st.one_of(
+    st.tuples(
+        st.sampled_from(("p1", "p2")),
+        st.integers(0, 2),
+        st.lists(st.integers(0, 9_999).map(transaction_cause), min_size=2, max_size=9),
+    ),
     st.tuples(
         st.sampled_from(("p1", "p2")),
         st.integers(0, 2),
@@ -202,6 +253,20 @@ def busy_writer(transfer_count: int, *, per_frame: int = 7) -> Writer:
         writer.write([("p1", first % 3, [_nth_transfer(number) for number in numbers])])
         if first // per_frame % 4 == 1:
             writer.write(_far_sources(first))
+    return writer
+
+
+def marketplace_writer(seed: int) -> Writer:
+    """Return a writer with many transactions and holds, a few transfers, and changes of owner."""
+    writer, rng = opened_writer(), Random(seed)
+    for number in range(20):
+        owner = OWNERS[number // 4 % len(OWNERS)]
+        others: list[Cause] = [
+            transfer("issuer", "anna", 9, f"t{number}"),
+            ChangeAccount("anna", AS_KNOWN_NOW, owner, 1_000, AccountStatus.OPEN),
+        ]
+        causes = [transaction_cause(rng.getrandbits(32)) for _ in range(5)]
+        writer.write([("p1", number % 2, causes), ("p2", 0, [others[number % 2]])])
     return writer
 
 

@@ -19,10 +19,7 @@ from contracts.messages.commands import (
     Command,
     DefineAsset,
     OpenAccount,
-    PlaceHold,
-    Transaction,
     Transfer,
-    VoidHold,
 )
 from contracts.messages.events import (
     AccountChanged,
@@ -34,10 +31,16 @@ from contracts.messages.events import (
     CreditRejected,
     EpochOpened,
     Event,
+    HoldExpired,
     OutboxSettled,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
     StepRejected,
     StepTaken,
     TimestampClosed,
+    TransactionBegun,
+    TransactionFinished,
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
@@ -61,7 +64,9 @@ from contracts.messages.frames import (
 from contracts.messages.queries import TransferResponse
 from contracts.messages.results import BatchResult, Result, duplicate_transfer
 from contracts.rejections import Rejection
-from tests.reader.books import START_MS, Books, Fact
+from tests.reader.books import START_MS, Fact
+from tests.reader.transaction_books import TransactionBooks
+from tests.reader.transaction_events import TransactionCause, decide
 from tests.transfer_batches import batch_frame_of, outcomes_of
 
 FAR_IDS: Final = ("far-1", "far-2")
@@ -108,7 +113,7 @@ class Credit(NamedTuple):
     transfer: Transfer
 
 
-Cause = Command | Advance | Incoming | Settle | Credit
+Cause = Command | Advance | Incoming | Settle | Credit | TransactionCause
 
 
 class Transition(NamedTuple):
@@ -195,7 +200,7 @@ class Writer:
 
     partition: int = 0
     tip: Tip = field(init=False)
-    books: Books = field(init=False)
+    books: TransactionBooks = field(init=False)
     at_ms: int = START_MS
     facts: list[Fact] = field(default_factory=list)
     frames: list[bytes] = field(default_factory=list)
@@ -215,7 +220,7 @@ class Writer:
 
     def __post_init__(self) -> None:
         self.tip = genesis(self.partition)
-        self.books = Books(self.partition, self.facts)
+        self.books = TransactionBooks(self.partition, self.facts)
         self.open_epoch()
 
     def open_epoch(self) -> bytes:
@@ -236,8 +241,8 @@ class Writer:
             self.at_ms += passed_ms
             first, known = self.requests.get(sender_id, 1), len(self.facts)
             self.requests[sender_id] = first + len(causes)
-            for number, cause in enumerate(causes, first):
-                self._take(sender_id, number, cause, expected)
+            for cause in causes:  # one without an event takes no request number
+                self._take(sender_id, first + len(self.facts) - known, cause, expected)
             made.append(Source(sender_id, first, self.at_ms, len(self.facts) - known))
         count = len(self.facts) - before
         return self.frame(made, count, self.tip.epoch, expected) if count else None
@@ -362,11 +367,11 @@ class Writer:
         self.facts.append(Fact(sequence, self.at_ms, event))
         waiting: list[tuple[str, int, bool]] = []
         match event:
-            case TransferStarted() | TransferSent():
+            case TransferStarted() | TransferSent() | TransactionBegun():
                 self.requesters[_name(event)] = [(sender_id, number, False)]
             case TransferAwaited():
                 self.requesters[_name(event)].append((sender_id, number, True))
-            case TransferFinished():
+            case TransferFinished() | TransactionFinished():
                 waiting = self.requesters.pop(_name(event))
             case (
                 StepTaken()
@@ -374,6 +379,10 @@ class Writer:
                 | CreditApplied()
                 | CreditRejected()
                 | TransferDeferred()
+                | ShareReserved()
+                | SharePosted()
+                | ShareReleased()
+                | HoldExpired()
             ):
                 pass
             case _:
@@ -383,8 +392,10 @@ class Writer:
             again = duplicate_transfer(request_number, sequence)
             expected.setdefault(proxy_id, []).append(again if duplicate else result)
 
-    def _decide(self, cause: Command | Advance | Incoming) -> Event | None:
-        assert not isinstance(cause, DefineAsset | Transaction | PlaceHold | VoidHold)
+    def _decide(self, cause: Command | Advance | Incoming | TransactionCause) -> Event | None:  # noqa: PLR0911  # a case per kind
+        assert not isinstance(cause, DefineAsset)
+        if isinstance(cause, TransactionCause):
+            return decide(self.books, cause)
         match cause:
             case OpenAccount():
                 return self._decide_opening(cause)
@@ -557,6 +568,11 @@ def _content(of: Transfer | TransferSent) -> tuple[str, str, int, str, str]:
 
 
 def _name(
-    event: TransferSent | TransferStarted | TransferAwaited | TransferFinished,
+    event: TransferSent
+    | TransferStarted
+    | TransferAwaited
+    | TransferFinished
+    | TransactionBegun
+    | TransactionFinished,
 ) -> tuple[str, str]:
     return event.from_account_id, event.transaction_id

@@ -12,7 +12,7 @@ from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.messages.frames import Source
 from contracts.messages.results import Result, duplicate_transfer
 from contracts.rejections import Rejection
-from reader.core.coordinated import WAITING_REQUESTS_MAX
+from reader.core.context import WAITING_REQUESTS_MAX
 from reader.core.projection import Projection
 from reader.core.rows import StepRow
 from tests.reader.books import Fact

@@ -8,13 +8,14 @@ from itertools import product
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from typing import get_args
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount
-from contracts.messages.events import TimestampClosed
+from contracts.messages.events import HoldEvent, TimestampClosed, TransactionEvent
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
@@ -48,21 +49,24 @@ from infra.storage import rows, segments
 from infra.storage.checked_file import CheckedFile, CorruptFileError
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.lookups import Lookups
-from tests.reader.books import Books
 from tests.reader.changed_books import changes_response
 from tests.reader.desk import Desk
 from tests.reader.histories import (
     ACCOUNT_IDS,
+    HOLD_IDS,
+    LINKED_IDS,
     OWNERS,
     TRANSACTION_IDS,
     busy_writer,
     issuer_and_anna,
+    marketplace_writer,
     transfer,
     written,
     written_frames,
 )
 from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Writer
 from tests.reader.running import Journals, Running
+from tests.reader.transaction_books import TransactionBooks
 from tests.strategies import examples
 
 account_ids = st.sampled_from((*ACCOUNT_IDS, "nobody"))
@@ -86,6 +90,7 @@ queries = st.lists(
             owner=owners,
             from_ms=st.one_of(st.none(), moments),
             at_ms=st.one_of(st.none(), moments),
+            remaining=st.integers(0, 3),
         ),
         st.builds(TransferQuery, account_ids, st.sampled_from(TRANSACTION_IDS), owner=owners),
         st.builds(
@@ -93,6 +98,9 @@ queries = st.lists(
         ),
         st.builds(AccountsQuery, st.integers(1, 4), owner=owners, at_ms=moments),
         st.builds(TotalsQuery, moments),
+        st.builds(TransferQuery, account_ids, st.sampled_from(LINKED_IDS), owner=owners),
+        st.builds(HoldQuery, account_ids, st.sampled_from(HOLD_IDS), owner=owners),
+        st.builds(HoldsQuery, account_ids, st.integers(1, 3), st.sampled_from(("", *HOLD_IDS))),
         st.builds(StatementQuery, account_ids, sequences, st.integers(0, 60), owners),
         st.builds(
             TransfersQuery,
@@ -174,6 +182,22 @@ def test_history_matches_the_model_after_restarts(frames: list, data: st.DataObj
         asyncio.run(_check(desk, writer.books, _everything(writer)))
 
 
+def test_transactions_and_holds_match_the_model_across_flushes_and_restarts(tmp_path: Path) -> None:
+    writers = [marketplace_writer(seed) for seed in range(3)]
+    kinds = {type(fact.event) for writer in writers for fact in writer.facts}
+    assert kinds >= {*get_args(TransactionEvent), *get_args(HoldEvent)}
+    for number, writer in enumerate(writers):
+        with _tiny_segments():
+            desk = Desk(folder := tmp_path / str(number))
+            for at, frame in enumerate(writer.frames):
+                desk.take(frame)
+                if at % 3 == number:
+                    desk.store_pending()
+                    desk.files.merge()
+                    desk = Desk(folder)
+            asyncio.run(_check(desk, writer.books, _everything(writer)))
+
+
 def test_history_is_correct_during_flushes_and_compactions(tmp_path: Path) -> None:
     """Projection, flushes, compactions and lookups each run in their own thread."""
     writer, desk, rng = busy_writer(1_000), Desk(tmp_path), Random(1)
@@ -239,10 +263,16 @@ def _everything(writer: Writer) -> list[Query]:
             EntriesQuery("anna", 500, from_ms=at_ms),
             EntriesQuery("anna", 500, at_ms=at_ms),
         ]
+    linked = [(payer, each) for payer in (*ACCOUNT_IDS, *FAR_IDS) for each in LINKED_IDS]
+    batches.append(OutcomesQuery(linked))
+    for owner in (None, *OWNERS):
+        batches += [TransferQuery(*name, owner=owner) for name in linked]
+        batches += [HoldQuery(*name, owner=owner) for name in product(ACCOUNT_IDS, HOLD_IDS)]
+        batches += [HoldsQuery(each, 2, owner=owner) for each in ACCOUNT_IDS]
     return [*past, *steps, *outcomes, *pages, *changed, *batches]
 
 
-async def _check(desk: Desk, books: Books, requests: list[Query]) -> None:
+async def _check(desk: Desk, books: TransactionBooks, requests: list[Query]) -> None:
     tip, tip_ms = len(books.facts), desk.projection.cursor.tip.at_ms
     with ThreadPoolExecutor(1) as threads:
         dispatcher = QueryDispatcher(
@@ -281,7 +311,7 @@ def _no_damage(damage: CorruptFileError) -> None:
     raise damage
 
 
-def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  # noqa: PLR0911  # a case per kind
+def _expected(books: TransactionBooks, query: Query, tip: int, tip_ms: int) -> Response:  # noqa: PLR0911  # a case per kind
     match query:
         case AccountQuery() | EntriesQuery():
             return _expected_account(books, query, tip)
@@ -292,6 +322,8 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  #
             return ClockResponse(tip, tip_ms, max(fact.at_ms for fact in active))
         case StatementQuery():
             return books.statement(query, tip=tip)
+        case HoldQuery() | HoldsQuery():
+            return books.holds_response(query, tip=tip)
         case TotalsQuery():
             return books.totals(query.at_ms, tip=tip)
         case AccountsQuery():
@@ -300,11 +332,13 @@ def _expected(books: Books, query: Query, tip: int, tip_ms: int) -> Response:  #
             at_ms = books.facts[-1].at_ms
             return changes_response(books, query, tip=tip, tip_ms=at_ms)
         case _:
-            assert not isinstance(query, AssetsQuery | FundsQuery | HoldQuery | HoldsQuery)
+            assert not isinstance(query, AssetsQuery | FundsQuery)
             return _expected_transfers(books, query, tip, tip_ms)
 
 
-def _expected_account(books: Books, query: AccountQuery | EntriesQuery, tip: int) -> Response:
+def _expected_account(
+    books: TransactionBooks, query: AccountQuery | EntriesQuery, tip: int
+) -> Response:
     sequence = tip
     if query.at_ms is not None:
         if query.at_ms >= books.facts[-1].at_ms:
@@ -326,11 +360,12 @@ def _expected_account(books: Books, query: AccountQuery | EntriesQuery, tip: int
         query.before_sequence,
         tip=sequence,
         from_ms=query.from_ms,
+        remaining=query.remaining,
     )
 
 
 def _expected_transfers(
-    books: Books,
+    books: TransactionBooks,
     query: TransferQuery | TransfersQuery | OutcomesQuery | CreditStepsQuery | UnfinishedQuery,
     tip: int,
     tip_ms: int,

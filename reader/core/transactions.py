@@ -1,0 +1,351 @@
+"""Projects transactions and holds. `contracts.messages.events` describes their events.
+
+Balances change only by `contracts.postings.transaction_postings`. Each event that changes an
+account or decides something becomes one `PostingsRow`. A transaction's record is kept under its
+first payer's key only: in the other partitions it leaves nothing but its entries.
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from contracts.accounts import Accounts
+from contracts.coordination import Coordination, Sides, Step
+from contracts.identifiers import IdempotencyKey
+from contracts.messages.changes import Direction, Kind
+from contracts.messages.events import (
+    HoldDeduplicated,
+    HoldEvent,
+    HoldExpired,
+    HoldPlaced,
+    HoldRejected,
+    HoldVoided,
+    HoldVoidRejected,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionEvent,
+    TransactionFinished,
+    TransactionRejected,
+)
+from contracts.messages.queries import HoldStatus
+from contracts.messages.results import Result
+from contracts.postings import Postings, transaction_entries, transaction_postings
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from reader.core.changes import line_changes
+from reader.core.context import Applier, Context, WaitingRequests
+from reader.core.holds import OpenHolds
+from reader.core.memtable import Memtable
+from reader.core.rows import (
+    HOLDS,
+    OUTCOMES,
+    Hold,
+    Line,
+    PostingsRow,
+    State,
+    TransactionState,
+    hold_key,
+)
+
+# Looking up an enum's member is slow.
+_DEBIT: Final = Direction.DEBIT
+_CREDIT: Final = Direction.CREDIT
+_HOLD: Final = Direction.HOLD
+_RELEASE: Final = Direction.RELEASE
+_TRANSACTION: Final = Kind.TRANSACTION
+_WITH_DEBITS: Final = frozenset({Sides.DEBITS, Sides.BOTH})
+
+
+class Transactions:
+    """This partition's shares of transactions, the transactions that it drives, and its holds."""
+
+    def __init__(self, state: State, accounts: Accounts, memtable: Memtable) -> None:
+        """Resume from the unfinished transactions and the open holds in `state`."""
+        self._accounts = accounts
+        self._memtable = memtable
+        self.holds = OpenHolds(state.holds)
+        self.unfinished = {_key_of(each): each for each in state.transactions}
+        """The begun transactions without an outcome, oldest first; read-only for callers."""
+        self.requests: defaultdict[IdempotencyKey, WaitingRequests] = defaultdict(WaitingRequests)
+        """The requests that await their outcomes."""
+
+    @property
+    def appliers(self) -> dict[type, Applier]:
+        """Methods that apply events, by the event's type."""
+        return {
+            TransactionCompleted: self._transaction_completed,
+            TransactionRejected: self._transaction_rejected,
+            TransactionBegun: self._transaction_begun,
+            ShareReserved: self._share_reserved,
+            SharePosted: self._share_posted,
+            ShareReleased: self._share_released,
+            TransactionFinished: self._transaction_finished,
+            HoldPlaced: self._hold_placed,
+            HoldRejected: self._hold_rejected,
+            HoldDeduplicated: self._hold_deduplicated,
+            HoldVoided: self._hold_voided,
+            HoldVoidRejected: self._hold_void_rejected,
+            HoldExpired: self._hold_expired,
+        }
+
+    # --- transactions, one event each: see `Applier` ---
+
+    def _transaction_completed(
+        self, event: TransactionCompleted, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        lines, hold = self._post_entries(event, sequence)
+        outcome = self._started(event, hold.hold_id if hold else "", sequence, context)
+        row = PostingsRow(sequence, context.at_ms, event.transaction_id, lines, hold, outcome)
+        self._add(row, context)
+        return _result(outcome, sequence, context.at_ms, request_number)
+
+    def _transaction_rejected(
+        self, event: TransactionRejected, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        started = self._started(event, event.hold_id, sequence, context)
+        outcome = replace(started, rejection=event.reason, rejected_index=event.transfer_index)
+        if event.payer_ids:
+            row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
+            self._add(row, context)
+        return _result(outcome, sequence, context.at_ms, request_number)
+
+    def _transaction_begun(
+        self, event: TransactionBegun, sequence: int, request_number: int, context: Context
+    ) -> None:
+        key = (event.from_account_id, event.transaction_id)
+        assert key not in self.unfinished, "an idempotency key is used once"
+        started = self._started(event, event.hold_id, sequence, context)
+        self.unfinished[key] = replace(started, coordination=Coordination.TCC)
+        self.requests[key].add(context.sender_id, request_number, duplicate=False)
+        self._share_reserved(event, sequence, request_number, context)
+
+    def _share_reserved(
+        self, event: TransactionBegun | ShareReserved, sequence: int, _number: int, context: Context
+    ) -> None:
+        if event.sides in _WITH_DEBITS:
+            self._note_step(event, Step.TRY_DEBIT)
+        if lines := self._post_held(event, sequence, _TRANSACTION):
+            self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
+
+    def _share_posted(
+        self, event: SharePosted, sequence: int, _number: int, context: Context
+    ) -> None:
+        self._note_step(event, Step.CONFIRM_DEBIT)
+        lines, hold = self._post_entries(event, sequence)
+        self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines, hold), context)
+
+    def _share_released(
+        self, event: ShareReleased, sequence: int, _number: int, context: Context
+    ) -> None:
+        self._note_step(event, Step.CANCEL_DEBIT)
+        if lines := self._post_held(event, sequence, _TRANSACTION):
+            self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
+
+    def _transaction_finished(
+        self, event: TransactionFinished, sequence: int, _number: int, context: Context
+    ) -> None:
+        key = (event.from_account_id, event.transaction_id)
+        begun = self.unfinished.pop(key)
+        outcome = replace(
+            begun,
+            balance_minor=self._posted_minor(event.from_account_id),
+            rejection=event.reason,
+            rejected_index=event.transfer_index,
+            sequences=event.sequences if event.reason is None else (),
+        )
+        row = PostingsRow(sequence, context.at_ms, event.transaction_id, outcome=outcome)
+        self._add(row, context)
+        if requests := self.requests.pop(key, None):
+            result = partial(_result, outcome, sequence, context.at_ms)
+            requests.resolve(sequence, result, context.results)
+
+    def _started(
+        self,
+        event: TransactionCompleted | TransactionRejected | TransactionBegun,
+        hold_id: str,
+        sequence: int,
+        context: Context,
+    ) -> TransactionState:
+        """Return the state of a transaction after the event that its request caused."""
+        balance_minor = self._posted_minor(event.from_account_id)
+        return TransactionState(
+            event.transaction_id, event.transfers, hold_id, sequence, context.at_ms, balance_minor
+        )
+
+    def _note_step(
+        self, event: TransactionBegun | ShareReserved | SharePosted | ShareReleased, step: Step
+    ) -> None:
+        """Record the progress of a transaction, if this partition drives it."""
+        key = (event.from_account_id, event.transaction_id)
+        if (begun := self.unfinished.get(key)) is not None:
+            self.unfinished[key] = replace(begun, last_step=step)
+
+    # --- holds, one event each ---
+
+    def _hold_placed(
+        self, event: HoldPlaced, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        hold = _requested(event, sequence, context.at_ms)
+        self.holds.add(hold)
+        lines = self._post_held(event, sequence, Kind.HOLD, hold.reference)
+        self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
+        return self._hold_result(event, None, sequence, request_number, context)
+
+    def _hold_rejected(
+        self, event: HoldRejected, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        if event.reason not in KEY_NOT_CONSUMED:
+            hold = _requested(event, sequence, context.at_ms)
+            hold = replace(hold, status=HoldStatus.REJECTED, rejection=event.reason)
+            self._add(PostingsRow(sequence, context.at_ms, "", hold=hold), context)
+        return self._hold_result(event, event.reason, sequence, request_number, context)
+
+    def _hold_deduplicated(
+        self, event: HoldDeduplicated, _sequence: int, request_number: int, _context: Context
+    ) -> Result:
+        return Result(request_number, event.reason, 0, event.first_sequence, 0, duplicate=True)
+
+    def _hold_voided(
+        self, event: HoldVoided, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        self._release(event, HoldStatus.VOIDED, Kind.VOID, sequence, context)
+        return self._hold_result(event, None, sequence, request_number, context)
+
+    def _hold_void_rejected(
+        self, event: HoldVoidRejected, sequence: int, request_number: int, context: Context
+    ) -> Result:
+        return self._hold_result(event, event.reason, sequence, request_number, context)
+
+    def _hold_expired(
+        self, event: HoldExpired, sequence: int, _number: int, context: Context
+    ) -> None:
+        self._release(event, HoldStatus.EXPIRED, Kind.EXPIRY, sequence, context)
+
+    def _release(
+        self, event: HoldEvent, status: HoldStatus, kind: Kind, sequence: int, context: Context
+    ) -> None:
+        hold = replace(self.holds.pop(event.account_id, event.hold_id), status=status)
+        lines = self._post_held(event, sequence, kind, hold.reference)
+        self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
+
+    def _hold_result(
+        self,
+        event: HoldEvent,
+        reason: Rejection | None,
+        sequence: int,
+        request_number: int,
+        context: Context,
+    ) -> Result:
+        balance_minor = self._posted_minor(event.account_id)
+        return Result(
+            request_number, reason, balance_minor, sequence, context.at_ms, duplicate=False
+        )
+
+    # --- postings and rows ---
+
+    def _post(self, event: TransactionEvent | HoldEvent, sequence: int) -> Postings:
+        """Apply an event's postings, and return those that changed an amount on hold.
+
+        If there are any, the caller must add a row with a line for each of their accounts.
+        """
+        postings = transaction_postings(event)
+        self._accounts.post(postings)
+        held = tuple(posting for posting in postings if posting.held_minor)
+        for account in {self._accounts.numbers[each.account_id or ""] for each in held}:
+            self._memtable.pending.sequences_of[HOLDS + account].append(sequence)
+        return held
+
+    def _post_held(
+        self, event: TransactionEvent | HoldEvent, sequence: int, kind: Kind, reference: str = ""
+    ) -> Sequence[Line]:
+        """Post an event that moves no money, and return its lines."""
+        accounts, lines = self._accounts, []
+        for posting in self._post(event, sequence):
+            account = accounts.numbers[posting.account_id or ""]
+            direction = _HOLD if posting.held_minor > 0 else _RELEASE
+            after = (accounts.posted_minor[account], accounts.held_minor[account])
+            lines.append(
+                Line(account, direction, kind, abs(posting.held_minor), *after, "", reference)
+            )
+        return lines
+
+    def _post_entries(
+        self, event: TransactionCompleted | SharePosted, sequence: int
+    ) -> tuple[Sequence[Line], Hold | None]:
+        """Post an event that moves money. Return its lines, and the hold that it captured."""
+        accounts, entries = self._accounts, transaction_entries(event)
+        numbers = [accounts.numbers[entry.account_id] for entry in entries]
+        balances = {account: accounts.posted_minor[account] for account in numbers}
+        self._post(event, sequence)
+        hold = None
+        if event.capture is not None:
+            hold = replace(
+                self.holds.pop(event.from_account_id, event.capture.hold_id),
+                status=HoldStatus.CAPTURED,
+                captured_minor=event.capture.captured_minor,
+            )
+        kind = _TRANSACTION if len(event.transfers) > 1 else Kind.TRANSFER
+        lines = []
+        for account, entry in zip(numbers, entries, strict=True):
+            balances[account] += entry.amount_minor
+            is_debit = entry.amount_minor < 0
+            is_captured = is_debit and hold is not None and entry.account_id == hold.account_id
+            lines.append(
+                Line(
+                    account,
+                    _DEBIT if is_debit else _CREDIT,
+                    Kind.CAPTURE if is_captured else kind,
+                    abs(entry.amount_minor),
+                    balances[account],
+                    accounts.held_minor[account],
+                    entry.counterparty_id,
+                    entry.reference,
+                )
+            )
+        for account in balances:
+            self._memtable.pending.sequences_of[account].append(sequence)
+        return lines, hold
+
+    def _add(self, row: PostingsRow, context: Context) -> None:
+        """Add a row, index the outcome or the hold that it ends, and report its changes."""
+        pending, hold = self._memtable.pending, row.hold
+        pending.rows.append(row)
+        if row.outcome is not None:
+            pending.sequence_by_key[_key_of(row.outcome)] = row.sequence
+            pending.sequences_of[OUTCOMES].append(row.sequence)
+        if hold is not None and hold.status is not HoldStatus.OPEN:
+            pending.sequence_by_key[hold_key(hold.account_id, hold.hold_id)] = row.sequence
+        if context.changes is not None:
+            context.changes.extend(line_changes(row, self._accounts.account_ids))
+
+    def _posted_minor(self, account_id: str) -> int:
+        number = self._accounts.numbers.get(account_id)
+        return 0 if number is None else self._accounts.posted_minor[number]
+
+
+def _key_of(transaction: TransactionState) -> IdempotencyKey:
+    return transaction.transfers[0].from_account_id, transaction.transaction_id
+
+
+def _requested(event: HoldPlaced | HoldRejected, sequence: int, at_ms: int) -> Hold:
+    terms = (event.amount_minor, event.expires_at_ms, event.reference)
+    return Hold(event.account_id, event.hold_id, sequence, at_ms, *terms)
+
+
+def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number: int) -> Result:
+    return Result(
+        request_number=request_number,
+        rejection=outcome.rejection,
+        balance_minor=outcome.balance_minor,
+        sequence=sequence,
+        at_ms=at_ms,
+        duplicate=False,
+        coordination=outcome.coordination,
+        sequences=outcome.sequences,
+        transfer_index=outcome.rejected_index,
+    )
