@@ -17,10 +17,8 @@ from contracts.slot_map import SlotMap
 
 _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
     {
-        "_waiting",  # commands that wait for a lock count as still queued
-        "waiting_count",
+        "waits",  # commands that wait for a lock or a settlement count as still queued
         "released",
-        "awaiting",  # so do those that wait for a settlement
         "_uncertain",
         "woken",
         "shortfalls",
@@ -47,7 +45,9 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
     }
 )
 
-_SHARED_PARTS: Final = frozenset({"_accounts", "_outcomes", "_owners", "_legs", "_funds", "_holds"})
+_SHARED_PARTS: Final = frozenset(
+    {"_accounts", "_outcomes", "_owners", "_legs", "_funds", "_holds", "_inboxes", "_driven"}
+)
 """References between the parts of a partition, which are compared once."""
 
 

@@ -155,7 +155,10 @@ class World:
         return rules
 
     def is_settled(self) -> bool:
-        waits = any(machine.waiting_count or machine.awaiting for machine in self.machines.values())
+        waits = any(
+            machine.waits.blocked_weight or machine.waits.awaiting
+            for machine in self.machines.values()
+        )
         partitions = self.partitions()
         busy = any(
             each.unfinished_count or each.legs.payees or each.transactions.shares.reserved

@@ -4,10 +4,6 @@ While its process is the leader, it turns groups of queued frames into event fra
 they will be stored. During recovery it replays the same frames from the journal. Both paths use the
 same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
 
-Messages that wait for a locked account or for a settlement are kept only in memory. They are not
-decided yet, and their senders resend them. An unlock decides its messages at once, so that a new
-vote can't overtake them. A settlement may release thousands, so they resume in the next groups.
-
 Events are dated by a hybrid logical clock (Kulkarni et al., 2014): the latest of the writer's time,
 the journal's, and the timestamps on all steps received. No effect is dated before its cause, so
 every timestamp is a consistent cut across partitions.
@@ -24,8 +20,6 @@ from contracts.chain import Chained, Tip, Unchained, advance_tip, genesis, verif
 from contracts.limits import (
     CLOSE_AHEAD_MS_MAX,
     OUTBOX_TRANSFERS_MAX,
-    WAIT_MS_DEFAULT,
-    WAITING_COMMANDS_MAX,
 )
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
@@ -67,6 +61,7 @@ from writer.core.rules import (
     Outgoing,
     weight_of,
 )
+from writer.core.waits import Envelope, Waits
 
 
 class QueuedFrame(Struct, frozen=True):
@@ -135,24 +130,9 @@ class Decision(Struct, frozen=True):
     """Messages whose wait for a settlement has ended. Decide them before any others."""
 
 
-class Envelope(Struct, frozen=True):
-    """A message and its sender, to be decided now or after a wait."""
-
-    message: Message
-    sender_id: str
-    number: int
-    at_ms: int
-    """When it last arrived, by the writer's clock, Unix ms."""
-
-
 _KEYED_MESSAGES: Final = (Transfer, TakeStep, Coordinate)
 """Messages whose idempotency keys may have an outcome."""
 _WAITS: Final = (Blocked, AwaitsFunds, AwaitsCapacity, AwaitsOutcome, AwaitsHold)
-
-_AWAITING_MAX: Final = 1_024
-"""Messages that may wait for the same settlement. Any more are dropped, and are resent."""
-_AWAITED_MAX: Final = 4_096
-"""Settlements that messages may wait for."""
 
 
 class Machine:
@@ -170,13 +150,7 @@ class Machine:
         self.tip = genesis(partition)
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
-        self._waiting: dict[int, dict[tuple[str, Message], Envelope]] = {}
-        """Number of a locked account → the messages waiting for it, in order. A resent message
-        keeps its position.
-        """
-        self.waiting_count = 0
-        self.awaiting: dict[Awaits, dict[tuple[str, Message], Envelope]] = {}
-        """Like `_waiting`, for settlements."""
+        self.waits = Waits()
         self._uncertain: tuple[int, set[str]] = (0, set())
         """The queue sequence of the batch that is being decided in parts, and its accounts whose
         balances depend on a transfer that had to wait.
@@ -195,7 +169,7 @@ class Machine:
         """Whether anything is waiting that may have to be resent or forgotten."""
         rules = self.rules
         needs_ticks = rules.needs_ticks if isinstance(rules, Partition) else rules.unfinished_count
-        return bool(needs_ticks or self.awaiting)
+        return bool(needs_ticks or self.waits.awaiting)
 
     @property
     def partition(self) -> Partition:
@@ -218,10 +192,7 @@ class Machine:
 
     def keys(self, group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up for a group."""
-        waiting = (
-            envelope.message for queue in self._waiting.values() for envelope in queue.values()
-        )
-        messages = chain(waiting, *(queued.messages for queued in group))
+        messages = chain(self.waits.blocked_messages, *(queued.messages for queued in group))
         rules, fingerprint, keys = self.rules, self.rules.outcomes.key_fingerprint, []
         for message in messages:
             if isinstance(message, _KEYED_MESSAGES):
@@ -367,16 +338,16 @@ class Machine:
         if type(message) is Tick:
             if message.epoch != self.tip.epoch:
                 return None  # from an earlier epoch: it would time out this epoch's requests early
-            self._expire_awaiting(draft.now_ms)
+            self.waits.expire(draft.now_ms)
         caller = getattr(message, "caller", None)
         if self.fences.blocks(envelope.sender_id, caller, envelope.number):
             return None
         event = rules.decide(message)
         if isinstance(event, _WAITS):
             if isinstance(event, Blocked):
-                self._await_unlock(event.account, envelope)
+                self.waits.await_unlock(event.account, envelope)
                 return None
-            self._await(event, envelope)
+            self.waits.await_settlement(event, envelope)
             return event
         if event is not None:
             draft.add(event, envelope.sender_id, envelope.number, caller)
@@ -413,66 +384,20 @@ class Machine:
         draft.add(event, "", 0, None)
         self.rules.evolve(event, draft.sequence, draft.at_ms)
 
-    def _await_unlock(self, account: int, envelope: Envelope) -> None:
-        """Queue a message until an account is unlocked.
-
-        Drop it if too many are waiting; its sender will resend it.
-        """
-        queue = self._waiting.get(account, {})
-        key = (envelope.sender_id, envelope.message)
-        if key not in queue:
-            weight = weight_of(envelope.message)
-            if self.waiting_count + weight > WAITING_COMMANDS_MAX:
-                return
-            self.waiting_count += weight
-        queue[key] = envelope
-        self._waiting[account] = queue
-
     def _decide_released(self, draft: Draft) -> None:
-        """Decide the messages that waited for unlocked accounts. Some may have to wait again.
-
-        Drop a command that its proxy has not resent for WAIT_MS_DEFAULT, because its client may
-        soon learn that the transfer will never execute.
-        """
+        """Decide the messages that waited for unlocked accounts. Some may have to wait again."""
         released = self.rules.released
         while released:
-            queue = self._waiting.pop(released.pop(), {})
-            self.waiting_count -= sum(weight_of(message) for _, message in queue)
-            for envelope in queue.values():
-                is_step = not isinstance(envelope.message, Command)
-                if is_step or draft.now_ms - envelope.at_ms <= WAIT_MS_DEFAULT:
-                    self._decide(draft, envelope)
-
-    def _await(self, awaited: Awaits, envelope: Envelope) -> None:
-        """Queue a message until a settlement. Drop it if too many are waiting."""
-        queue, key = self.awaiting.get(awaited, {}), (envelope.sender_id, envelope.message)
-        has_capacity = len(queue) < _AWAITING_MAX if queue else len(self.awaiting) < _AWAITED_MAX
-        if has_capacity or key in queue:
-            queue[key] = envelope
-            self.awaiting[awaited] = queue
+            for envelope in self.waits.unlocked(released.pop(), draft.now_ms):
+                self._decide(draft, envelope)
 
     def _resume(self, now_ms: int) -> list[QueuedFrame]:
         """Return the messages whose settlements have happened, each as a frame."""
         if not isinstance(self.rules, Partition) or not self.rules.woken:
             return []
-        woken = self.rules.woken
-        resumed = [
-            _frame_of(envelope)
-            for awaited in woken
-            for envelope in self.awaiting.pop(awaited, {}).values()
-            if now_ms - envelope.at_ms <= WAIT_MS_DEFAULT  # see `_decide_released`
-        ]
-        woken.clear()
+        resumed = [*map(_frame_of, self.waits.settled(self.rules.woken, now_ms))]
+        self.rules.woken.clear()
         return resumed
-
-    def _expire_awaiting(self, now_ms: int) -> None:
-        """Drop the messages that their senders no longer resend."""
-        oldest_ms = now_ms - WAIT_MS_DEFAULT
-        self.awaiting = {
-            awaited: recent
-            for awaited, queue in self.awaiting.items()
-            if (recent := {key: each for key, each in queue.items() if each.at_ms >= oldest_ms})
-        }
 
     # --- the journal ---
 

@@ -5,16 +5,15 @@ are settled before a message gets here, so the same messages always produce the 
 coordinator (`protocols.coordinator`) has the same interface.
 """
 
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import Final, assert_never
+from typing import assert_never
 
 from msgspec import msgpack
 
 from contracts.accounts import Accounts
 from contracts.assets import Asset, Assets
-from contracts.coordination import COORDINATED, Coordination, Step
+from contracts.coordination import Step
 from contracts.limits import DUE_EVENTS_MAX, OUTBOX_TRANSFERS_MAX, PARTITION_CURRENCIES_MAX
 from contracts.messages.commands import (
     Caller,
@@ -87,17 +86,12 @@ from contracts.messages.steps import (
     TakeStep,
     Tick,
 )
-from contracts.partitions import COORDINATOR
-from contracts.protocols import PROTOCOLS
-from contracts.protocols.lifecycle import LegState
-from contracts.protocols.saga import RECEIVE, SEND
+from contracts.protocols.saga import RECEIVE
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.assets import decide_definition
-from writer.core.checks import check_transfer
 from writer.core.funds import Funds
-from writer.core.holds import Holds
 from writer.core.idempotency import IdempotencyStore
 from writer.core.ownership import Owners
 from writer.core.protocols.inbox import Inboxes
@@ -107,7 +101,6 @@ from writer.core.protocols.legs import (
     Lane,
     Leg,
     Legs,
-    content_of,
     count_tick,
     key_of,
 )
@@ -121,9 +114,8 @@ from writer.core.rules import (
     Outgoing,
 )
 from writer.core.transactions.driver import TransactionMessage, Transactions, payer_ids_of
-
-_CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY  # an enum's members cost more to look up
-_FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
+from writer.core.transactions.holds import Holds
+from writer.core.transfers import Transfers
 
 
 class Partition:
@@ -146,8 +138,6 @@ class Partition:
         self.legs = Legs(self.accounts, self.outcomes)
         self.released = self.legs.released
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
-        self._lanes = Counter[Lane]()
-        """The legs of payers here, counted by destination."""
         self.outboxes = Outboxes(number, self.accounts, self.outcomes, outbox_capacity)
         self.inboxes = Inboxes(number)
         self.woken: list[Awaits] = []
@@ -159,6 +149,9 @@ class Partition:
         parts = (self.accounts, self.outcomes, self.owners, self.funds)
         self.holds = Holds(*parts, self.woken)
         self.transactions = Transactions(*parts, self.holds, self.legs, self.outboxes)
+        self.transfers = Transfers(
+            *parts, self.legs, self.outboxes, self.inboxes, self.transactions.driven
+        )
         self.latest_sequence = 0
         """Sequence of the latest event."""
 
@@ -182,7 +175,7 @@ class Partition:
     @property
     def full_lanes(self) -> list[Lane]:
         """Destinations at capacity, to which no more transfers can start."""
-        full = [lane for lane, count in self._lanes.items() if count >= LANE_TRANSFERS_MAX]
+        full = [lane for lane, count in self.transfers.lanes.items() if count >= LANE_TRANSFERS_MAX]
         return full + [(receiver, False) for receiver in self.outboxes.full]
 
     def due(self, at_ms: int) -> list[Event]:
@@ -206,11 +199,11 @@ class Partition:
         """
         match message:
             case Transfer():
-                return self._decide_transfer(message)
+                return self.transfers.decide(message)
             case Credit():
-                return self._decide_credit(message)
+                return self.transfers.decide_credit(message)
             case TakeStep():
-                return self._decide_step(message)
+                return self.transfers.decide_step(message)
             case StepResponse():
                 return self.legs.decide_response(message)
             case ShareResponse() | ReserveShare() | PostShare() | Transaction() | ReleaseShare():
@@ -285,10 +278,10 @@ class Partition:
                     self._resolved(event.from_account_id, 0)
             case TransferStarted():
                 self.legs.start(event, at_ms)
-                self._lanes[self._lane(event)] += 1
+                self.transfers.count(event, +1)
             case TransferFinished():
                 leg = self.legs.finish(event, sequence)
-                self._lanes[self._lane(leg)] -= 1
+                self.transfers.count(leg, -1)
                 if leg.state in RETURNABLE:
                     self._resolved(leg.from_account_id, leg.amount_minor if event.reason else 0)
             case TransferRejected() | StepRejected():
@@ -335,7 +328,7 @@ class Partition:
                 if type(event) is TransferSent:
                     outgoing = self.outboxes.credits(event)
                 elif type(event) is TransferStarted:
-                    outgoing = self._requests_of([self.legs.payers[key_of(event)]])
+                    outgoing = self.transfers.requests_of([self.legs.payers[key_of(event)]])
             case Credit():
                 self.inboxes.owe(message.sender, message.offset)
             case ShareResponse() | ReserveShare() | PostShare() | Transaction() | ReleaseShare():
@@ -398,31 +391,17 @@ class Partition:
         self.holds.load_state(holds)
         self.transactions.load_state(transactions)
         for leg in self.legs.payers.values():
-            self._lanes[self._lane(leg)] += 1
+            self.transfers.count(leg, +1)
 
     def _latest_sequence(self) -> int:
         return self.latest_sequence
 
     def _pending(self, legs: Iterable[Leg], *, is_tick: bool) -> list[Outgoing]:
         return [
-            *self._requests_of(legs),
+            *self.transfers.requests_of(legs),
             *self.outboxes.probes(is_tick=is_tick),
             *self.transactions.pending_requests(is_tick=is_tick),
         ]
-
-    def _requests_of(self, legs: Iterable[Leg]) -> list[Outgoing]:
-        """Return the requests that these payer legs send in their current states."""
-        requests = []
-        for leg in legs:
-            step = PROTOCOLS[leg.coordination].requests.get(leg.state)
-            if step is not None:
-                payee = self.slots.partition_of(leg.to_account_id)
-                request = TakeStep(step, *content_of(leg), self.number, reference=leg.reference)
-                requests.append(Outgoing(payee, request))
-            elif leg.state is LegState.STARTED:
-                message = Coordinate(*content_of(leg), leg.coordination, leg.reference)
-                requests.append(Outgoing(COORDINATOR, message))
-        return requests
 
     # --- opening and changing an account ---
 
@@ -476,117 +455,6 @@ class Partition:
             self.owners.add(event.account_id, owner, sequence, unfinished)
         self.accounts.change(event, sequence)
 
-    # --- moving money ---
-
-    def _decide_transfer(self, command: Transfer) -> Event | Blocked | Awaits | None:
-        # Checks run in this order: partition, caller, duplicate, capacity, locks, then those of
-        # the Rejection enum. An unauthorised caller can't consume an owner's idempotency keys, and
-        # a former owner can only retry its own transfers.
-        if not self.owners.is_here(command.from_account_id):
-            return _rejected(command, Rejection.WRONG_PARTITION)
-        caller = command.caller
-        if caller is not None and not self.owners.may_debit(caller, command.from_account_id):
-            is_own = self.owners.owned_when_made(caller, key_of(command))
-            return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
-        duplicate = self._decide_duplicate(command)
-        if duplicate is not None:
-            return duplicate
-        receiver = self.slots.partition_of(command.to_account_id)
-        if receiver == self.number:
-            return self._decide_local(command)
-        if command.coordination is _CHOREOGRAPHY:
-            return self._decide_send(command, receiver)
-        return self._decide_start(command)
-
-    def _decide_local(self, command: Transfer) -> Event | Blocked | Awaits:
-        """Decide a new transfer between two accounts of this partition."""
-        blocked = self.legs.blocked(command.from_account_id, command.to_account_id)
-        if blocked is not None:
-            return blocked
-        reason = check_transfer(self.accounts, command)
-        if (reason or self.shortfalls.payers) and (awaits := self.funds.awaits(command, reason)):
-            return awaits
-        if reason is not None:
-            return _rejected(command, reason)
-        return TransferCompleted(  # field by field, because most events are made here
-            command.from_account_id,
-            command.to_account_id,
-            command.amount_minor,
-            command.currency,
-            command.transaction_id,
-            command.reference,
-        )
-
-    def _decide_send(self, command: Transfer, receiver: int) -> Event | Blocked | Awaits:
-        """Decide a new transfer that goes through an outbox."""
-        if self.outboxes.capacity(receiver) <= 0:
-            return AwaitsCapacity(receiver)
-        blocked = self.legs.blocked(command.from_account_id)
-        if blocked is not None:
-            return blocked
-        reason = self.legs.check(command.from_account_id, SEND, command)
-        if awaits := self.funds.awaits(command, reason):
-            return awaits
-        if reason is not None:
-            return _rejected(command, reason)
-        offset = self.outboxes.next_offset(receiver)
-        return TransferSent(*content_of(command), receiver, offset, command.reference)
-
-    def _decide_credit(self, credit: Credit) -> Event | None:
-        """Decide a credit from another partition's outbox. Return None unless it is the next."""
-        if credit.offset != self.inboxes.next_offset(credit.sender):
-            return None
-        reason = self.legs.check(credit.to_account_id, RECEIVE, credit)
-        position = (credit.sender, credit.offset)
-        if reason is None:
-            return CreditApplied(*content_of(credit), *position, credit.reference)
-        return CreditRejected(*content_of(credit), *position, reason, credit.reference)
-
-    def _decide_step(self, request: TakeStep) -> Event | Blocked | Awaits | None:
-        event = self.legs.decide(request)
-        if request.step in _FIRST_DEBITS and isinstance(event, StepTaken | TransferFinished):
-            reason = event.reason if isinstance(event, TransferFinished) else None
-            return self.funds.awaits(request, reason) or event
-        return event
-
-    def _decide_start(self, command: Transfer) -> Event | Blocked | Awaits | None:
-        """Decide a new coordinated transfer. Return None if its lane is full (backpressure)."""
-        if self._lanes[self._lane(command)] >= LANE_TRANSFERS_MAX:
-            return None
-        start = PROTOCOLS[command.coordination].start
-        # The funds check runs although the start moves no money. Otherwise a client could probe
-        # with amounts it does not have, and infer the payee's balance from the rejections.
-        reason = self.legs.check(command.from_account_id, start, command)
-        if awaits := self.funds.awaits(command, reason):
-            return awaits
-        if reason is None:
-            return TransferStarted(*content_of(command), command.coordination, command.reference)
-        return _rejected(command, reason)
-
-    def _decide_duplicate(self, command: Transfer) -> Event | AwaitsOutcome | None:
-        """Return the event for an idempotency key that is already used, or None if it is free."""
-        key = key_of(command)
-        leg = self.legs.payers.get(key)
-        if leg is not None:
-            is_same = content_of(leg) == content_of(command)
-            if not is_same or leg.reference != command.reference:
-                return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-            return TransferAwaited(*key)
-        if (driven := self.transactions.driven) and key in driven:
-            return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-        outboxes = self.outboxes
-        if outboxes.unsettled and (sent := outboxes.find(self.outcomes.key_fingerprint(command))):
-            receiver, content = sent
-            if content != self.outcomes.content(command):
-                return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-            return AwaitsOutcome(receiver)
-        outcome = self.outcomes.find(*key)
-        if outcome is None:
-            return None
-        if outcome.content != self.outcomes.content(command):
-            return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-        return TransferDeduplicated(*key, outcome.first_sequence)
-
     # --- money that may come back ---
 
     def _resolved(self, account_id: str, returned_minor: int) -> None:
@@ -600,11 +468,3 @@ class Partition:
             if incoming[payer] != incoming_minor:
                 self.shortfalls.resolved(payer)
         self.woken += (AwaitsOutcome(event.receiver), AwaitsCapacity(event.receiver))
-
-    def _lane(self, transfer: Transfer | TransferStarted | Leg) -> Lane:
-        payee = self.slots.partition_of(transfer.to_account_id)
-        return payee, transfer.coordination in COORDINATED
-
-
-def _rejected(command: Transfer, reason: Rejection) -> TransferRejected:
-    return TransferRejected(*content_of(command), reason, command.reference)

@@ -139,7 +139,7 @@ def test_commands_on_a_locked_account_wait_in_order() -> None:
     outcome = [type(each) for each in events if getattr(each, "transaction_id", "") in {"t2", "t3"}]
     assert outcome == [TransferCompleted, TransferRejected]
     assert world.columns(ids["alice"]) == (-90, 0, 0)
-    assert world.machines[0].waiting_count == 0
+    assert world.machines[0].waits.blocked_weight == 0
     world.settle()
     world.check_settled()
 
@@ -188,7 +188,7 @@ def test_an_abandoned_command_is_dropped_even_after_a_second_lock() -> None:
     world.now_ms += 1
     events = world.step(0, steps[Step.COMMIT_DEBIT, "t2"])
     assert [type(each) for each in events] == [TransferFinished]
-    assert world.machines[0].waiting_count == 0
+    assert world.machines[0].waits.blocked_weight == 0
 
 
 def test_opposite_2pc_transfers_do_not_deadlock() -> None:
@@ -211,7 +211,7 @@ def test_waiting_commands_are_bounded() -> None:
         pass
     for number in range(WAITING_COMMANDS_MAX + 10):
         world.command(transfer(ids["alice"], ids["carol"], 1, f"w{number}"))
-    assert world.machines[0].waiting_count == WAITING_COMMANDS_MAX
+    assert world.machines[0].waits.blocked_weight == WAITING_COMMANDS_MAX
     world.settle()
     assert world.columns(ids["carol"])[0] == 40
 

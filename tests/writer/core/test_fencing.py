@@ -83,7 +83,7 @@ def test_a_copy_that_waits_for_a_lock_is_dropped_when_a_newer_one_is_rejected(wo
     assert world.command(payment) == [TransferForbidden()]
     world.command(changed(world, "a", OPEN, owner=ANN.name))
     world.step(0, TakeStep(Step.ABORT_CREDIT, "far", "b", 1, "USD", "vote", 1))
-    assert world.machines[0].waiting_count == 0
+    assert world.machines[0].waits.blocked_weight == 0
     assert world.columns("a") == (0, 0, 0)
 
 

@@ -1,1 +1,1 @@
-"""Atomic transactions: the checks, each partition's share, and the driver."""
+"""Atomic transactions, and the holds that they capture."""

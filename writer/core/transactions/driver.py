@@ -42,12 +42,12 @@ from contracts.messages.steps import (
 from contracts.postings import transaction_postings
 from contracts.rejections import Rejection
 from writer.core.funds import Funds
-from writer.core.holds import Holds
 from writer.core.idempotency import IdempotencyStore
 from writer.core.ownership import Owners
 from writer.core.protocols.legs import LANE_TRANSFERS_MAX, Legs, count_tick, key_of
 from writer.core.protocols.outbox import Outboxes
 from writer.core.rules import Awaits, Blocked, Outgoing
+from writer.core.transactions.holds import Holds
 from writer.core.transactions.rounds import Round, rounds_of
 from writer.core.transactions.shares import Share, Shares
 from writer.core.transactions.side_checks import Failure, Passed, ShareChecks

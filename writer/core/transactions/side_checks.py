@@ -18,9 +18,9 @@ from contracts.messages.commands import AccountStatus, Caller, LinkedTransfer, O
 from contracts.messages.events import Capture, HoldPlaced, Reservation
 from contracts.rejections import Rejection
 from writer.core.funds import Funds
-from writer.core.holds import Holds
 from writer.core.ownership import Owners
 from writer.core.rules import Awaits, Blocked
+from writer.core.transactions.holds import Holds
 
 
 class Failure(Struct, frozen=True, array_like=True):

@@ -1,0 +1,102 @@
+"""Messages that wait for a locked account or for a settlement.
+
+They are kept only in memory: they are not decided yet, and their senders resend them. An unlock
+decides its messages at once, so that a new vote can't overtake them. A settlement may release
+thousands, so they resume in the next groups.
+
+A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because its client may soon
+learn that it will never execute.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
+from contracts.messages.commands import Command
+from writer.core.rules import Awaits, Message, weight_of
+
+_AWAITING_MAX: Final = 1_024
+"""Messages that may wait for the same settlement. Any more are dropped, and are resent."""
+_AWAITED_MAX: Final = 4_096
+"""Settlements that messages may wait for."""
+
+
+class Envelope(Struct, frozen=True):
+    """A message and its sender, to be decided now or after a wait."""
+
+    message: Message
+    sender_id: str
+    number: int
+    at_ms: int
+    """When it last arrived, by the writer's clock, Unix ms."""
+
+
+_Queue = dict[tuple[str, Message], Envelope]
+"""By sender and message, in order of first arrival: a resent message keeps its position."""
+
+
+class Waits:
+    """The waiting messages of one partition."""
+
+    def __init__(self) -> None:
+        self._blocked: dict[int, _Queue] = {}
+        """By the number of a locked account."""
+        self.blocked_weight = 0
+        self.awaiting: dict[Awaits, _Queue] = {}
+
+    @property
+    def blocked_messages(self) -> Iterator[Message]:
+        """The messages that an unlock may add to a group."""
+        return (message for queue in self._blocked.values() for _, message in queue)
+
+    def await_unlock(self, account: int, envelope: Envelope) -> None:
+        """Queue a message until an account is unlocked. Drop it if too many are waiting."""
+        queue, key = self._blocked.get(account, {}), (envelope.sender_id, envelope.message)
+        if key not in queue:
+            weight = weight_of(envelope.message)
+            if self.blocked_weight + weight > WAITING_COMMANDS_MAX:
+                return
+            self.blocked_weight += weight
+        queue[key] = envelope
+        self._blocked[account] = queue
+
+    def unlocked(self, account: int, now_ms: int) -> list[Envelope]:
+        """Take the messages that waited for an account."""
+        queue = self._blocked.pop(account, {})
+        self.blocked_weight -= sum(weight_of(message) for _, message in queue)
+        return [
+            envelope
+            for envelope in queue.values()
+            if not isinstance(envelope.message, Command) or _is_recent(envelope, now_ms)
+        ]
+
+    def await_settlement(self, awaited: Awaits, envelope: Envelope) -> None:
+        """Queue a message until a settlement. Drop it if too many are waiting."""
+        queue, key = self.awaiting.get(awaited, {}), (envelope.sender_id, envelope.message)
+        has_capacity = len(queue) < _AWAITING_MAX if queue else len(self.awaiting) < _AWAITED_MAX
+        if has_capacity or key in queue:
+            queue[key] = envelope
+            self.awaiting[awaited] = queue
+
+    def settled(self, settlements: Iterable[Awaits], now_ms: int) -> list[Envelope]:
+        """Take the messages that waited for these settlements."""
+        return [
+            envelope
+            for awaited in settlements
+            for envelope in self.awaiting.pop(awaited, {}).values()
+            if _is_recent(envelope, now_ms)
+        ]
+
+    def expire(self, now_ms: int) -> None:
+        """Drop the messages that await a settlement, but that their senders no longer resend."""
+        self.awaiting = {
+            awaited: recent
+            for awaited, queue in self.awaiting.items()
+            if (recent := {key: each for key, each in queue.items() if _is_recent(each, now_ms)})
+        }
+
+
+def _is_recent(envelope: Envelope, now_ms: int) -> bool:
+    return now_ms - envelope.at_ms <= WAIT_MS_DEFAULT
