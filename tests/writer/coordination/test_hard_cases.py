@@ -347,7 +347,7 @@ def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
 
 def test_unfinished_coordinated_transfers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     protocol = Coordination.TCC
-    monkeypatch.setattr("writer.core.partition.LANE_TRANSFERS_MAX", 10)
+    monkeypatch.setattr("writer.core.transfers.LANE_TRANSFERS_MAX", 10)
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", protocol) for number in range(12)]
