@@ -3,11 +3,12 @@
 A case is a workload and a number of partitions, such as batches-4. In batches-8-in-4, the
 partitions are divided among four groups. The workloads are:
 
-  batches  Arrow batches of 100,000 transfers between random accounts of all partitions
-  payroll  the same from one payer, with a reference on each transfer
-  singles  one transfer per request, over 256 connections
-  reads    linearizable reads of random accounts, over 256 connections
-  stale    the same with consistency=stale
+  batches       Arrow batches of 100,000 transfers between random accounts of all partitions
+  payroll       the same from one payer, with a reference on each transfer
+  singles       one transfer per request, over 256 connections
+  transactions  one transaction per request, of three transfers between six random accounts
+  reads         linearizable reads of random accounts, over 256 connections
+  stale         the same with consistency=stale
 
 Each round starts a fresh wallet for each number of partitions and groups. Exits with 0 if every
 transfer completed and the books were right after every load.
@@ -41,6 +42,7 @@ CASES: Final = (
     "batches-1",
     "payroll-1",
     "singles-4",
+    "transactions-4",
     "batches-4",
     "batches-8",
     "singles-8-in-4",

@@ -1,10 +1,11 @@
 -- The load of one wrk thread: POST /wallet/transfer between two random accounts, POST
--- /wallet/transfers with a batch of such transfers, or GET of a random account.
+-- /wallet/transfers with a batch of such transfers, POST /wallet/transactions with several as its
+-- legs, or GET of a random account.
 --
 -- Arguments after `--`: the file of accounts (ids separated by blanks), a name that makes the
 -- transaction ids of this run unique (for reads, the query string), a seed, further header lines,
--- the number of transfers in a request (0 for reads), and 1 if payer and payee are from
--- neighbouring lines of the file instead of the same line.
+-- the number of transfers in a request (0 for reads), 1 if payer and payee are from neighbouring
+-- lines of the file instead of the same line, and 1 if the transfers of a request are a transaction.
 
 local threads = {}
 
@@ -26,22 +27,27 @@ function init(args)
   query, sent_bytes = args[2], 0
   items = tonumber(args[5] or "1")
   distance = tonumber(args[6] or "0")
+  is_atomic = args[7] == "1"
   local path = items > 1 and "/wallet/transfers" or "/wallet/transfer"
+  if is_atomic then path = "/wallet/transactions" end
   head = "POST " .. path .. " HTTP/1.1\r\nHost: " .. wrk.host .. ":" .. wrk.port ..
     "\r\nContent-Type: application/json\r\n" .. (args[4] or "") .. "Content-Length: "
 end
 
 local random, format, parts = math.random, string.format, {}
 
-local function transfer()
+local function leg()
   local index = random(#partitions)
   local ids, payees = partitions[index], partitions[(index - 1 + distance) % #partitions + 1]
   local payer, payee = random(#ids), random(#payees - 1)
   if payee >= payer then payee = payee + 1 end
+  return '"from_account_id":"' .. ids[payer] .. '","to_account_id":"' .. payees[payee] ..
+    '","amount":"' .. format("%.2f", random(100, 999) / 100) .. '","currency":"USD"'
+end
+
+local function with_id(members)
   counter = counter + 1
-  return '{"from_account_id":"' .. ids[payer] .. '","to_account_id":"' .. payees[payee] ..
-    '","amount":"' .. format("%.2f", random(100, 999) / 100) ..
-    '","currency":"USD","transaction_id":"' .. prefix .. counter .. '"}'
+  return "{" .. members .. ',"transaction_id":"' .. prefix .. counter .. '"}'
 end
 
 local function read()
@@ -52,11 +58,14 @@ end
 
 local function post()
   local body
-  if items > 1 then
-    for item = 1, items do parts[item] = transfer() end
+  if is_atomic then
+    for item = 1, items do parts[item] = "{" .. leg() .. "}" end
+    body = with_id('"transfers":[' .. table.concat(parts, ",") .. "]")
+  elseif items > 1 then
+    for item = 1, items do parts[item] = with_id(leg()) end
     body = "[" .. table.concat(parts, ",") .. "]"
   else
-    body = transfer()
+    body = with_id(leg())
   end
   return head .. #body .. "\r\n\r\n" .. body
 end
@@ -69,7 +78,7 @@ end
 
 local function is_complete(status, body)
   if items == 0 then return status == 200 end
-  if items == 1 then return status == 201 end
+  if items == 1 or is_atomic then return status == 201 end
   return status == 200 and not body:find('"rejected"', 1, true) and not body:find('"pending"', 1, true)
 end
 

@@ -98,16 +98,19 @@ def run_wrk(
     headers: Mapping[str, str] = MappingProxyType({}),
     items: int = 1,
     crosses: bool = False,
+    is_atomic: bool = False,
 ) -> LoadResult:
     """Load a system for some seconds, with `items` transfers in each request.
 
     `run` makes the transaction ids unique, and `seed` chooses the accounts. With `crosses`, payer
-    and payee are from different lines of the file `accounts`, otherwise from the same line.
+    and payee are from different lines of the file `accounts`, otherwise from the same line. With
+    `is_atomic`, each request is a transaction instead of a batch.
     """
+    flags = [str(int(flag)) for flag in (crosses, is_atomic)]
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     return parse_wrk(
         *run_script(
-            [str(accounts), run, str(seed), lines, str(items), str(int(crosses))],
+            [str(accounts), run, str(seed), lines, str(items), *flags],
             base_url=base_url,
             connections=connections,
             seconds=seconds,

@@ -27,6 +27,13 @@ TARGETS: Final = (
     Target("CPU of single requests, 4 partitions to 1", "singles-4", "singles-1", 1.7),
     Target("CPU of a payroll to a plain batch", "payroll-1", "batches-1", 1.5),
     Target(
+        "throughput of single transfers to three-leg transactions, 4 partitions",
+        "singles-4",
+        "transactions-4",
+        5,
+        lambda cost: cost.per_second,
+    ),
+    Target(
         "throughput of stale to linearizable reads",
         "stale-1",
         "reads-1",
@@ -74,7 +81,7 @@ def _by_key(rounds: Sequence[dict[str, float]]) -> dict[str, float]:
 
 
 def cost_row(cost: Cost) -> tuple[str, ...]:
-    """Return the texts under COSTS_HEAD: CPU microseconds per transfer or read."""
+    """Return the texts under COSTS_HEAD: CPU microseconds per transfer, transaction or read."""
     figures = [*(cost.cpu_us.get(role, 0.0) for role in ROLES), cost.total_us]
     decimals = 2 if cost.total_us < 20 else 0
     return (cost.case, f"{cost.per_second:,.0f}", *(f"{each:.{decimals}f}" for each in figures))

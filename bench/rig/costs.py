@@ -20,6 +20,7 @@ BATCH_TRANSFERS: Final = 100_000
 BATCH_CONNECTIONS: Final = 2
 """For each proxy address."""
 REQUEST_CONNECTIONS: Final = 256
+TRANSACTION_LEGS: Final = 3
 
 
 class Workload(StrEnum):
@@ -28,12 +29,13 @@ class Workload(StrEnum):
     BATCHES = "batches"
     PAYROLL = "payroll"
     SINGLES = "singles"
+    TRANSACTIONS = "transactions"
     READS = "reads"
     STALE = "stale"
 
     @property
     def items(self) -> int:
-        """Transfers or reads per request."""
+        """Transfers, transactions or reads per request."""
         return BATCH_TRANSFERS if self in {Workload.BATCHES, Workload.PAYROLL} else 1
 
 
@@ -95,7 +97,8 @@ class Meter:
             return run_reads(
                 url, path, connections=REQUEST_CONNECTIONS, seconds=seconds, query=query
             )
-        if workload is Workload.SINGLES:
+        if workload in {Workload.SINGLES, Workload.TRANSACTIONS}:
+            is_atomic = workload is Workload.TRANSACTIONS
             return run_wrk(
                 url,
                 path,
@@ -103,6 +106,8 @@ class Meter:
                 seed=seed,
                 connections=REQUEST_CONNECTIONS,
                 seconds=seconds,
+                items=TRANSACTION_LEGS if is_atomic else 1,
+                is_atomic=is_atomic,
             )
         urls = [url, *self._running.other_urls]
         return run_batches(
@@ -119,7 +124,7 @@ class Meter:
 
     def _check(self, case: str, workload: Workload, result: LoadResult) -> None:
         result.require_success(case)
-        if workload is Workload.SINGLES:
+        if workload in {Workload.SINGLES, Workload.TRANSACTIONS}:
             settle(self._running.monitor_url)  # wrk leaves its last requests in flight
         before, self._balances = self._balances, accounts.list_balances(self._running.base_url)
         accounts.check_books(self._ids, before, self._balances, result.moved_minor)

@@ -17,6 +17,8 @@ COMMANDS: Final = {
     "accounts": "ewallet.cli.accounts",
     "transfer": "ewallet.cli.transfers",
     "transfers": "ewallet.cli.transfers",
+    "transaction": "ewallet.cli.transfers",
+    "holds": "ewallet.cli.holds",
     "balance": "ewallet.cli.queries",
     "entries": "ewallet.cli.queries",
     "statement": "ewallet.cli.queries",

@@ -1,4 +1,4 @@
-"""`ewallet transfer` moves money; `ewallet transfers` shows recorded transfers."""
+"""`ewallet transfer` and `ewallet transaction` move money; `ewallet transfers` shows records."""
 
 import secrets
 from typing import IO, Any, Final
@@ -11,7 +11,7 @@ from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import page_text, render_documents
 from ewallet.cli.transfer_file import FileOptions, parse_totals, transfer_file
-from ewallet_client.types import UnfinishedTransfers
+from ewallet_client.types import TransferPage, UnfinishedTransfers
 
 STEP_FIELDS: Final = ("name", "partition", "sequence", "at", "code")
 
@@ -20,9 +20,18 @@ LIST_FIELDS: Final = (
     *("transaction_id", "reference"),
 )
 
+LEG_FIELDS: Final = ("from_account_id", "to_account_id", "amount", "currency", "reference")
+
 UNFINISHED_FIELDS: Final = (
     *("transaction_id", "from_account_id", "to_account_id", "amount", "currency"),
     *("coordination", "partition", "started_at", "age_ms", "last_step"),
+)
+
+_TRANSACTION_ID: Final = click.option(
+    "--transaction-id", type=IDENTIFIER, help="Idempotency key; generated and printed if unset."
+)
+_REFERENCE: Final = click.option(
+    "--reference", help="Up to 140 characters, shown on the statements."
 )
 
 
@@ -70,10 +79,9 @@ UNFINISHED_FIELDS: Final = (
     callback=lambda _context, _option, name: _checked_encoding(name),
     help="Encoding of a CSV file that is neither UTF-8 nor UTF-16, such as cp1252.",
 )
-@click.option(
-    "--transaction-id", type=IDENTIFIER, help="Idempotency key; generated and printed if unset."
-)
-@click.option("--reference", help="Up to 140 characters, shown on both statements.")
+@_TRANSACTION_ID
+@_REFERENCE
+@click.option("--hold-id", type=IDENTIFIER, help="Capture this hold of the payer.")
 @setting(
     "--coordination",
     type=COORDINATION,
@@ -110,12 +118,48 @@ def transfer(
         )
     if order["currency"] is None:  # the last argument
         raise click.UsageError("Missing argument: give FROM TO AMOUNT CURRENCY, or --file.")
-    if order["transaction_id"] is None:
-        order["transaction_id"] = secrets.token_hex(16)
-        # Printed first, so that the user can retry even if this process dies.
-        click.echo(f"transaction id {order['transaction_id']}", err=True)
+    order["transaction_id"] = order["transaction_id"] or _new_transaction_id()
     given: dict[str, Any] = {**order, "coordination": coordination}
     wallet.show(lambda client: client.transfer(**given), transfer_text)
+
+
+@click.command()
+@click.option(
+    "--leg",
+    "legs",
+    type=(IDENTIFIER, IDENTIFIER, str, str),
+    multiple=True,
+    required=True,
+    metavar="FROM TO AMOUNT CURRENCY",
+    help="One transfer of the transaction. Give 2 to 16.",
+)
+@_TRANSACTION_ID
+@_REFERENCE
+@click.option("--hold-id", type=IDENTIFIER, help="Capture this hold of the first payer.")
+@wallet_options
+def transaction(
+    wallet: Wallet,
+    *,
+    legs: tuple[tuple[str, ...], ...],
+    transaction_id: str | None,
+    reference: str | None,
+    hold_id: str | None,
+) -> None:
+    """Make several transfers atomically: all of them, or none.
+
+    The command retries until the outcome is known, for at most --timeout seconds. Exit code 75
+    means that the outcome is unknown: run the command again with the same --transaction-id.
+    """
+    parts: list[Any] = [dict(zip(LEG_FIELDS, (*leg, reference), strict=True)) for leg in legs]
+    key = transaction_id or _new_transaction_id()
+    wallet.show(lambda client: client.transaction(parts, key, hold_id=hold_id), transfer_text)
+
+
+def _new_transaction_id() -> str:
+    """Return a random id. It is printed first, so the user can retry even if this process dies."""
+    transaction_id = secrets.token_hex(16)
+    click.echo(f"transaction id {transaction_id}", err=True)
+    return transaction_id
 
 
 def _checked_encoding(name: str | None) -> str | None:
@@ -140,8 +184,14 @@ def list_transfers(wallet: Wallet, **page: Any) -> None:
     """List the transfers of all accounts, newest first."""
     wallet.show(
         lambda client: client.transfers(**page),
-        lambda page: page_text(LIST_FIELDS, page["transfers"], page["next_page_token"]),
+        list_text,
     )
+
+
+def list_text(page: TransferPage) -> str:
+    """Return a table with a line for each transfer, including each one of a transaction."""
+    lines = ({**item, **leg} for item in page["transfers"] for leg in item["transfers"] or [item])
+    return page_text(LIST_FIELDS, lines, page["next_page_token"])
 
 
 @transfers.command("show")
@@ -150,24 +200,30 @@ def list_transfers(wallet: Wallet, **page: Any) -> None:
 @CONSISTENCY
 @wallet_options
 def show_transfer(wallet: Wallet, **query: Any) -> None:
-    """Show the outcome and the steps of a transfer. FROM is its payer."""
+    """Show the outcome of a transfer or transaction. FROM is its (first) payer."""
     wallet.show(lambda client: client.recorded_transfer(**query), transfer_text)
 
 
 def transfer_text(found: Any) -> str:
-    """Return a transfer's outcome on one line, followed by a table of its steps, if any.
+    """Return a transfer's outcome on one line, followed by a table of its steps or legs, if any.
 
     The fields of the document depend on the outcome.
     """
     reason = f" ({found['code']})" if "code" in found else ""
     balance = f", new balance {found['balance']}" if "balance" in found else ""
+    hold = f", hold {found['hold_id']}" if "hold_id" in found else ""
     reference = f", reference: {escape_line(found['reference'])}" if found.get("reference") else ""
     at = found.get("completed_at") or found.get("rejected_at") or found["started_at"]
+    where = f"partition {found['partition']}, sequence {found['sequence']}, {at}"
+    if "transfers" in found:
+        legs = [{"leg": index, **leg} for index, leg in enumerate(found["transfers"])]
+        failed = f" at leg {found['leg']}" if "leg" in found else ""
+        table = render_documents(("leg", *LEG_FIELDS), legs)
+        return f"{found['status']}{reason}{failed}: {len(legs)} transfers{hold} ({where})\n{table}"
     text = (
         f"{found['status']}{reason}: {found['amount']} {found['currency']} from "
-        f"{found['from_account_id']} to {found['to_account_id']}{balance} (partition "
-        f"{found['partition']}, sequence {found['sequence']}, {at}, coordination "
-        f"{found['coordination']}){reference}"
+        f"{found['from_account_id']} to {found['to_account_id']}{hold}{balance} ({where}, "
+        f"coordination {found['coordination']}){reference}"
     )
     steps = found.get("steps")
     return f"{text}\n{render_documents(STEP_FIELDS, steps)}" if steps else text

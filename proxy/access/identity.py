@@ -16,7 +16,7 @@ class Scope(StrEnum):
     READ = "read"
     """Read its own accounts, and watch them."""
     TRANSFER = "transfer"
-    """Pay from its own accounts."""
+    """Pay from its own accounts, and place and void holds on them."""
     OPEN = "open"
     """Open accounts of its own."""
     OPERATE = "operate"

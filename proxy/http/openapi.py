@@ -161,7 +161,7 @@ def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
             schema.pop("default", None)  # uninformative, and API explorers would send it
         if "description" in schema:
             parameter["description"] = schema.pop("description")
-        if is_in_path and endpoint.examples:
+        if is_in_path and endpoint.examples and name != "hold_id":
             parameter["examples"] = {item: {"value": item} for item in endpoint.examples}
         described.append(parameter | {"schema": schema})
     return described

@@ -19,15 +19,19 @@ from contracts.limits import (
     ID_LENGTH_MAX,
     PAGE_ENTRIES_MAX,
     REFERENCE_LENGTH_MAX,
+    TIMESTAMP_MS_MAX,
+    TRANSACTION_TRANSFERS_MAX,
 )
 from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import Consistency, Rank
 from contracts.money import AMOUNT_PATTERN, ISO_DECIMALS
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
-from proxy.requests.timestamps import TIMESTAMP_PATTERN, parse_timestamp
+from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
 
 SEQUENCE_MAX: Final = 2**63 - 1
+
+TRANSACTION_TRANSFERS_MIN: Final = 2
 
 STATUSES: Final = {status.name.lower(): status for status in AccountStatus}
 """Account statuses by API name."""
@@ -161,6 +165,10 @@ FIELD_ERRORS: Final = {
         f"must be up to {REFERENCE_LENGTH_MAX} characters, without control characters, line breaks"
         " or bidirectional overrides"
     ),
+    "invalid_transfers": (
+        f"must be an array of {TRANSACTION_TRANSFERS_MIN} to {TRANSACTION_TRANSFERS_MAX} transfers"
+    ),
+    "invalid_transfer": "must be a JSON object with the fields of a transfer",
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
     "unknown_consistency": "must be linearizable or stale",
@@ -215,6 +223,21 @@ def _date_or_timestamp(time_of_day: str) -> Callable[[str], int | InvalidValue]:
     return rule
 
 
+def _expiry(text: str) -> int | InvalidValue:
+    at_ms = _timestamp(text)
+    if isinstance(at_ms, int) and not 0 < at_ms <= TIMESTAMP_MS_MAX:
+        latest = format_timestamp(TIMESTAMP_MS_MAX)
+        return InvalidValue("invalid_timestamp", f"must be in the future, and at most {latest}")
+    return at_ms
+
+
+def _transfers(value: object) -> list[object] | InvalidValue:
+    """Check the length of a transaction's array. Its items are validated later."""
+    if type(value) is list and TRANSACTION_TRANSFERS_MIN <= len(value) <= TRANSACTION_TRANSFERS_MAX:
+        return value
+    return invalid("invalid_transfers")
+
+
 _DIGITS: Final = re.compile(r"[0-9]{1,19}")  # int() also accepts signs, `_` and Unicode digits
 
 
@@ -263,6 +286,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "from_account_id": _IDENTIFIER,
     "to_account_id": _IDENTIFIER,
     "transaction_id": _IDENTIFIER,
+    "hold_id": _IDENTIFIER,
     "currency": _text(ISO_DECIMALS.__contains__, "unknown_currency"),
     "amount": _validated_later,
     "overdraft_limit": _validated_later,
@@ -274,13 +298,18 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "from_ms": _timestamp,
     "first_ms": _date_or_timestamp("00:00:00"),
     "last_ms": _date_or_timestamp("23:59:59.999"),
+    "expires_at_ms": _expiry,
     "at_sequence": _integer(1, SEQUENCE_MAX),
     "min_sequence": _integer(0, SEQUENCE_MAX),
     "consistency": _text(get_args(Consistency).__contains__, "unknown_consistency"),
     "limit": _integer(1, PAGE_ENTRIES_MAX),
     "before_entry": _page_token,
     "after_account_id": _account_token,
+    "after_hold_id": _text(is_identifier, "invalid_page_token"),
     "before": _rank_token,
     "key": _validated_later,
 }
 """Validation rules by field name. Each converts a string to a value or an InvalidValue."""
+
+JSON_RULES: Final[dict[str, Callable[[object], object]]] = {"transfers": _transfers}
+"""The same for the fields that are not strings. Each takes any JSON value."""

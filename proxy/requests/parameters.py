@@ -172,13 +172,35 @@ class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TransferParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters for retrieving a transfer. The account is the payer."""
+    """Parameters for retrieving a transfer or a transaction. The account is its (first) payer."""
 
     account_id: Annotated[Identifier, Meta(examples=["bank"])]
     transaction_id: Annotated[Identifier, Meta(examples=["order-4711"])]
     at_ms: (
         Annotated[Timestamp, Meta(description="`final_at` of the transfer's `202`.")] | UnsetType
     ) = field(default=UNSET, name="final_at")
+    consistency: _Consistency = "linearizable"
+
+
+class HoldIdParameters(AccountIdParameters, frozen=True, forbid_unknown_fields=True):
+    """Parameters for placing or voiding a hold."""
+
+    hold_id: Annotated[Identifier, Meta(examples=["ride-17"])]
+
+
+class HoldParameters(HoldIdParameters, frozen=True, forbid_unknown_fields=True):
+    """Parameters for retrieving a hold."""
+
+    min_sequence: _MinSequence = 0
+    consistency: _Consistency = "linearizable"
+
+
+class HoldsParameters(AccountIdParameters, frozen=True, forbid_unknown_fields=True):
+    """Parameters for listing open holds."""
+
+    limit: Annotated[PageLimit, Meta(description="Holds per page.")] = PAGE_ENTRIES_DEFAULT
+    after_hold_id: _PageToken | UnsetType = field(default=UNSET, name="page_token")
+    min_sequence: _MinSequence = 0
     consistency: _Consistency = "linearizable"
 
 

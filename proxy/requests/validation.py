@@ -9,7 +9,7 @@ from msgspec.structs import FieldInfo, fields
 
 from contracts.limits import ID_LENGTH_MAX
 from proxy.problems import FieldProblem
-from proxy.requests.fields import RULES, InvalidValue, invalid
+from proxy.requests.fields import JSON_RULES, RULES, InvalidValue, invalid
 
 Values = Mapping[str, Any]
 """Validated field values by name. An omitted field without a default is None."""
@@ -60,6 +60,8 @@ def _validate_one(key: str, value: object, *, is_duplicate: bool) -> object:
         return invalid("unknown_field")
     if is_duplicate:
         return invalid("duplicate_field")
+    if key in JSON_RULES:
+        return JSON_RULES[key](value)
     if not isinstance(value, str):
         return invalid("invalid_type")
     return RULES[key](value)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from aiohttp.test_utils import TestServer
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
 from ewallet_client._retries import Backoff, is_retryable
 from ewallet_client._transport import wait_s
+from ewallet_client.types import LegRequest
 
 DONE = {
     "status": "completed",
@@ -94,6 +96,26 @@ async def test_same_transfer_is_sent_again_until_its_outcome_is_known(
     assert wallet.requests[0][2]["transaction_id"] == "t1"
 
 
+async def test_transactions_and_holds_are_sent_again_unchanged(wallet: Wallet) -> None:
+    leg: LegRequest = {
+        "from_account_id": "a",
+        "to_account_id": "b",
+        "amount": Decimal("1.5000"),
+        "currency": "USD",
+    }
+    wallet.script = [(CUT, {}), (202, {}), (201, {"transaction_id": "t1", "hold_id": "h"})] * 3
+    async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
+        await client.place_hold("a", "h", Decimal("3.000"))
+        await client.transaction([leg, leg], "t1", hold_id="h")
+        await client.void_hold("a", "h")
+    sent = {"transaction_id": "t1", "hold_id": "h", "transfers": [{**leg, "amount": "1.5"}] * 2}
+    assert wallet.requests == [
+        *[("PUT", "/wallet/accounts/a/holds/h", {"amount": "3"})] * 3,
+        *[("POST", "/wallet/transactions", sent)] * 3,
+        *[("DELETE", "/wallet/accounts/a/holds/h", None)] * 3,
+    ]
+
+
 async def test_every_retry_carries_the_chosen_protocol(wallet: Wallet) -> None:
     wallet.script = [(503, {}), (201, DONE)]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
@@ -140,6 +162,17 @@ async def test_an_api_key_that_lapses_between_attempts_leaves_the_outcome_unknow
     wallet.script = [(202, {"status": "pending"}), (401, UNKNOWN_CLIENT)]
     with pytest.raises(UnknownOutcomeError, match="unauthenticated"):
         await transfer(wallet)
+
+
+async def test_an_account_that_changes_owner_between_attempts_leaves_a_hold_unknown(
+    wallet: Wallet,
+) -> None:
+    wallet.script = [(CUT, {}), (404, {"code": "account_not_found"})]
+    async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
+        with pytest.raises(UnknownOutcomeError):
+            await client.place_hold("a", "h", "1.00")
+        with pytest.raises(RejectedError):
+            await client.place_hold("a", "h2", "1.00")
 
 
 async def test_an_unexpected_response_does_not_complete_a_transfer(wallet: Wallet) -> None:

@@ -23,7 +23,7 @@ from ewallet_client import (
     types,
 )
 from proxy.live import messages
-from proxy.responses import outcomes, overview, recorded, representations
+from proxy.responses import holds, outcomes, overview, recorded, representations, transactions
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "clients" / "python"
@@ -65,6 +65,10 @@ def shape(kind: Any) -> Any:
         (types.RecordedPending, recorded.RecordedPending),
         (types.TransferPage, recorded.TransferPage),
         (types.UnfinishedTransfers, recorded.UnfinishedTransfers),
+        (types.TransactionCompleted, transactions.TransactionCompleted),
+        (types.TransactionRejected, transactions.TransactionRejected),
+        (types.TransactionStarted, transactions.TransactionStarted),
+        (types.HoldPage, holds.HoldPage),
         (types.StateMessage, messages.StateMessage),
         (types.ChangeMessage, messages.ChangeMessage),
         (types.WalletStatus, overview.Overview),

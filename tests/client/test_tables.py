@@ -89,7 +89,7 @@ async def test_uuids_and_numeric_references_arrive_as_python_prints_them(
     ids = [UUID(int=1), UUID(int=2)]
     column = pa.array([each.bytes for each in ids], pa.uuid())
     await send(wallet, table(transaction_id=column, reference=[20310203004711.0, None]))
-    records = [await wallet.recorded_transfer("shop", str(each)) for each in ids]
+    records: list[Any] = [await wallet.recorded_transfer("shop", str(each)) for each in ids]
     assert [each["reference"] for each in records] == ["20310203004711", ""]
 
 

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from click.testing import CliRunner, Result
 
 from contracts.slot_map import SlotMap
 from ewallet.cli.main import main
+from proxy.requests.timestamps import format_timestamp
 from tests.system.commands import environment
 from tests.system.embedded_stack import STOP_S_MAX, Stack
 
@@ -131,6 +133,43 @@ def test_accounts_are_changed_and_found_with_their_transfers(wallet: Stack) -> N
         ["closing_balance", "", "5.00"],
     ]
     assert "(account_in_use)" in ewallet(wallet, "accounts change guest --status closed").stderr
+
+
+def test_commands_place_capture_and_void_holds_and_make_transactions(wallet: Stack) -> None:
+    output_of(wallet, "accounts open rider --currency USD --overdraft-limit 50.00")
+    for account_id in ("driver", "platform"):
+        output_of(wallet, f"accounts open {account_id} --currency USD")
+    for hold_id in ("r1", "r2", "r3"):
+        assert re.search(
+            rf"{hold_id} +open +10\.00", output_of(wallet, f"holds place rider {hold_id} 10")
+        )
+    fare = "transaction --leg rider driver 8.00 USD --leg driver platform"
+    rejected = ewallet(wallet, f"{fare} 9.00 USD --hold-id r1")
+    assert re.search(r"transfers\[1\]: .*\(insufficient_funds\)", rejected.stderr)
+    paid = output_of(wallet, f"{fare} 1.00 USD --hold-id r1 --transaction-id fare --reference Ride")
+    assert paid.startswith("completed: 2 transfers, hold r1")
+    assert output_of(wallet, "transfers show rider fare") == paid
+    for shown in (paid, output_of(wallet, "transfers list --limit 2")):
+        assert re.search(r"driver +platform +1\.00 +USD .*Ride", shown)
+    assert re.search(r"r1 +captured .* 8\.00 +fare", output_of(wallet, "holds show rider r1"))
+    assert "hold r2, new balance -10.00" in output_of(
+        wallet, "transfer rider driver 2 USD --hold-id r2"
+    )
+    assert re.findall(r"r\d(?= +open)", output_of(wallet, "holds list rider")) == ["r3"]
+    assert document(wallet, "holds void rider r3")["status"] == "voided"
+    assert "(hold_captured)" in ewallet(wallet, "holds void rider r1").stderr
+
+
+def test_a_hold_expires_on_an_idle_wallet(wallet: Stack) -> None:
+    output_of(wallet, "accounts open sleeper --currency USD --overdraft-limit 50.00")
+    for attempt in count(1):  # on a slow machine, the time may pass before the hold is placed
+        soon = format_timestamp(int(time.time() * 1_000) + 500 * attempt)
+        placed = ewallet(wallet, f"holds place sleeper h{attempt} 5 --expires-at {soon}")
+        if "expiry_in_past" not in placed.stderr:
+            break
+    while document(wallet, f"holds show sleeper h{attempt}")["status"] != "expired":
+        pass
+    assert document(wallet, "balance sleeper")["held"] == "0.00"
 
 
 def _account_count(wallet: Stack) -> int:

@@ -46,7 +46,7 @@ class Endpoint(Struct, frozen=True):
     """Whether the handler lasts as long as the connection, and so doesn't count as in flight."""
     headers: tuple[str, ...] = ()
     """Names of the request headers that it reads."""
-    examples: Mapping[str, Mapping[str, str]] = {}
+    examples: Mapping[str, Mapping[str, object]] = {}
     """Example bodies by name, which work on a new wallet. If the path contains an account id, the
     name is used as that id.
     """

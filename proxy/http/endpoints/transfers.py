@@ -1,4 +1,4 @@
-"""Endpoints that create and retrieve transfers."""
+"""Endpoints that create and retrieve transfers and transactions."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -7,6 +7,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
+from contracts.limits import TRANSACTION_BYTES_MAX
 from contracts.messages.queries import (
     CreditStepsQuery,
     StepRecord,
@@ -37,7 +38,13 @@ from proxy.requests.parameters import (
     TransfersParameters,
     choose_coordination,
 )
-from proxy.requests.schemas import TransferRequest, parse_transfer
+from proxy.requests.schemas import TransferRequest
+from proxy.requests.transactions import (
+    SingleTransferRequest,
+    TransactionRequest,
+    parse_transaction,
+    parse_transfer_or_capture,
+)
 from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.recorded import (
     RecordedCompleted,
@@ -48,6 +55,13 @@ from proxy.responses.recorded import (
     transfer_record,
 )
 from proxy.responses.representations import TransferCompleted, TransferPending
+from proxy.responses.transactions import (
+    TransactionCompleted,
+    TransactionPending,
+    TransactionRejected,
+    TransactionStarted,
+    transaction_record,
+)
 
 
 async def transfer(app: App, request: Request) -> WholeResponse:
@@ -57,10 +71,32 @@ async def transfer(app: App, request: Request) -> WholeResponse:
     transaction id form a permanent idempotency key. A retry moves no money and replays the original
     response, completed or rejected, with `Idempotent-Replayed: true`. For a cross-partition
     transfer, `Wallet-Coordination` names the commit protocol that was used.
+
+    With `hold_id`, the transfer captures that hold of the payer: it spends up to the held amount
+    and releases the rest. If it is rejected, the hold stays open.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     coordination = _coordination(app, request.http)
-    return await submit(app, request, parse_transfer(body, coordination, request.identity.caller))
+    command = parse_transfer_or_capture(body, coordination, request.identity.caller)
+    return await submit(app, request, command)
+
+
+async def transaction(app: App, request: Request) -> WholeResponse:
+    """Make several transfers atomically.
+
+    All transfers happen, or none does. They may be in any currencies and partitions. Funds are
+    checked against each account's net change, and you must be allowed to debit every payer. A
+    rejection names the transfer that failed in `leg`. `hold_id` captures a hold of the first payer.
+
+    Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
+    id is consumed for every payer, in the same namespace as the ids of transfers.
+    """
+    body = await read_body(
+        request.http, timeout_s=app.body_timeout_s, bytes_max=TRANSACTION_BYTES_MAX
+    )
+    command = parse_transaction(body, request.identity.caller)
+    request.quota.charge(len(command.transfers) - 1)  # the request itself was charged as one
+    return await submit(app, request, command)
 
 
 async def transfer_batch(app: App, request: Request) -> WholeResponse:
@@ -92,10 +128,10 @@ async def transfers(app: App, request: Request) -> WholeResponse:
 
 
 async def recorded_transfer(app: App, request: Request) -> WholeResponse:
-    """Retrieve a transfer's outcome and steps.
+    """Retrieve a transfer's outcome and steps, or a transaction's outcome.
 
     Available to the current owner of the payer's account, and to its owner at the time of the
-    transfer.
+    transfer. A transaction is recorded under its first payer.
     """
     query = TransferQuery(**request.values, owner=request.identity.owner)
     if query.at_ms is not None and query.at_ms > app.now_ms():
@@ -106,8 +142,11 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
         if problem.kind is TRANSFER_NOT_FOUND and query.at_ms is not None:
             raise Problem(TRANSFER_NOT_EXECUTED) from None
         raise
+    if response.transaction is not None and len(response.transaction.transfers) > 1:
+        return json_response(200, transaction_record(response))
     steps: Sequence[StepRecord] = ()
-    if response.coordination is not Coordination.NONE and response.debit is None:
+    is_coordinated = response.coordination is not Coordination.NONE and response.debit is None
+    if is_coordinated and response.transaction is None:
         is_paid = response.is_finished and response.rejection is None
         names = (response.to_account_id, query.account_id, query.transaction_id)
         credit = CreditStepsQuery(*names, is_paid=is_paid, consistency=query.consistency)
@@ -135,8 +174,11 @@ _REJECTED_TRANSFERS: Final = (
     problems.CURRENCY_MISMATCH,
     problems.INSUFFICIENT_FUNDS,
     problems.BALANCE_LIMIT_EXCEEDED,
+    problems.HOLD_NOT_FOUND,
+    problems.HOLD_CAPTURED,
+    problems.HOLD_VOIDED,
     problems.HOLD_EXPIRED,
-    problems.COORDINATION_TIMED_OUT,
+    problems.HOLD_EXCEEDED,
 )
 
 TRANSFERS: Final = EndpointGroup(
@@ -149,7 +191,7 @@ TRANSFERS: Final = EndpointGroup(
             "/wallet/transfer",
             transfer,
             Scope.TRANSFER,
-            body=TransferRequest,
+            body=SingleTransferRequest,
             examples={
                 "bank": {
                     "from_account_id": "bank",
@@ -168,6 +210,36 @@ TRANSFERS: Final = EndpointGroup(
                     (*SUCCESS_HEADERS, COORDINATION_HEADER),
                 ),
                 Reply(202, PENDING, (TransferPending,), PENDING_HEADERS),
+            ),
+            problems=(*_REJECTED_TRANSFERS, problems.COORDINATION_TIMED_OUT),
+        ),
+        Endpoint(
+            "POST",
+            "/wallet/transactions",
+            transaction,
+            Scope.TRANSFER,
+            body=TransactionRequest,
+            examples={
+                "top-up with a fee": {
+                    "transaction_id": "top-up-1",
+                    "transfers": [
+                        {
+                            "from_account_id": payer,
+                            "to_account_id": payee,
+                            "amount": amount,
+                            "currency": "USD",
+                        }
+                        for payer, payee, amount in (
+                            ("bank", "alice", "20.00"),
+                            ("alice", "bank", "0.30"),
+                        )
+                    ],
+                },
+            },
+            headers=("Prefer",),
+            replies=(
+                Reply(201, "Every transfer is durable.", (TransactionCompleted,), SUCCESS_HEADERS),
+                Reply(202, PENDING, (TransactionPending,), PENDING_HEADERS),
             ),
             problems=_REJECTED_TRANSFERS,
         ),
@@ -211,7 +283,10 @@ TRANSFERS: Final = EndpointGroup(
                 Reply(
                     200,
                     "The outcome, or `pending`.",
-                    (RecordedCompleted, RecordedRejected, RecordedPending),
+                    (
+                        *(RecordedCompleted, RecordedRejected, RecordedPending),
+                        *(TransactionCompleted, TransactionRejected, TransactionStarted),
+                    ),
                 ),
             ),
             problems=(

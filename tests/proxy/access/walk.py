@@ -1,6 +1,6 @@
 """The access matrix for Ann's account, and clients that try every endpoint.
 
-Ann owns the account `ann`. She has paid 7.31 USD from it, and 7.31 USD remain.
+Ann owns the account `ann`. She has paid and held amounts of 7.31 USD, and 7.31 USD remain.
 """
 
 from __future__ import annotations
@@ -39,6 +39,11 @@ class Rule(NamedTuple):
 RULES: Final = {
     "transfer": Rule(Scope.TRANSFER, 201, "account_not_owned", 201),
     "transfer_batch": Rule(Scope.TRANSFER, "completed", "account_not_owned", "completed"),
+    "transaction": Rule(Scope.TRANSFER, 201, "account_not_owned", 201),
+    "place_hold": Rule(Scope.TRANSFER, 201, "account_not_found", 201),
+    "void_hold": Rule(Scope.TRANSFER, 200, "account_not_owned", 200),
+    "hold": Rule(Scope.READ, 200, "account_not_found", 200),
+    "holds": Rule(Scope.READ, 200, "account_not_found", 200),
     "open_account": Rule(Scope.OPEN, 201, "insufficient_scope", 201),
     "change_account": Rule(Scope.OPERATE, 200, "account_not_found", 200),
     "accounts": Rule(Scope.READ, 200, 200, 200),
@@ -84,16 +89,23 @@ def with_key(kind: Kind, key: str, *scopes: Scope) -> Client:
 
 
 async def prepare(session: aiohttp.ClientSession, bank: Client) -> None:
-    """Open Ann's account, and pay from it."""
+    """Open Ann's account, pay from it, and place and void a hold."""
     for account_id, owner, limit in (("issuer", "bank", "1000.00"), ("ann", "ann", "0.00")):
         payload = {"currency": "USD", "owner": owner, "overdraft_limit": limit}
         path = f"/wallet/accounts/{account_id}"
         async with session.put(path, json=payload, headers=bank.headers) as response:
             assert response.status == 201, await response.text()
-    funds = _payment("issuer", "ann") | {"amount": "14.62"}
+    funds = _payment("issuer", "ann") | {"amount": "29.24"}
     for payload in (funds, _payment("ann", "issuer")):
         async with session.post("/wallet/transfer", json=payload, headers=bank.headers) as response:
             assert response.status == 201, await response.text()
+    for method, path, body in (
+        ("POST", "/wallet/transactions", _body("transaction", "ann", "")),
+        ("PUT", "/wallet/accounts/ann/holds/held", _body("place_hold", "ann", "")),
+        ("DELETE", "/wallet/accounts/ann/holds/held", None),
+    ):
+        async with session.request(method, path, json=body, headers=bank.headers) as response:
+            assert response.ok, await response.text()
 
 
 async def try_endpoints(session: aiohttp.ClientSession, client: Client) -> dict[str, Outcome]:
@@ -142,7 +154,9 @@ async def ask(
     query: str = "",
 ) -> Response:
     """Call an endpoint on an account, and return the response."""
-    path = endpoint.path.format(account_id=account_id, transaction_id="paid") + query
+    path = (
+        endpoint.path.format(account_id=account_id, transaction_id="paid", hold_id="held") + query
+    )
     headers = dict(client.headers)
     if endpoint.name == "subscribe":
         headers |= {
@@ -173,16 +187,15 @@ def _payment(payer: str, payee: str) -> dict[str, Any]:
 
 def _body(name: str, account_id: str, key: str) -> dict[str, Any] | list[dict[str, Any]] | None:
     """Return an idempotent request body for an endpoint."""
-    match name:
-        case "transfer":
-            return _payment(account_id, "issuer")
-        case "transfer_batch":
-            return [_payment(account_id, "issuer")]
-        case "open_account":
-            return {"currency": "USD", "owner": "ann"}
-        case "change_account":
-            return {"status": "open"}
-        case "sign_in":
-            return {"key": key}
-        case _:
-            return None
+    payment = _payment(account_id, "issuer")
+    leg = {field: value for field, value in payment.items() if field != "transaction_id"}
+    bodies: dict[str, dict[str, Any] | list[dict[str, Any]]] = {
+        "transfer": payment,
+        "transfer_batch": [payment],
+        "transaction": {"transaction_id": "split", "transfers": [leg, leg]},
+        "place_hold": {"amount": HIDDEN},
+        "open_account": {"currency": "USD", "owner": "ann"},
+        "change_account": {"status": "open"},
+        "sign_in": {"key": key},
+    }
+    return bodies.get(name)

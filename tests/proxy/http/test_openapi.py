@@ -17,7 +17,7 @@ from proxy.http.errors_page import errors_page
 from proxy.http.files import read_files
 from proxy.http.openapi import describe
 from proxy.problems import ALL_KINDS
-from proxy.requests.fields import FIELD_ERRORS, RULES
+from proxy.requests.fields import FIELD_ERRORS, JSON_RULES, RULES
 from tests.proxy.conftest import Wallet
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
@@ -63,13 +63,13 @@ def test_a_body_is_described_by_the_type_that_decodes_it(endpoint: Endpoint) -> 
     assert endpoint.body is not None
     schema = DOCUMENT["components"]["schemas"][endpoint.body.__name__]
     fields = msgspec.structs.fields(endpoint.body)
-    assert list(schema["properties"]) == [field.name for field in fields]
+    assert list(schema["properties"]) == [field.encode_name for field in fields]
     assert schema["required"] == [field.name for field in fields if field.required]
     assert schema["additionalProperties"] is False
 
 
 def test_every_field_of_every_endpoint_has_a_rule() -> None:
-    assert {field.name for field in FIELDS} == set(RULES)
+    assert {field.name for field in FIELDS} == {*RULES, *JSON_RULES}
 
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=lambda endpoint: endpoint.name)

@@ -4,7 +4,7 @@
 
 import warnings
 import weakref
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Final, Self
 from urllib.parse import quote
 
@@ -21,10 +21,15 @@ from ewallet_client.types import (
     AccountPage,
     AccountState,
     Consistency,
+    Hold,
+    HoldPage,
+    LegRequest,
     RecordedCompleted,
     RecordedPending,
     RecordedRejected,
+    RecordedTransaction,
     Statement,
+    TransactionCompleted,
     TransferCompleted,
     TransferOutcome,
     TransferPage,
@@ -115,13 +120,15 @@ class AsyncWalletClient:
         transaction_id: str,
         *,
         reference: str | None = None,
+        hold_id: str | None = None,
         coordination: str | None = None,
     ) -> TransferCompleted:
         """Move an amount, such as "10.50", from one account to another, exactly once.
 
         `transaction_id` is the payer's idempotency key: calling again with the same one returns the
-        first outcome. `reference` is up to 140 characters for both statements. `coordination`
-        selects the cross-partition commit protocol; None leaves that to the wallet.
+        first outcome. `reference` is up to 140 characters for both statements. `hold_id` captures
+        that hold of the payer. `coordination` selects the cross-partition commit protocol; None
+        leaves that to the wallet.
         """
         body = _json(
             from_account_id=from_account_id,
@@ -130,9 +137,71 @@ class AsyncWalletClient:
             currency=currency,
             transaction_id=transaction_id,
             reference=reference,
+            hold_id=hold_id,
         )
         request = Write("POST", "/wallet/transfer", body, coordination=coordination)
         return await self._transport.write(request, document_with("transaction_id"))
+
+    async def transaction(
+        self, transfers: Sequence[LegRequest], transaction_id: str, *, hold_id: str | None = None
+    ) -> TransactionCompleted:
+        """Make 2 to 16 transfers atomically and exactly once: all of them happen, or none does.
+
+        A transfer is a dict with `from_account_id`, `to_account_id`, `amount`, `currency` and
+        optionally `reference`. `transaction_id` is the idempotency key of every payer: calling
+        again with the same transfers, in the same order, returns the first outcome. `hold_id`
+        captures that hold of the first payer. The `leg` of a RejectedError is the index of the
+        transfer that failed.
+        """
+        names = _given({"transaction_id": transaction_id, "hold_id": hold_id})
+        body = msgspec.json.encode({**names, "transfers": [_leg(each) for each in transfers]})
+        request = Write("POST", "/wallet/transactions", body)
+        return await self._transport.write(request, document_with("transaction_id"))
+
+    async def place_hold(
+        self,
+        account_id: str,
+        hold_id: str,
+        amount: Amount,
+        *,
+        expires_at: str | None = None,
+        reference: str | None = None,
+    ) -> Hold:
+        """Reserve an amount until it is captured or voided, or until `expires_at` (RFC 3339).
+
+        `hold_id` is the account's idempotency key: calling again with the same arguments reserves
+        nothing, and returns the hold as it is now, which need not be `open`. To capture the hold,
+        pass its id to `transfer` or `transaction`.
+        """
+        body = _json(amount=amount_text(amount), expires_at=expires_at, reference=reference)
+        request = Write("PUT", _hold_path(account_id, hold_id), body)
+        return await self._transport.write(request, document_with("hold_id"))
+
+    async def void_hold(self, account_id: str, hold_id: str) -> Hold:
+        """Release a hold's funds. Raise RejectedError if it has been captured or has expired."""
+        request = Write("DELETE", _hold_path(account_id, hold_id), b"")
+        return await self._transport.write(request, document_with("hold_id"))
+
+    async def hold(
+        self, account_id: str, hold_id: str, *, consistency: Consistency | None = None
+    ) -> Hold:
+        """Return a hold, open or not."""
+        path = _hold_path(account_id, hold_id)
+        return await self._query(path, "hold_id", consistency=consistency)
+
+    async def holds(
+        self,
+        account_id: str,
+        *,
+        limit: int | None = None,
+        page_token: str | None = None,
+        consistency: Consistency | None = None,
+    ) -> HoldPage:
+        """Return a page of an account's open holds, by id."""
+        path = f"{_account_path(account_id)}/holds"
+        return await self._query(
+            path, "holds", limit=limit, page_token=page_token, consistency=consistency
+        )
 
     def transfer_batch(
         self, transfers: Transfers, *, coordination: str | None = None
@@ -164,8 +233,8 @@ class AsyncWalletClient:
 
     async def recorded_transfer(
         self, from_account_id: str, transaction_id: str, *, consistency: Consistency | None = None
-    ) -> RecordedCompleted | RecordedRejected | RecordedPending:
-        """Return the record of a transfer, with its outcome and its steps."""
+    ) -> RecordedCompleted | RecordedRejected | RecordedPending | RecordedTransaction:
+        """Return the record of a transfer, or of a transaction, which has `transfers`."""
         path = f"{_account_path(from_account_id)}/transfers/{_segment(transaction_id)}"
         return await self._query(path, "transaction_id", consistency=consistency)
 
@@ -299,6 +368,16 @@ def _given(fields: Mapping[str, str | int | None]) -> dict[str, str]:
 
 def _json(**fields: str | None) -> bytes:
     return msgspec.json.encode(_given(fields))
+
+
+def _leg(transfer: Mapping[str, Any]) -> dict[str, str]:
+    """Return a transfer of a transaction as strings. The wallet reports missing fields."""
+    amount = transfer.get("amount")
+    return _given({**transfer, "amount": None if amount is None else amount_text(amount)})
+
+
+def _hold_path(account_id: str, hold_id: str) -> str:
+    return f"{_account_path(account_id)}/holds/{_segment(hold_id)}"
 
 
 def _account_path(account_id: str) -> str:

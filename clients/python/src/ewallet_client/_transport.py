@@ -25,7 +25,9 @@ WAIT_S_MAX: Final = 60
 
 CLOSED: Final = "This client is closed. Create a new one."
 
-_ACCESS_DENIED: Final = frozenset({"unauthenticated", "insufficient_scope", "host_not_allowed"})
+_ACCESS_DENIED: Final = frozenset(
+    {"unauthenticated", "insufficient_scope", "host_not_allowed", "account_not_found"}
+)
 """Rejections that come before the idempotency check, and so say nothing about earlier attempts."""
 
 

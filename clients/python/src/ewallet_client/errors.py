@@ -32,6 +32,11 @@ class WalletError(Exception):
         """The problem's stable error code, such as `insufficient_funds`."""
         return self.problem["code"] if self.problem else None
 
+    @property
+    def leg(self) -> int | None:
+        """The index in `transfers`, from 0, of the transfer that made a transaction fail."""
+        return self.problem.get("leg") if self.problem else None
+
 
 class RejectedError(WalletError):
     """The wallet rejected the request, or the client did before sending it. Nothing changed."""
@@ -56,4 +61,6 @@ def describe_problem(problem: Mapping[str, Any]) -> str:
     errors = [f"{error['field']} {error['detail']}" for error in problem.get("errors", ())]
     text = "; ".join(errors) or problem.get("detail") or problem.get("title")
     text = text or "The wallet rejected the request"
+    if "leg" in problem and not errors:
+        text = f"transfers[{problem['leg']}]: {text}"
     return f"{text} ({problem['code']})" if problem.get("code") else str(text)

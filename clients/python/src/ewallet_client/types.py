@@ -252,11 +252,11 @@ RecordedTransaction = TransactionCompleted | TransactionRejected | TransactionSt
 
 
 class Hold(TypedDict):
-    """Funds that are, or were, reserved on an account."""
+    """Reserved funds. The status is `open`, `captured`, `voided`, `expired` or `rejected`."""
 
     account_id: str
     hold_id: str
-    status: Literal["open", "captured", "voided", "expired", "rejected"]
+    status: str
     code: NotRequired[str]
     amount: str
     currency: str

@@ -1,0 +1,76 @@
+"""`ewallet holds`: reserve funds, release them, and show what is reserved."""
+
+from typing import Any, Final
+
+import click
+
+from ewallet.cli.options import CONSISTENCY, IDENTIFIER
+from ewallet.cli.requests import Wallet, wallet_options
+from ewallet.cli.tables import page_text, render_documents
+from ewallet_client.types import Hold
+
+HOLD_FIELDS: Final = (
+    *("hold_id", "status", "amount", "currency", "placed_at", "expires_at"),
+    *("captured_amount", "transaction_id", "reference"),
+)
+
+_ACCOUNT: Final = click.argument("account_id", metavar="ACCOUNT", type=IDENTIFIER)
+_HOLD: Final = click.argument("hold_id", metavar="HOLD_ID", type=IDENTIFIER)
+
+
+@click.group()
+def holds() -> None:
+    """Place, void and show holds.
+
+    To capture one, pass --hold-id to `ewallet transfer` or `ewallet transaction`.
+    """
+
+
+@holds.command("place")
+@_ACCOUNT
+@_HOLD
+@click.argument("amount")
+@click.option("--expires-at", help="Release the funds at this time, such as 2026-01-31T12:00:00Z.")
+@click.option("--reference", help="Up to 140 characters that say what the hold is for.")
+@wallet_options
+def place_hold(wallet: Wallet, **hold: Any) -> None:
+    """Reserve AMOUNT, such as 10.50, on ACCOUNT. The command is idempotent."""
+    wallet.show(lambda client: client.place_hold(**hold), hold_text)
+
+
+@holds.command("void")
+@_ACCOUNT
+@_HOLD
+@wallet_options
+def void_hold(wallet: Wallet, **hold: Any) -> None:
+    """Release the funds of a hold. The command is idempotent."""
+    wallet.show(lambda client: client.void_hold(**hold), hold_text)
+
+
+@holds.command("show")
+@_ACCOUNT
+@_HOLD
+@CONSISTENCY
+@wallet_options
+def show_hold(wallet: Wallet, **query: Any) -> None:
+    """Show a hold, open or not."""
+    wallet.show(lambda client: client.hold(**query), hold_text)
+
+
+@holds.command("list")
+@_ACCOUNT
+@click.option("--limit", type=click.IntRange(min=1), help="Holds per page.")
+@click.option("--page-token", help="Page token, as printed below the previous page.")
+@CONSISTENCY
+@wallet_options
+def list_holds(wallet: Wallet, **page: Any) -> None:
+    """List the open holds of ACCOUNT, ordered by id."""
+    wallet.show(
+        lambda client: client.holds(**page),
+        lambda page: page_text(HOLD_FIELDS, page["holds"], page["next_page_token"]),
+    )
+
+
+def hold_text(hold: Hold) -> str:
+    """Return a hold as a table with one row."""
+    return render_documents(HOLD_FIELDS, [hold])

@@ -1,0 +1,60 @@
+"""Authorise and capture: reserve the estimated fare of a ride, and charge the real one afterwards.
+
+Start a wallet (`make up`), then run this file. EWALLET_URL names a wallet elsewhere.
+"""
+
+import os
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+from ewallet_client import RejectedError, WalletClient
+
+RUN = uuid4().hex[:8]  # every run opens accounts of its own
+BANK, RIDER, DRIVER, FEES = (f"{name}-{RUN}" for name in ("bank", "rider", "driver", "fees"))
+
+
+def authorise(wallet: WalletClient, ride_id: str, estimate: str, booked_at: datetime) -> None:
+    """Reserve the estimate for a day. A retry must send the same expiry, so don't use the clock."""
+    expires_at = (booked_at + timedelta(days=1)).isoformat()
+    wallet.place_hold(RIDER, ride_id, estimate, expires_at=expires_at)
+
+
+def capture(wallet: WalletClient, ride_id: str, fare: str, fee: str) -> None:
+    """Pay the driver and the platform from the hold, and release the rest of it."""
+    wallet.transaction(
+        [
+            {"from_account_id": RIDER, "to_account_id": DRIVER, "amount": fare, "currency": "USD"},
+            {"from_account_id": RIDER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
+        ],
+        transaction_id=ride_id,
+        hold_id=ride_id,
+    )
+
+
+def main(wallet: WalletClient) -> None:
+    """Complete one ride, and cancel another."""
+    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    for account_id in (RIDER, DRIVER, FEES):
+        wallet.open_account(account_id, "USD")
+    wallet.transfer(BANK, RIDER, "50.00", "USD", "top-up-1")
+
+    def show(moment: str) -> None:
+        rider = wallet.account(RIDER)
+        print(f"{moment}: balance {rider['balance']}, available {rider['available']}")
+
+    authorise(wallet, "ride-1", "30.00", datetime.now(UTC))
+    show("authorised")
+    capture(wallet, "ride-1", fare="21.50", fee="2.00")
+    show("captured")
+
+    authorise(wallet, "ride-2", "20.00", datetime.now(UTC))
+    wallet.void_hold(RIDER, "ride-2")
+    try:
+        capture(wallet, "ride-2", fare="15.00", fee="2.00")
+    except RejectedError as error:
+        show(str(error.code))
+
+
+if __name__ == "__main__":
+    with WalletClient(os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")) as client:
+        main(client)

@@ -1,0 +1,48 @@
+"""Checkout with a fee: the seller and the platform are paid together, or not at all.
+
+Start a wallet (`make up`), then run this file. EWALLET_URL names a wallet elsewhere.
+"""
+
+import os
+from decimal import Decimal
+from uuid import uuid4
+
+from ewallet_client import RejectedError, WalletClient
+
+RUN = uuid4().hex[:8]  # every run opens accounts of its own
+BANK, BUYER, SELLER, FEES = (f"{name}-{RUN}" for name in ("bank", "buyer", "seller", "fees"))
+
+
+def checkout(wallet: WalletClient, order_id: str, price: Decimal) -> None:
+    """Pay for an order, and take 3 % of the price from the seller."""
+    fee = max((price * Decimal("0.03")).quantize(Decimal("0.01")), Decimal("0.01"))
+    wallet.transaction(
+        [
+            {"from_account_id": BUYER, "to_account_id": SELLER, "amount": price, "currency": "USD"},
+            {"from_account_id": SELLER, "to_account_id": FEES, "amount": fee, "currency": "USD"},
+        ],
+        transaction_id=order_id,
+    )
+
+
+def main(wallet: WalletClient) -> None:
+    """Pay for one order twice, and then for one that the buyer can't afford."""
+    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    for account_id in (BUYER, SELLER, FEES):
+        wallet.open_account(account_id, "USD")
+    wallet.transfer(BANK, BUYER, "100.00", "USD", "top-up-1")
+
+    checkout(wallet, "order-1", Decimal("80.00"))
+    checkout(wallet, "order-1", Decimal("80.00"))  # a retry: nothing moves
+    try:
+        checkout(wallet, "order-2", Decimal("50.00"))
+    except RejectedError as error:
+        print(f"order-2: {error.code} in leg {error.leg}")
+
+    for name, account_id in (("buyer", BUYER), ("seller", SELLER), ("fees", FEES)):
+        print(name, wallet.account(account_id)["balance"])
+
+
+if __name__ == "__main__":
+    with WalletClient(os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")) as client:
+        main(client)

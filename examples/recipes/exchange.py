@@ -1,0 +1,51 @@
+"""Currency exchange: won are paid out only if the dollars are paid in.
+
+Start a wallet (`make up`), then run this file. EWALLET_URL names a wallet elsewhere.
+"""
+
+import os
+from decimal import ROUND_DOWN, Decimal
+from uuid import uuid4
+
+from ewallet_client import RejectedError, WalletClient
+
+RUN = uuid4().hex[:8]  # every run opens accounts of its own
+BANK, ANN_USD, ANN_KRW, FX_USD, FX_KRW = (
+    f"{name}-{RUN}" for name in ("bank", "ann-usd", "ann-krw", "fx-usd", "fx-krw")
+)
+
+
+def exchange(wallet: WalletClient, quote_id: str, usd: Decimal, rate: Decimal) -> None:
+    """Sell Ann's dollars for won at a quoted rate, rounded down to whole won."""
+    krw = (usd * rate).quantize(Decimal(1), ROUND_DOWN)
+    wallet.transaction(
+        [
+            {"from_account_id": ANN_USD, "to_account_id": FX_USD, "amount": usd, "currency": "USD"},
+            {"from_account_id": FX_KRW, "to_account_id": ANN_KRW, "amount": krw, "currency": "KRW"},
+        ],
+        transaction_id=quote_id,
+    )
+
+
+def main(wallet: WalletClient) -> None:
+    """Exchange dollars that Ann has, and then dollars that she doesn't."""
+    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(FX_USD, "USD")
+    wallet.open_account(FX_KRW, "KRW", overdraft_limit="1000000")  # the most won that we may owe
+    wallet.open_account(ANN_USD, "USD")
+    wallet.open_account(ANN_KRW, "KRW")
+    wallet.transfer(BANK, ANN_USD, "60.00", "USD", "top-up-1")
+
+    exchange(wallet, "quote-1", Decimal("50.00"), rate=Decimal("1400.01"))
+    try:
+        exchange(wallet, "quote-2", Decimal("50.00"), rate=Decimal("1400.01"))
+    except RejectedError as error:
+        print(f"quote-2: {error.code} in leg {error.leg}")
+
+    for account in map(wallet.account, (ANN_USD, ANN_KRW)):
+        print(account["balance"], account["currency"])
+
+
+if __name__ == "__main__":
+    with WalletClient(os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")) as client:
+        main(client)

@@ -1,0 +1,136 @@
+"""Endpoints that place, void and retrieve holds."""
+
+from typing import Final
+
+from contracts.messages.commands import VoidHold
+from contracts.messages.queries import (
+    AccountQuery,
+    AccountResponse,
+    HoldQuery,
+    HoldResponse,
+    HoldsQuery,
+    HoldsResponse,
+)
+from proxy import problems
+from proxy.access.identity import Scope
+from proxy.http.app import App, Request
+from proxy.http.bodies import read_body
+from proxy.http.endpoints.endpoint import (
+    PENDING,
+    PENDING_HEADERS,
+    SUCCESS_HEADERS,
+    Endpoint,
+    EndpointGroup,
+    Reply,
+)
+from proxy.http.submission import query_reader, submit
+from proxy.http.whole_response import WholeResponse, json_response
+from proxy.requests.parameters import HoldIdParameters, HoldParameters, HoldsParameters
+from proxy.requests.transactions import HoldRequest, parse_hold
+from proxy.responses.holds import Hold, HoldPage, HoldPending, hold_list, hold_state
+
+
+async def place_hold(app: App, request: Request) -> WholeResponse:
+    """Reserve funds on an account.
+
+    The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
+    ids are permanent: a retry reserves nothing, and returns the hold in its present state with
+    `Idempotent-Replayed: true`. A rejected hold consumes its id too.
+    """
+    body = await read_body(request.http, timeout_s=app.body_timeout_s)
+    account_id, hold_id = request.values["account_id"], request.values["hold_id"]
+    query = AccountQuery(account_id, owner=request.identity.owner)
+    currency = (await query_reader(app, query, AccountResponse)).currency
+    command = parse_hold(account_id, hold_id, body, currency, request.identity.caller)
+    return await submit(app, request, command)
+
+
+async def void_hold(app: App, request: Request) -> WholeResponse:
+    """Void a hold, which releases its funds.
+
+    Idempotent: voiding a voided hold succeeds. While a capture is in flight, this waits for it.
+    """
+    return await submit(app, request, VoidHold(**request.values, caller=request.identity.caller))
+
+
+async def hold(app: App, request: Request) -> WholeResponse:
+    """Retrieve a hold, open or not."""
+    query = HoldQuery(**request.values, owner=request.identity.owner)
+    return json_response(200, hold_state(await query_reader(app, query, HoldResponse)))
+
+
+async def holds(app: App, request: Request) -> WholeResponse:
+    """List an account's open holds, ordered by id."""
+    values = {**request.values, "after_hold_id": request.values["after_hold_id"] or ""}
+    query = HoldsQuery(**values, owner=request.identity.owner)
+    return json_response(200, hold_list(await query_reader(app, query, HoldsResponse)))
+
+
+_HOLD: Final = "/wallet/accounts/{account_id}/holds/{hold_id}"
+_PENDING: Final = Reply(202, PENDING, (HoldPending,), PENDING_HEADERS)
+
+HOLDS: Final = EndpointGroup(
+    "Holds",
+    "A hold reserves funds. To capture it, pass its `hold_id` in a transfer or a transaction. Of a"
+    " capture, a void and the expiry, exactly one wins.",
+    (
+        Endpoint(
+            "PUT",
+            _HOLD,
+            place_hold,
+            Scope.TRANSFER,
+            parameters=HoldIdParameters,
+            body=HoldRequest,
+            examples={"alice": {"amount": "8.00"}},
+            headers=("Prefer",),
+            replies=(Reply(201, "The hold was placed.", (Hold,), SUCCESS_HEADERS), _PENDING),
+            problems=(
+                problems.ACCOUNT_NOT_FOUND,
+                problems.ACCOUNT_NOT_OWNED,
+                problems.IDEMPOTENCY_CONFLICT,
+                problems.FROM_ACCOUNT_NOT_OPEN,
+                problems.INSUFFICIENT_FUNDS,
+                problems.BALANCE_LIMIT_EXCEEDED,
+                problems.EXPIRY_IN_PAST,
+                problems.TOO_MANY_HOLDS,
+            ),
+        ),
+        Endpoint(
+            "GET",
+            _HOLD,
+            hold,
+            Scope.READ,
+            parameters=HoldParameters,
+            replies=(Reply(200, "The hold.", (Hold,)),),
+            problems=(
+                problems.ACCOUNT_NOT_FOUND,
+                problems.HOLD_NOT_FOUND,
+                problems.SEQUENCE_NOT_REACHED,
+            ),
+        ),
+        Endpoint(
+            "DELETE",
+            _HOLD,
+            void_hold,
+            Scope.TRANSFER,
+            parameters=HoldIdParameters,
+            headers=("Prefer",),
+            replies=(Reply(200, "The hold is voided.", (Hold,), SUCCESS_HEADERS), _PENDING),
+            problems=(
+                problems.ACCOUNT_NOT_OWNED,
+                problems.HOLD_NOT_FOUND,
+                problems.HOLD_CAPTURED,
+                problems.HOLD_EXPIRED,
+            ),
+        ),
+        Endpoint(
+            "GET",
+            "/wallet/accounts/{account_id}/holds",
+            holds,
+            Scope.READ,
+            parameters=HoldsParameters,
+            replies=(Reply(200, "A page of open holds.", (HoldPage,)),),
+            problems=(problems.ACCOUNT_NOT_FOUND, problems.SEQUENCE_NOT_REACHED),
+        ),
+    ),
+)

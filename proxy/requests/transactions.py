@@ -1,0 +1,126 @@
+"""Request bodies of transactions, holds and captures, and their parsers."""
+
+from typing import Annotated, Any, Final
+
+from msgspec import UNSET, Meta, Struct, UnsetType, field
+
+from contracts.coordination import Coordination
+from contracts.limits import TRANSACTION_TRANSFERS_MAX
+from contracts.messages.commands import Caller, LinkedTransfer, PlaceHold, Transaction, Transfer
+from proxy.problems import INVALID_REQUEST, FieldProblem, Problem
+from proxy.requests.fields import (
+    TRANSACTION_TRANSFERS_MIN,
+    Currency,
+    Identifier,
+    PositiveAmount,
+    Reference,
+    Timestamp,
+    invalid,
+)
+from proxy.requests.schemas import (
+    TransferRequest,
+    members_of,
+    parse_transfer_fast,
+    valid_values,
+    validate_body,
+)
+from proxy.requests.validation import Members
+
+_ERRORS_MAX: Final = 100
+"""Field errors in one response, so that a small request cannot cause a huge response."""
+
+
+class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=True):
+    """A transfer. The payer and the transaction id form its permanent idempotency key."""
+
+    hold_id: Annotated[Identifier, Meta(description="The payer's hold to capture.")] | UnsetType = (
+        UNSET
+    )
+
+
+class LegRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """One transfer of a transaction."""
+
+    from_account_id: Annotated[Identifier, Meta(description="The account to debit.")]
+    to_account_id: Annotated[Identifier, Meta(description="The account to credit.")]
+    amount: PositiveAmount
+    currency: Currency
+    reference: Reference = ""
+
+
+class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """Transfers that succeed or fail together."""
+
+    transaction_id: Annotated[
+        Identifier,
+        Meta(description="Your idempotency key. It is consumed for every payer."),
+    ]
+    transfers: Annotated[
+        list[LegRequest],
+        Meta(min_length=TRANSACTION_TRANSFERS_MIN, max_length=TRANSACTION_TRANSFERS_MAX),
+    ]
+    hold_id: (
+        Annotated[Identifier, Meta(description="The first payer's hold to capture.")] | UnsetType
+    ) = UNSET
+
+
+class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """Funds to reserve, in the account's currency."""
+
+    amount: PositiveAmount
+    expires_at_ms: (
+        Annotated[Timestamp, Meta(description="When to release the funds; never if omitted.")]
+        | UnsetType
+    ) = field(default=UNSET, name="expires_at")
+    reference: Annotated[Reference, Meta(description="Free text, as in a transfer.")] = ""
+
+
+def parse_transfer_or_capture(
+    body: bytes, coordination: Coordination, caller: Caller | None
+) -> Transfer | Transaction:
+    """Parse a transfer. With a `hold_id` it is a transaction of one transfer.
+
+    Raise Problem listing all validation errors.
+    """
+    if fast := parse_transfer_fast(body, coordination, caller):
+        return fast
+    values = valid_values(SingleTransferRequest, members_of(body))
+    transaction_id, hold_id = values.pop("transaction_id"), values.pop("hold_id")
+    values["amount_minor"] = values.pop("amount")
+    if hold_id is None:
+        return Transfer(
+            **values, transaction_id=transaction_id, coordination=coordination, caller=caller
+        )
+    return Transaction(transaction_id, (LinkedTransfer(**values),), hold_id, caller)
+
+
+def parse_transaction(body: bytes, caller: Caller | None) -> Transaction:
+    """Parse a transaction. Raise Problem with the errors of all legs, and the first invalid leg."""
+    values, problems = validate_body(TransactionRequest, members_of(body))
+    legs = [_validate_leg(index, item) for index, item in enumerate(values.get("transfers", ()))]
+    problems += [problem for _, its_problems in legs for problem in its_problems]
+    if problems:
+        first = next((index for index, (_, found) in enumerate(legs) if found), None)
+        raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX], leg=first)
+    transfers = tuple(LinkedTransfer(amount_minor=leg.pop("amount"), **leg) for leg, _ in legs)
+    return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller)
+
+
+def _validate_leg(index: int, item: object) -> tuple[dict[str, Any], list[FieldProblem]]:
+    """Return a leg's valid values, and its errors with paths such as `transfers[1].amount`."""
+    path = f"transfers[{index}]"
+    if not isinstance(item, Members):
+        return {}, [invalid("invalid_transfer").of(path)]
+    values, problems = validate_body(LegRequest, item)
+    return values, [{**problem, "field": f"{path}.{problem['field']}"} for problem in problems]
+
+
+def parse_hold(
+    account_id: str, hold_id: str, body: bytes, currency: str, caller: Caller | None
+) -> PlaceHold:
+    """Parse a hold on an account in `currency`. Raise Problem listing all validation errors."""
+    values = valid_values(HoldRequest, members_of(body), currency)
+    expires_at_ms = values["expires_at_ms"] or 0
+    return PlaceHold(
+        account_id, hold_id, values["amount"], expires_at_ms, values["reference"], caller
+    )

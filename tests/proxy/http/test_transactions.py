@@ -1,0 +1,297 @@
+"""Transactions and holds over HTTP, with a real writer and reader, on 1 and on 4 partitions."""
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from contracts.slot_map import SlotMap
+from proxy.access.identity import Scope
+from proxy.requests.timestamps import format_timestamp
+from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
+from tests.proxy.conftest import Wallet, run_wallet
+
+pytestmark = pytest.mark.server
+
+SLOTS = SlotMap(4)
+ANN, SHOP, FEES, BANK = (
+    next(name for n in range(99) if SLOTS.partition_of(name := f"{role}{n}") == partition)
+    for role, partition in (("ann", 2), ("shop", 0), ("fees", 3), ("bank", 1))
+)
+HOLD = f"/wallet/accounts/{ANN}/holds/h1"
+
+
+class Response(NamedTuple):
+    status: int
+    body: Any
+    headers: Mapping[str, str]
+
+    @property
+    def error(self) -> tuple[int, str | None, int | None]:
+        return self.status, self.body.get("code"), self.body.get("leg")
+
+
+async def call(
+    wallet: Wallet, method: str, path: str, body: Any = None, **headers: str
+) -> Response:
+    async with wallet.client.request(method, path, json=body, headers=headers) as response:
+        return Response(response.status, await response.json(content_type=None), response.headers)
+
+
+def leg(payer: str, payee: str, amount: str) -> dict[str, str]:
+    return {
+        "from_account_id": payer,
+        "to_account_id": payee,
+        "amount": amount,
+        "currency": "USD",
+        "reference": "",
+    }
+
+
+async def pay(wallet: Wallet, transaction_id: str, *legs: dict[str, str], **other: str) -> Response:
+    """Send a transaction, or a transfer if there is one leg."""
+    body = {"transaction_id": transaction_id, **other}
+    if len(legs) == 1:
+        return await call(wallet, "POST", "/wallet/transfer", body | legs[0])
+    return await call(wallet, "POST", "/wallet/transactions", {**body, "transfers": legs})
+
+
+async def books(wallet: Wallet, field: str = "balance") -> list[str]:
+    """Return a field of Ann's, the shop's and the fee account."""
+    paths = [f"/wallet/accounts/{account_id}" for account_id in (ANN, SHOP, FEES)]
+    return [(await call(wallet, "GET", path)).body[field] for path in paths]
+
+
+async def fund(wallet: Wallet) -> None:
+    """Open the accounts, and give Ann 100 USD."""
+    await wallet.open(BANK, overdraft="1000.00")
+    for account_id in (ANN, SHOP, FEES):
+        await wallet.open(account_id)
+    assert (await pay(wallet, "funds", leg(BANK, ANN, "100.00"))).status == 201
+
+
+@pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
+async def wallet(request: pytest.FixtureRequest) -> AsyncIterator[Wallet]:
+    async with run_wallet(request.param) as served:
+        await fund(served)
+        yield served
+
+
+PURCHASE = (leg(ANN, SHOP, "80.00"), leg(SHOP, FEES, "2.40"))
+UNTOUCHED = ["100.00", "0.00", "0.00"]
+NOTHING = ["0.00"] * 3
+
+
+async def test_a_purchase_with_a_fee_is_paid_once_and_can_be_found(wallet: Wallet) -> None:
+    paid = await pay(wallet, "order", *PURCHASE)
+    assert (paid.status, paid.body["status"], paid.body["balance"]) == (201, "completed", "20.00")
+    assert paid.body["transfers"] == list(PURCHASE)
+    assert "77.60" not in str(paid.body), "the shop's balance is not Ann's business"
+    assert "Idempotent-Replayed" not in paid.headers
+
+    await pay(wallet, "later", leg(BANK, ANN, "1.00"))
+    again = await pay(wallet, "order", *PURCHASE)
+    assert (again.status, again.body) == (201, paid.body)
+    assert again.headers["Idempotent-Replayed"] == "true"
+    assert (await call(wallet, "GET", paid.headers["Location"])).body == paid.body
+    assert await books(wallet) == ["21.00", "77.60", "2.40"]
+    assert await books(wallet, "held") == NOTHING
+    listed = (await call(wallet, "GET", "/wallet/transfers")).body["transfers"]
+    assert {each["transaction_id"]: each["transfers"] for each in listed} == {
+        "funds": None,
+        "order": list(PURCHASE),
+        "later": None,
+    }
+
+
+async def test_the_sequences_of_a_response_lead_to_the_balances_after_it(wallet: Wallet) -> None:
+    paid = await pay(wallet, "order", *PURCHASE)
+    sequences = {each["partition"]: each["sequence"] for each in paid.body["sequences"]}
+    assert list(sequences) == sorted(set(await books(wallet, "partition")))
+    for account_id, balance in ((ANN, "20.00"), (SHOP, "77.60"), (FEES, "2.40")):
+        sequence = sequences[wallet.world.slots.partition_of(account_id)]
+        found = await call(wallet, "GET", f"/wallet/accounts/{account_id}?sequence={sequence}")
+        assert found.body["balance"] == balance
+
+
+async def test_a_rejection_names_its_leg_every_time_and_moves_nothing(wallet: Wallet) -> None:
+    for name, last, status, code in (
+        ("t1", leg(FEES, BANK, "2.41"), 422, "insufficient_funds"),
+        ("t2", leg(ANN, "nobody", "1.00"), 404, "to_account_not_found"),
+        ("t3", leg("nobody", ANN, "1.00"), 404, "from_account_not_found"),
+        ("t4", leg(BANK, BANK, "1.00"), 422, "same_account"),
+        ("t5", leg(BANK, FEES, "1.00") | {"currency": "EUR"}, 422, "currency_mismatch"),
+    ):
+        first, again = [await pay(wallet, name, *PURCHASE, last) for _ in range(2)]
+        assert first.error == again.error == (status, code, 2)
+        assert again.headers["Idempotent-Replayed"] == "true"
+        record = await call(wallet, "GET", f"/wallet/accounts/{ANN}/transfers/{name}")
+        assert (record.body["status"], record.error) == ("rejected", (200, code, 2))
+    assert (await books(wallet), await books(wallet, "held")) == (UNTOUCHED, NOTHING)
+    assert (await call(wallet, "GET", f"/wallet/accounts/{FEES}/entries")).body["entries"] == []
+
+
+async def test_no_payer_can_use_the_id_again_even_with_reordered_legs(wallet: Wallet) -> None:
+    legs = (leg(ANN, SHOP, "10.00"), leg(SHOP, FEES, "1.00"))
+    assert (await pay(wallet, "order", *legs)).status == 201
+    for other in (legs[::-1], legs[:1], legs[1:], (leg(BANK, ANN, "1.00"), legs[1])):
+        assert (await pay(wallet, "order", *other)).error[:2] == (422, "idempotency_conflict")
+    assert await books(wallet) == ["90.00", "9.00", "1.00"]
+
+
+async def test_an_invalid_transaction_names_its_leg_and_leaves_its_id_free(wallet: Wallet) -> None:
+    invalid = await pay(wallet, "order", PURCHASE[0], leg(SHOP, FEES, "2.401"))
+    assert invalid.error == (400, "invalid_request", 1)
+    assert [error["field"] for error in invalid.body["errors"]] == ["transfers[1].amount"]
+    largest = [leg(ANN, SHOP, "1.00") | {"reference": "😀" * 140}] * 16
+    assert (await pay(wallet, "order", *largest)).status == 201
+
+
+async def test_a_burst_of_transactions_on_the_same_accounts_is_paid(wallet: Wallet) -> None:
+    """Together they weigh more than one frame may."""
+    legs = [leg(ANN, SHOP, "0.02"), leg(SHOP, FEES, "0.01")] * 8
+    paid = await asyncio.gather(*(pay(wallet, f"t{number}", *legs) for number in range(40)))
+    assert {each.status for each in paid} == {201}
+    assert await books(wallet) == ["93.60", "3.20", "3.20"]
+
+
+async def test_a_capture_spends_part_of_a_hold_and_releases_the_rest(wallet: Wallet) -> None:
+    placed = await call(wallet, "PUT", HOLD, {"amount": "90", "reference": "Ride"})
+    assert (placed.status, placed.body["status"], placed.body["amount"]) == (201, "open", "90.00")
+    assert (await call(wallet, "GET", placed.headers["Location"])).body == placed.body
+    assert (await books(wallet), (await books(wallet, "held"))[0]) == (UNTOUCHED, "90.00")
+    assert (await pay(wallet, "t0", leg(ANN, SHOP, "10.01"))).body["code"] == "insufficient_funds"
+
+    paid = await pay(wallet, "t1", leg(ANN, SHOP, "60.00"), hold_id="h1")
+    assert (paid.status, paid.body["hold_id"], paid.body["balance"]) == (201, "h1", "40.00")
+    assert paid.headers["Wallet-Coordination"] == paid.body["coordination"]
+    credited = f"/wallet/accounts/{SHOP}?sequence={paid.body['to_sequence']}"
+    assert (await call(wallet, "GET", credited)).body["balance"] == "60.00"
+    assert (await pay(wallet, "t1", leg(ANN, SHOP, "60.00"), hold_id="h1")).body == paid.body
+    assert (await call(wallet, "GET", paid.headers["Location"])).body == paid.body | {"steps": []}
+
+    again = await call(wallet, "PUT", HOLD, {"amount": "90.00", "reference": "Ride"})
+    assert (again.status, again.headers["Idempotent-Replayed"]) == (201, "true")
+    closed = [again.body[field] for field in ("status", "captured_amount", "transaction_id")]
+    assert closed == ["captured", "60.00", "t1"]
+    assert (await call(wallet, "DELETE", HOLD)).error == (409, "hold_captured", None)
+    late = await pay(wallet, "t2", leg(ANN, SHOP, "1.00"), hold_id="h1")
+    assert late.error == (409, "hold_captured", None)
+    assert (await books(wallet), await books(wallet, "held")) == (
+        ["40.00", "60.00", "0.00"],
+        NOTHING,
+    )
+
+
+async def test_a_rejected_capture_leaves_the_hold_open_for_one_with_a_fee(wallet: Wallet) -> None:
+    placed = await call(wallet, "PUT", HOLD, {"amount": "80.00"})
+    for name, payment, hold_id, error in (
+        ("t1", leg(ANN, SHOP, "80.01"), "h1", (422, "hold_exceeded", None)),
+        ("t2", leg(ANN, "nobody", "1.00"), "h1", (404, "to_account_not_found", None)),
+        ("t3", leg(ANN, SHOP, "1.00"), "h2", (404, "hold_not_found", None)),
+    ):
+        assert (await pay(wallet, name, payment, hold_id=hold_id)).error == error
+    batch = [leg(ANN, SHOP, "1.00") | {"transaction_id": "t4", "hold_id": "h1"}]
+    (outcome,) = (await call(wallet, "POST", "/wallet/transfers", batch)).body
+    assert [error["field"] for error in outcome["errors"]] == ["hold_id"]
+    assert (await call(wallet, "GET", HOLD)).body == placed.body
+    assert (await pay(wallet, "t5", *PURCHASE, hold_id="h1")).body["hold_id"] == "h1"
+    assert (await books(wallet), await books(wallet, "held")) == (
+        ["20.00", "77.60", "2.40"],
+        NOTHING,
+    )
+
+
+async def test_a_voided_hold_stays_voided(wallet: Wallet) -> None:
+    for method in ("DELETE", "GET"):
+        assert (await call(wallet, method, HOLD)).error == (404, "hold_not_found", None)
+    await call(wallet, "PUT", HOLD, {"amount": "80.00"})
+    voided, again = [await call(wallet, "DELETE", HOLD) for _ in range(2)]
+    assert (voided.status, voided.body["status"]) == (200, "voided")
+    assert (again.status, again.body) == (200, voided.body)
+    assert (await call(wallet, "PUT", HOLD, {"amount": "80.00"})).body == voided.body
+    assert (await pay(wallet, "t1", *PURCHASE, hold_id="h1")).error == (409, "hold_voided", 0)
+    assert (await books(wallet), await books(wallet, "held")) == (UNTOUCHED, NOTHING)
+
+
+async def test_of_a_capture_and_a_void_exactly_one_wins(wallet: Wallet) -> None:
+    await call(wallet, "PUT", HOLD, {"amount": "80.00"})
+    paid, voided = await asyncio.gather(
+        pay(wallet, "t1", *PURCHASE, hold_id="h1"), call(wallet, "DELETE", HOLD)
+    )
+    assert (paid.status, voided.status) in {(201, 409), (409, 200)}
+    assert await books(wallet, "held") == NOTHING
+
+
+async def test_an_expired_hold_can_be_neither_captured_nor_voided(wallet: Wallet) -> None:
+    body = {"amount": "80.00", "expires_at": format_timestamp(wallet.world.now_ms() + 5_000)}
+    assert (await call(wallet, "PUT", HOLD, body)).body["expires_at"] == body["expires_at"]
+    wallet.time.passed_ms += 6_000
+    assert (await pay(wallet, "t1", *PURCHASE, hold_id="h1")).error == (409, "hold_expired", 0)
+    assert (await call(wallet, "DELETE", HOLD)).error == (409, "hold_expired", None)
+    assert (await call(wallet, "PUT", HOLD, body)).body["status"] == "expired"
+    assert (await call(wallet, "PUT", f"{HOLD}-late", body)).error == (422, "expiry_in_past", None)
+    assert await books(wallet, "held") == NOTHING
+
+
+async def test_a_rejected_hold_consumes_its_id(wallet: Wallet) -> None:
+    first = await call(wallet, "PUT", HOLD, {"amount": "100.01"})
+    await pay(wallet, "more", leg(BANK, ANN, "1.00"))
+    again = await call(wallet, "PUT", HOLD, {"amount": "100.01"})
+    assert (first.error, again.body) == ((422, "insufficient_funds", None), first.body)
+    other = await call(wallet, "PUT", HOLD, {"amount": "1.00"})
+    assert other.error == (422, "idempotency_conflict", None)
+    assert all("hold id" in each.body["detail"] for each in (first, other))
+    found = await call(wallet, "GET", HOLD)
+    assert (found.body["status"], found.body["code"]) == ("rejected", "insufficient_funds")
+
+
+async def test_open_holds_are_listed_in_pages(wallet: Wallet) -> None:
+    path = f"/wallet/accounts/{ANN}/holds"
+    for hold_id in "dbca":
+        await call(wallet, "PUT", f"{path}/{hold_id}", {"amount": "1.00"})
+    await call(wallet, "DELETE", f"{path}/b")
+    first = (await call(wallet, "GET", f"{path}?limit=2")).body
+    last = (await call(wallet, "GET", f"{path}?limit=2&page_token={first['next_page_token']}")).body
+    assert [each["hold_id"] for each in first["holds"] + last["holds"]] == ["a", "c", "d"]
+    assert last["next_page_token"] is None
+
+
+async def test_a_transaction_that_waits_for_a_partition_gets_a_location_to_poll() -> None:
+    async with run_wallet(4, absent=[3]) as wallet:
+        await wallet.open(ANN, overdraft="100.00")
+        await wallet.open(SHOP)
+        body = {"transaction_id": "order", "transfers": PURCHASE}
+        pending = await call(wallet, "POST", "/wallet/transactions", body, Prefer="wait=0")
+        assert (pending.status, pending.body["transfers"]) == (202, list(PURCHASE))
+        location = pending.headers["Location"]
+        assert location.endswith(f"/{ANN}/transfers/order?final_at={pending.body['final_at']}")
+        while (found := await call(wallet, "GET", location)).status == 404:
+            pass  # the writer has yet to decide it
+        assert (found.body["status"], found.body["transfers"]) == ("pending", list(PURCHASE))
+        path = f"/wallet/accounts/{FEES}/holds/h1"
+        void = await call(wallet, "DELETE", path, Prefer="wait=0")
+        assert (void.status, void.body["hold_id"], void.headers["Location"]) == (202, "h1", path)
+
+
+async def test_a_caller_learns_nothing_about_a_payer_that_it_does_not_own(tmp_path: Path) -> None:
+    own = set(Scope) - {Scope.EVERY_ACCOUNT}
+    (ann, ann_stored), (bank, bank_stored) = key_for("ann", *own), key_for("bank", *Scope)
+    authenticator = authenticator_for(Issuer(tmp_path))
+    authenticator.use_keys([ann_stored, bank_stored])
+    async with run_wallet(4, authenticator=authenticator) as wallet:
+        wallet.client.headers["Authorization"] = f"Bearer {bank}"
+        await fund(wallet)
+        await call(wallet, "PATCH", f"/wallet/accounts/{ANN}", {"owner": "ann"})
+        wallet.client.headers["Authorization"] = f"Bearer {ann}"
+        for name, payer in (("rich", BANK), ("poor", SHOP), ("missing", "nobody")):
+            theft = leg(payer, ANN, "500.00")
+            second = await pay(wallet, name, leg(ANN, FEES, "1.00"), theft)
+            first = await pay(wallet, name, theft, leg(ANN, FEES, "1.00"))
+            assert second.error == (403, "account_not_owned", 1)
+            assert first.error == (403, "account_not_owned", 0)
+        wallet.client.headers["Authorization"] = f"Bearer {bank}"
+        assert await books(wallet) == UNTOUCHED
+        assert (await pay(wallet, "rich", leg(BANK, ANN, "1.00"))).status == 201, "its id is free"

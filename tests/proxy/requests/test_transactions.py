@@ -1,0 +1,159 @@
+"""Bad transactions and holds get errors that name the field and the leg."""
+
+import json
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+import orjson
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from contracts.coordination import Coordination
+from contracts.limits import (
+    AMOUNT_MINOR_MAX,
+    ID_LENGTH_MAX,
+    REFERENCE_LENGTH_MAX,
+    TRANSACTION_BYTES_MAX,
+    TRANSACTION_TRANSFERS_MAX,
+)
+from contracts.messages.commands import Command, LinkedTransfer, PlaceHold, Transaction, Transfer
+from contracts.messages.frames import COMMAND_FRAME, CommandFrame
+from proxy.problems import Problem
+from proxy.requests.transactions import parse_hold, parse_transaction, parse_transfer_or_capture
+from tests.strategies import examples
+
+LEG = {"from_account_id": "a", "to_account_id": "b", "amount": "1.50", "currency": "USD"}
+LINKED = LinkedTransfer("a", "b", 150, "USD")
+
+
+def transaction(*legs: Any, **other: Any) -> Transaction:
+    body = orjson.dumps({"transaction_id": "t1", "transfers": legs} | other)
+    return parse_transaction(body, None)
+
+
+def transfer(**other: Any) -> Transfer | Transaction:
+    body = orjson.dumps({**LEG, "transaction_id": "t1", **other})
+    return parse_transfer_or_capture(body, Coordination.TCC, None)
+
+
+def hold(**body: Any) -> PlaceHold:
+    return parse_hold("a", "h", orjson.dumps(body), "USD", None)
+
+
+def errors(raised: pytest.ExceptionInfo[Problem]) -> dict[str, str]:
+    assert raised.value.kind.code == "invalid_request"
+    return {error["field"]: error["code"] for error in raised.value.errors}
+
+
+def assert_decodable(command: Command) -> None:
+    """A writer drops a whole frame, with the commands of other clients, if it can't decode one."""
+    frame = CommandFrame("proxy", 1, [command])
+    assert COMMAND_FRAME.decode(COMMAND_FRAME.encode(frame)) == frame
+
+
+def test_each_leg_is_in_the_minor_units_of_its_own_currency() -> None:
+    won = LEG | {"amount": "70000", "currency": "KRW", "reference": "Rate: 1400"}
+    assert transaction(LEG, won, hold_id="h") == Transaction(
+        "t1", (LINKED, LinkedTransfer("a", "b", 70_000, "KRW", "Rate: 1400")), "h"
+    )
+
+
+def test_a_transfer_becomes_a_transaction_only_with_a_hold() -> None:
+    assert transfer(reference="a:b") == Transfer(
+        "a", "b", 150, "USD", "t1", Coordination.TCC, "a:b"
+    )
+    assert transfer(hold_id="h") == Transaction("t1", (LINKED,), "h")
+
+
+@pytest.mark.parametrize("hold_id", ["", None, 7, "a/b"])
+def test_an_invalid_hold_id_is_not_mistaken_for_none(hold_id: object) -> None:
+    with pytest.raises(Problem) as single:
+        transfer(hold_id=hold_id)
+    with pytest.raises(Problem) as several:
+        transaction(LEG, LEG, hold_id=hold_id)
+    assert list(errors(single)) == list(errors(several)) == ["hold_id"]
+
+
+@pytest.mark.parametrize(
+    ("leg", "field", "code"),
+    [
+        (LEG | {"amount": "0"}, ".amount", "amount_not_positive"),
+        (LEG | {"amount": "-1.00"}, ".amount", "invalid_amount"),
+        (LEG | {"amount": 1.5}, ".amount", "invalid_type"),
+        (LEG | {"currency": "KRW"}, ".amount", "too_many_decimals"),
+        (LEG | {"currency": "usd"}, ".currency", "unknown_currency"),
+        (LEG | {"to_account_id": "b c"}, ".to_account_id", "invalid_identifier"),
+        (LEG | {"reference": "a\nb"}, ".reference", "invalid_reference"),
+        (LEG | {"transaction_id": "t2"}, ".transaction_id", "unknown_field"),
+        (LEG | {"hold_id": "h"}, ".hold_id", "unknown_field"),
+        ({name: LEG[name] for name in list(LEG)[1:]}, ".from_account_id", "missing_field"),
+        (list(LEG.items()), "", "invalid_transfer"),
+        (None, "", "invalid_transfer"),
+    ],
+)
+def test_an_invalid_leg_is_named_with_its_field(leg: object, field: str, code: str) -> None:
+    with pytest.raises(Problem) as raised:
+        transaction(LEG, leg, LEG, leg)
+    assert errors(raised) == {f"transfers[1]{field}": code, f"transfers[3]{field}": code}
+    assert raised.value.leg == 1
+
+
+@pytest.mark.parametrize("transfers", [[], [LEG], [LEG] * 17, LEG, "ab", None])
+def test_a_transaction_has_2_to_16_transfers(transfers: object) -> None:
+    with pytest.raises(Problem) as raised:
+        transaction(transfers=transfers)
+    assert (errors(raised), raised.value.leg) == ({"transfers": "invalid_transfers"}, None)
+
+
+def test_a_duplicate_member_of_a_leg_is_rejected() -> None:
+    leg = orjson.dumps(LEG)
+    body = b'{"transaction_id":"t","transfers":[%b,%b,"amount":"9"}]}' % (leg, leg[:-1])
+    with pytest.raises(Problem) as raised:
+        parse_transaction(body, None)
+    assert errors(raised) == {"transfers[1].amount": "duplicate_field"}
+
+
+def test_a_flood_of_unknown_fields_gets_a_bounded_response() -> None:
+    with pytest.raises(Problem) as raised:
+        transaction(LEG, {str(number): 0 for number in range(5_000)})
+    assert len(errors(raised)) == 100
+
+
+def test_the_largest_transaction_fits_the_body_limit() -> None:
+    name, text = "x" * ID_LENGTH_MAX, "😀" * REFERENCE_LENGTH_MAX
+    leg = {"from_account_id": name, "to_account_id": name, "amount": str(AMOUNT_MINOR_MAX)}
+    legs = [leg | {"currency": "KRW", "reference": text}] * TRANSACTION_TRANSFERS_MAX
+    body = json.dumps({"transaction_id": name, "hold_id": name, "transfers": legs}, indent=4)
+    assert len(body) <= TRANSACTION_BYTES_MAX
+    assert_decodable(parse_transaction(body.encode(), None))
+
+
+def test_a_hold_is_in_the_accounts_currency_and_need_not_expire() -> None:
+    assert hold(amount="2.5") == PlaceHold("a", "h", 250)
+    assert hold(amount="1", expires_at="1970-01-01T01:00:01+01:00").expires_at_ms == 1_000
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "code"),
+    [
+        ("amount", "0.00", "amount_not_positive"),
+        ("amount", "0.001", "too_many_decimals"),
+        ("currency", "USD", "unknown_field"),
+        ("expires_at", "tomorrow", "invalid_timestamp"),
+        ("expires_at", "1970-01-01T00:00:00Z", "invalid_timestamp"),  # 0 would mean never
+        ("expires_at", "9999-12-31T23:59:59Z", "invalid_timestamp"),
+    ],
+)
+def test_an_invalid_hold_names_its_field(field: str, value: str, code: str) -> None:
+    with pytest.raises(Problem) as raised:
+        hold(**{"amount": "1.00", field: value})
+    assert errors(raised) == {field: code}
+
+
+@examples(50)
+@given(st.datetimes())
+def test_every_accepted_expiry_reaches_the_writer(moment: datetime) -> None:
+    with suppress(Problem):
+        assert_decodable(hold(amount="1", expires_at=f"{moment.isoformat()}Z"))

@@ -1,0 +1,52 @@
+"""The guide's recipes run against a real wallet, and the guide shows their code."""
+
+import re
+import runpy
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.system.embedded_stack import Stack
+
+ROOT: Final = Path(__file__).parents[2]
+RECIPES: Final = ROOT / "examples" / "recipes"
+
+OUTPUTS: Final = {
+    "checkout": [
+        "order-2: insufficient_funds in leg 0",
+        "buyer 20.00",
+        "seller 77.60",
+        "fees 2.40",
+    ],
+    "authorise_and_capture": [
+        "authorised: balance 50.00, available 20.00",
+        "captured: balance 26.50, available 26.50",
+        "hold_voided: balance 26.50, available 26.50",
+    ],
+    "refund": [
+        "refunded: buyer 60.00, seller 38.80, fees 1.20",
+        "refunded again: buyer 60.00, seller 38.80, fees 1.20",
+    ],
+    "exchange": ["quote-2: insufficient_funds in leg 0", "10.00 USD", "70000 KRW"],
+    "reconciliation": ["discrepancies: []", "the shop closed with 30.00"],
+}
+
+
+@pytest.mark.server
+@pytest.mark.xdist_group("running wallet")
+@pytest.mark.parametrize("name", OUTPUTS)
+def test_a_recipe_moves_the_money_that_it_promises(
+    wallet: Stack, name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("EWALLET_URL", wallet.url)
+    runpy.run_path(str(RECIPES / f"{name}.py"), run_name="__main__")
+    assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
+
+
+def test_the_guide_quotes_every_recipe_verbatim() -> None:
+    guide = (ROOT / "docs" / "guide" / "recipes.md").read_text()
+    quotes = dict(re.findall(r"(?s)recipes/(\w+)\.py\)\n\n```python\n(.*?)```", guide))
+    assert set(quotes) == set(OUTPUTS) == {path.stem for path in RECIPES.glob("*.py")}
+    for name, quote in quotes.items():
+        assert quote in (RECIPES / f"{name}.py").read_text(), name
