@@ -6,9 +6,22 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX, HOLD_MS
-from contracts.messages.commands import AccountStatus, Caller, CloseTimestamp, OpenAccount
-from contracts.messages.events import Event, TransferRejected
+from contracts.messages.commands import (
+    AccountStatus,
+    Caller,
+    CloseTimestamp,
+    Command,
+    DefineAsset,
+    LinkedTransfer,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
+from contracts.messages.events import AssetDefinitionRejected, Event, HoldRejected, TransferRejected
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
+from contracts.money import asset_currency
 from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
@@ -35,6 +48,9 @@ def play_scenario() -> World:
     _change_accounts(world, ids)
     _pay_batches(world, ids)
     _pay_a_batch_across_partitions(world, ids)
+    _issue_an_asset(world)
+    _make_transactions(world, ids)
+    _place_holds(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -152,12 +168,83 @@ def _pay_a_batch_across_partitions(world: World, ids: dict[str, str]) -> None:
     world.transfer_batch(wages[0], wages[-2])
 
 
+def _transaction(
+    transaction_id: str, *transfers: tuple[str, str, int], hold_id: str = ""
+) -> Transaction:
+    linked = tuple(LinkedTransfer(*each, "USD", "order 7") for each in transfers)
+    return Transaction(transaction_id, linked, hold_id)
+
+
+def _run(world: World, *commands: Command) -> None:
+    """Send commands one after the other, each when the previous one has ended."""
+    for command in commands:
+        world.command(command)
+        world.deliver_all()
+
+
+def _issue_an_asset(world: World) -> None:
+    issuer, member = world.account("issuer", 0), world.account("member", 1)
+    world.command(DefineAsset("POINTS", 1), DefineAsset("POINTS", 1), DefineAsset("POINTS", 2))
+    currency = asset_currency("POINTS", 1)
+    _run(
+        world,
+        OpenAccount(issuer, currency, 1_000),
+        OpenAccount(member, currency, 0),
+        Transfer(issuer, member, 25, currency, "welcome"),
+    )
+
+
+def _make_transactions(world: World, ids: dict[str, str]) -> None:
+    """Complete and reject transactions within a partition and across two, from either side."""
+    alice, carol, bob, dave = (ids[name] for name in ("alice", "carol", "bob", "dave"))
+    sale = _transaction("sale", (alice, bob, 20), (alice, carol, 2), (bob, dave, 5))
+    world.command(sale, sale)
+    world.deliver_all()
+    world.now_ms += 2
+    _run(
+        world,
+        sale,
+        _transaction("sale", (alice, carol, 2), (alice, bob, 20)),
+        _transaction("split", (alice, carol, 6), (carol, ids["frank"], 1)),
+        _transaction("short", (alice, carol, 6), (carol, alice, 90_000)),
+        _transaction("swap", (bob, alice, 3), (carol, dave, 4)),
+        _transaction("no-payee", (alice, carol, 3), (alice, world.account("nobody", 1), 1)),
+        _transaction("no-funds", (bob, dave, 1), (carol, alice, 90_000)),
+        replace(_transaction("own", (world.account("own", 0), bob, 8)), caller=ANN),
+    )
+
+
+def _place_holds(world: World, ids: dict[str, str]) -> None:
+    """End holds in each of the three ways, and try each of them again."""
+    alice, carol, bob = ids["alice"], ids["carol"], ids["bob"]
+    for hold_id in ("near", "far", "void"):
+        world.command(PlaceHold(alice, hold_id, 30, reference="deposit"))
+    _run(
+        world,
+        PlaceHold(alice, "near", 30, reference="deposit"),
+        PlaceHold(alice, "brief", 9, world.now_ms + 10),
+        PlaceHold(alice, "past", 9, 1),
+        _transaction("over", (alice, carol, 31), hold_id="near"),
+        _transaction("near-capture", (alice, carol, 30), hold_id="near"),
+        _transaction("far-capture", (alice, bob, 18), (alice, carol, 2), hold_id="far"),
+        VoidHold(alice, "void"),
+        VoidHold(alice, "far"),
+        VoidHold(alice, "unknown"),
+        _transaction("too-late", (alice, bob, 1), hold_id="void"),
+    )
+    world.pass_time(10)
+
+
 def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
-    """Append rejections of a proxy that routed wrongly, and of versions without coordination."""
+    """Append rejections of a misrouted command, of versions without coordination, and at limits."""
     reasons = (Rejection.WRONG_PARTITION, Rejection.CROSS_PARTITION_NOT_SUPPORTED)
     events: list[Event] = [
         TransferRejected(ids["alice"], ids["bob"], 9, "USD", "early", reason) for reason in reasons
     ]
+    events += (
+        HoldRejected(ids["alice"], "many", 1, 0, Rejection.TOO_MANY_HOLDS),
+        AssetDefinitionRejected("MANY", Rejection.TOO_MANY_ASSETS),
+    )
     tip, position = world.machines[0].tip, world.machines[0].position
     sources = [
         Source("proxy", 9_000, tip.at_ms, len(events)),
@@ -170,8 +257,16 @@ def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
 def _leave_open(world: World, ids: dict[str, str]) -> None:
     """Stop each protocol midway: in transit (twice), held and reserved, and locked.
 
-    One more range is credited, but its acknowledgement is lost.
+    One more range is credited, but its acknowledgement is lost. A capture is undecided, and a
+    transaction is committed but posted in only one partition.
     """
+    payer = world.account("own", 0)
+    world.command(PlaceHold(payer, "open", 12))
+    world.command(_transaction("open-posted", (payer, ids["bob"], 7)))
+    world.deliver()
+    world.deliver()
+    world.command(_transaction("open-capture", (payer, ids["bob"], 11), hold_id="open"))
+    world.lose_all()
     tips = [transfer(ids["bob"], ids["frank"], 1, f"tip-{number}") for number in range(16)]
     world.transfer_batch(*tips)
     world.deliver()

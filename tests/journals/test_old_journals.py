@@ -13,7 +13,7 @@ import pytest
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from contracts.coordination import Coordination, Step
+from contracts.coordination import Coordination, Sides, Step
 from contracts.messages.commands import Transfer
 from contracts.messages.events import (
     Event,
@@ -139,7 +139,9 @@ def test_the_newest_recording_matches_the_current_format() -> None:
         assert codec.encode(frames[-1]) == message.data
         frames.append(decode_event_frame(message.data))
     kinds = get_args(Event) + get_args(JournalFrame)
-    wanted = {kind.__name__ for kind in kinds} | {*map(repr, (*Coordination, *Step, *Rejection))}
+    wanted = {kind.__name__ for kind in kinds} | {
+        *map(repr, (*Coordination, *Sides, *Step, *Rejection))
+    }
     assert wanted - set(_names_in(frames)) == {*map(repr, _NEVER_STORED)}
 
 
