@@ -9,7 +9,7 @@ a currency to them calls `currency_code`.
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from typing import Final
 
@@ -62,16 +62,22 @@ _UNSUPPORTED_ISO_CODES: Final = (
 )
 _ISO_CODES: Final = frozenset({*ISO_DECIMALS, *_UNSUPPORTED_ISO_CODES.split()})
 
-Currencies = Mapping[str, str]
-"""The currency of each code that may be used: {"USD": "USD", "PTS": "PTS/0", …}."""
+CurrencyLookup = Callable[[str], str | None]
+"""Returns the currency for a user's code, such as "PTS/0" for "PTS"; None if there is none."""
 
-ISO_CURRENCIES: Final[Currencies] = {code: code for code in ISO_DECIMALS}
-"""The currencies of a wallet without custom assets."""
+ISO_CURRENCIES: Final[Mapping[str, str]] = {code: code for code in ISO_DECIMALS}
+iso_currency: Final[CurrencyLookup] = ISO_CURRENCIES.get
+"""The lookup of a wallet without custom assets."""
+
+
+def is_code(text: str) -> bool:
+    """Return whether a text has the form of a currency's code: 3 to 8 capitals or digits."""
+    return _CODE.fullmatch(text) is not None
 
 
 def is_asset_code(text: str) -> bool:
-    """Return whether a custom asset may have this code: 3 to 8 capitals or digits, not ISO 4217."""
-    return _CODE.fullmatch(text) is not None and text not in _ISO_CODES
+    """Return whether a custom asset may have this code, which ISO 4217 must never have used."""
+    return is_code(text) and text not in _ISO_CODES
 
 
 def asset_currency(code: str, decimals: int) -> str:

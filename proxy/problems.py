@@ -189,7 +189,7 @@ BODY_TOO_LARGE: Final = ProblemKind(
     413,
     f"The body is too large, and nothing was done. The limit is {BODY_BYTES_MAX:,} bytes;"
     f" for a transaction, {TRANSACTION_BYTES_MAX:,} bytes;"
-    f" for a JSON batch, {JSON_BATCH_TRANSFERS_MAX:,} transfers and {JSON_BATCH_BYTES_MAX:,} bytes;"
+    f" for a JSON batch, {JSON_BATCH_TRANSFERS_MAX:,} items and {JSON_BATCH_BYTES_MAX:,} bytes;"
     f" for an Arrow batch, {ARROW_TRANSFERS_MAX:,} transfers and {ARROW_BYTES_MAX:,} bytes. Send"
     " only the documented fields, or use smaller batches.",
 )
@@ -214,6 +214,9 @@ ACCOUNT_NOT_FOUND: Final = ProblemKind(
     "account_not_found",
     404,
     "The account does not exist, or you may not read it. Check the id, or open the account first.",
+)
+ASSET_NOT_FOUND: Final = ProblemKind(
+    "asset_not_found", 404, "No custom asset has this code. Check it, or define the asset first."
 )
 TRANSFER_NOT_FOUND: Final = ProblemKind(
     "transfer_not_found",

@@ -22,7 +22,7 @@ class Scope(StrEnum):
     OPERATE = "operate"
     """Manage accounts: freeze, close and reopen them, and lower their overdraft limits."""
     ISSUE = "issue"
-    """Grant overdrafts when opening or changing an account, and thereby create money."""
+    """Create money: grant overdrafts when opening or changing an account, and define assets."""
     MONITOR = "monitor"
     """See the status of the wallet."""
     EVERY_ACCOUNT = "every-account"

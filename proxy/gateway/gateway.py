@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from contracts.assets import ASSET_PARTITION, Assets
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.batches import COMPLETED, DUPLICATE
@@ -22,6 +23,8 @@ from contracts.messages.queries import (
     AccountResponse,
     AccountsQuery,
     AccountsResponse,
+    AssetsQuery,
+    AssetsResponse,
     ClockQuery,
     ClockResponse,
     Consistency,
@@ -55,10 +58,12 @@ from contracts.subjects import status_subject
 from contracts.totals import Totals, decode_totals, sum_totals
 from infra.broker.port import Broker
 from proxy.gateway.admission import Admission
+from proxy.gateway.assets import AssetCache
 from proxy.gateway.batch_delivery import Delivery
 from proxy.gateway.batch_sender import BatchSender
 from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands
+from proxy.gateway.openings import OpeningSender
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
@@ -105,6 +110,10 @@ class Gateway:
         self._loop = asyncio.get_running_loop()
         self._commands = Commands(broker, proxy_id, slots)
         self._readers = Readers(broker)
+        self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
+        """Parses requests whose currency may be a custom asset."""
+        self.openings: Final = OpeningSender(self._commands, slots)
+        """Opens batches of accounts."""
         delivery = Delivery(self._commands)
         self._commands.on_batch_results = delivery.receive
         self._batch_sender = BatchSender(delivery, slots, self.query_partition)
@@ -118,6 +127,7 @@ class Gateway:
         """Receive results and send commands until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._refresh_admission())
+            tasks.create_task(self.assets.run())
             await self._commands.run()
 
     async def submit(
@@ -241,6 +251,10 @@ class Gateway:
             responses = await self._query_cut(cut, at_cut, AccountsResponse)
         found = [account for response in responses for account in response.accounts.items()]
         return dict(sorted(found, key=itemgetter(0))[: query.limit])
+
+    async def defined_assets(self, query: AssetsQuery) -> Assets:
+        """Return the definitions of all custom assets. Raise Problem if the query fails."""
+        return (await self._query_for(ASSET_PARTITION, query, AssetsResponse)).defined
 
     async def totals(self, at_ms: int | None = None) -> tuple[int, dict[str, Totals]]:
         """Return a timestamp, by default the present one, and the totals at it by currency.

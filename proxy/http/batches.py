@@ -1,7 +1,8 @@
 """Batch requests: parse transfers from JSON or Arrow, and respond with an outcome for each."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -10,6 +11,8 @@ import orjson
 from contracts.coordination import Coordination
 from contracts.limits import ARROW_BYTES_MAX, BODY_BYTES_MAX, JSON_BATCH_BYTES_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import Caller, Transfer
+from contracts.money import CurrencyLookup
+from proxy.access.quota import Quota
 from proxy.http.app import App, Request
 from proxy.http.bodies import is_declared, read_body
 from proxy.http.submission import preferences_of
@@ -21,7 +24,7 @@ from proxy.problems import (
     Problem,
 )
 from proxy.requests.columns import Transfers, columns_of
-from proxy.requests.json_batch import parse_transfers, split_transfers, transaction_id_in
+from proxy.requests.json_batch import parse_transfers, split_items, transaction_id_in
 from proxy.requests.schemas import parse_transfer
 from proxy.responses.outcomes import (
     INVALID,
@@ -34,8 +37,8 @@ from proxy.responses.outcomes import (
 _BODY_TIMEOUT_FACTOR: Final = 6
 """Multiplier of the body timeout for batches, which can be several megabytes."""
 
-_YIELD_INTERVAL: Final = 256
-"""Transfers that the slow path parses before yielding to the event loop: about a millisecond."""
+YIELD_INTERVAL: Final = 256
+"""Items that are parsed one by one before yielding to the event loop: about a millisecond."""
 
 _REPLAYS_PER_REQUEST: Final = 100
 """Replays that count as one request against the rate limit. At full price, a client that resumes a
@@ -59,12 +62,22 @@ class _ParsedBatch(NamedTuple):
 
 
 async def submit_batch(app: App, request: Request, coordination: Coordination) -> WholeResponse:
-    """Submit a batch, and respond with an outcome for each transfer.
-
-    The request waits for a batch slot before its body is read, which applies backpressure.
-    """
-    quota = request.quota
+    """Submit a batch, and respond with an outcome for each transfer."""
     is_arrow = is_declared(request.http, ARROW)
+    async with batch_slot(app, request.quota, is_arrow=is_arrow):
+        batch = await (_read_arrow if is_arrow else _read_json)(app, request, coordination)
+        wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
+        result = await app.gateway.submit_all(batch.valid, wait_ms=wait_ms)
+        charge(request.quota, batch.size, int(np.count_nonzero(result.replayed)))
+        return batch.response(result)
+
+
+@asynccontextmanager
+async def batch_slot(app: App, quota: Quota, *, is_arrow: bool) -> AsyncIterator[None]:
+    """Wait for a batch slot. Raise Problem if the caller has too many batches in flight.
+
+    A request takes its slot before its body is read, which applies backpressure.
+    """
     share = quota.arrow_batches if is_arrow else quota.json_batches
     if not share.try_acquire():
         raise Problem(
@@ -74,18 +87,19 @@ async def submit_batch(app: App, request: Request, coordination: Coordination) -
         )
     try:
         async with app.arrow_batches if is_arrow else app.json_batches:
-            batch = await (_read_arrow if is_arrow else _read_json)(app, request, coordination)
-            wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
-            result = await app.gateway.submit_all(batch.valid, wait_ms=wait_ms)
-            replays = int(np.count_nonzero(result.replayed))
-            cost = batch.size - replays + replays // _REPLAYS_PER_REQUEST
-            quota.charge(cost - 1)  # the request itself has been counted
-            return batch.response(result)
+            yield
     finally:
         share.release()
 
 
-async def _read_json(app: App, request: Request, coordination: Coordination) -> _ParsedBatch:
+def charge(quota: Quota, size: int, replays: int) -> None:
+    """Charge the items of a batch to the caller's rate limit."""
+    cost = size - replays + replays // _REPLAYS_PER_REQUEST
+    quota.charge(cost - 1)  # the request itself has been counted
+
+
+async def read_json_batch(app: App, request: Request) -> tuple[bytes, bool]:
+    """Return the body, and whether it has one item per line. Raise Problem like `read_body`."""
     is_lines = is_declared(request.http, JSON_LINES)
     body = await read_body(
         request.http,
@@ -93,19 +107,33 @@ async def _read_json(app: App, request: Request, coordination: Coordination) -> 
         bytes_max=JSON_BATCH_BYTES_MAX,
         content_type=JSON_LINES if is_lines else JSON,
     )
-    caller, rejected = request.identity.caller, dict[int, TransferOutcome]()
-    transfers = parse_transfers(body, coordination, caller, is_lines=is_lines)
-    if transfers is None:
-        items = split_transfers(body, is_lines=is_lines)
-        transfers, rejected = await _parse_each(items, coordination, caller)
+    return body, is_lines
+
+
+def json_outcomes(outcomes: Sequence[Mapping[str, object]], *, is_lines: bool) -> WholeResponse:
+    """Return the response to a JSON batch, in the format of the request."""
+    if not is_lines:
+        return json_response(200, outcomes)
+    lines = [orjson.dumps(outcome, option=orjson.OPT_APPEND_NEWLINE) for outcome in outcomes]
+    return WholeResponse(200, JSON_LINES, b"".join(lines))
+
+
+async def _read_json(app: App, request: Request, coordination: Coordination) -> _ParsedBatch:
+    body, is_lines = await read_json_batch(app, request)
+    caller = request.identity.caller
+
+    async def parse(lookup: CurrencyLookup) -> tuple[Transfers, dict[int, TransferOutcome]]:
+        transfers = parse_transfers(body, coordination, caller, lookup, is_lines=is_lines)
+        if transfers is not None:
+            return transfers, {}
+        return await _parse_each(split_items(body, is_lines=is_lines), coordination, caller, lookup)
+
+    transfers, rejected = await app.gateway.assets.parse_async(parse)
     transaction_ids = [*map(bytes.decode, transfers.transaction_ids.tolist())]
 
     def respond(result: BatchResult) -> WholeResponse:
         outcomes = _in_order(outcomes_of(transaction_ids, result), rejected)
-        if not is_lines:
-            return json_response(200, outcomes)
-        lines = [orjson.dumps(outcome, option=orjson.OPT_APPEND_NEWLINE) for outcome in outcomes]
-        return WholeResponse(200, JSON_LINES, b"".join(lines))
+        return json_outcomes(outcomes, is_lines=is_lines)
 
     return _ParsedBatch(len(transfers) + len(rejected), transfers, respond)
 
@@ -118,17 +146,22 @@ async def _read_arrow(app: App, request: Request, coordination: Coordination) ->
         content_type=ARROW,
     )
     # Use a thread, because pyarrow releases the GIL for most of its work.
-    return await asyncio.to_thread(_parse_arrow, body, coordination, request.identity.caller)
+    caller = request.identity.caller
+    return await app.gateway.assets.parse_async(
+        lambda lookup: asyncio.to_thread(_parse_arrow, body, coordination, caller, lookup)
+    )
 
 
-def _parse_arrow(body: bytes, coordination: Coordination, caller: Caller | None) -> _ParsedBatch:
+def _parse_arrow(
+    body: bytes, coordination: Coordination, caller: Caller | None, lookup: CurrencyLookup
+) -> _ParsedBatch:
     try:
         # pyarrow is optional, and takes a quarter of a second to import.
         from proxy.requests.arrow import read_transfers  # noqa: PLC0415
         from proxy.responses.arrow import write_outcomes  # noqa: PLC0415
     except ModuleNotFoundError:
         raise Problem(UNSUPPORTED_MEDIA_TYPE, _NO_ARROW) from None
-    batch = read_transfers(body, coordination, caller)
+    batch = read_transfers(body, coordination, caller, lookup)
 
     def respond(result: BatchResult) -> WholeResponse:
         size = len(batch.is_valid)
@@ -140,7 +173,10 @@ def _parse_arrow(body: bytes, coordination: Coordination, caller: Caller | None)
 
 
 async def _parse_each(
-    items: Sequence[bytes], coordination: Coordination, caller: Caller | None
+    items: Sequence[bytes],
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup,
 ) -> tuple[Transfers, dict[int, TransferOutcome]]:
     """Parse transfers one by one, yielding to the event loop periodically.
 
@@ -149,19 +185,21 @@ async def _parse_each(
     valid, rejected = list[Transfer](), dict[int, TransferOutcome]()
     for index, item in enumerate(items):
         try:
-            valid.append(_parse(item, coordination, caller))
+            valid.append(_parse(item, coordination, caller, lookup))
         except Problem as problem:
             rejected[index] = rejection_of(transaction_id_in(item), problem)
-        if index in rejected or not index % _YIELD_INTERVAL:
+        if index in rejected or not index % YIELD_INTERVAL:
             await asyncio.sleep(0)  # also after each invalid transfer, as validation is slow
     amounts_minor = [transfer.amount_minor for transfer in valid]
     return columns_of(valid, amounts_minor, coordination, caller), rejected
 
 
-def _parse(item: bytes, coordination: Coordination, caller: Caller | None) -> Transfer:
+def _parse(
+    item: bytes, coordination: Coordination, caller: Caller | None, lookup: CurrencyLookup
+) -> Transfer:
     if len(item) > BODY_BYTES_MAX:
         raise Problem(BODY_TOO_LARGE)
-    return parse_transfer(item, coordination, caller)
+    return parse_transfer(item, coordination, caller, lookup)
 
 
 def _in_order(

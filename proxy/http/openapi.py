@@ -117,7 +117,7 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
         described["requestBody"] = {"required": True, "content": _request_content(endpoint)}
     replies = {str(reply.status): _reply(reply) for reply in endpoint.replies}
     if endpoint.is_batch:
-        replies["200"]["content"] = _batches_of(*endpoint.replies[0].kinds)
+        replies["200"]["content"] = _batches_of(endpoint, *endpoint.replies[0].kinds)
     if endpoint.scope is not None:
         # The empty requirement covers wallets that run without authentication.
         described["security"] = [{}, *({name: [endpoint.scope]} for name in _SECURITY_SCHEMES)]
@@ -132,17 +132,18 @@ def _request_content(endpoint: Endpoint) -> dict[str, Any]:
     content = {JSON: {"schema": _reference(endpoint.body)}}
     if endpoint.is_batch:
         examples = {"batch": {"value": list(endpoint.examples.values())}}
-        content = _batches_of(endpoint.body)
+        content = _batches_of(endpoint, endpoint.body)
     if examples:
         content[JSON]["examples"] = examples
     return content
 
 
-def _batches_of(kind: type) -> dict[str, Any]:
-    """Describe the batch formats: a JSON array, newline-delimited JSON, and an Arrow stream."""
+def _batches_of(endpoint: Endpoint, kind: type) -> dict[str, Any]:
+    """Describe the batch formats: a JSON array, newline-delimited JSON, and maybe Arrow."""
     items = _reference(kind)
     array = {"type": "array", "items": items, "maxItems": JSON_BATCH_TRANSFERS_MAX}
-    return {JSON: {"schema": array}, JSON_LINES: {"schema": items}, ARROW: {}}
+    formats = {JSON: {"schema": array}, JSON_LINES: {"schema": items}}
+    return formats | {ARROW: {}} if endpoint.takes_arrow else formats
 
 
 def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:

@@ -6,6 +6,7 @@ value, by the same rules as in JSON.
 """
 
 from collections.abc import Callable
+from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
@@ -20,7 +21,7 @@ from contracts.identifiers import ID_PATTERN, has_id_characters
 from contracts.limits import ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller
-from contracts.money import ISO_DECIMALS
+from contracts.money import CurrencyLookup, iso_currency
 from contracts.references import are_references, is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.arrow_messages import InvalidArrowError, check_messages
@@ -38,13 +39,17 @@ class ArrowTransfers(Struct, frozen=True):
 
 
 def read_transfers(
-    body: bytes, coordination: Coordination, caller: Caller | None
+    body: bytes,
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup = iso_currency,
 ) -> ArrowTransfers:
     """Return the transfers in a stream. Raise Problem if it is malformed or has too many rows."""
     try:
         table = _read(body)
         columns = {name: _combined(table[name]) for name in table.column_names}
-        checked = pa.table({name: rule(columns[name]) for name, rule in _RULES.items()})
+        rules = {**_RULES, "currency": _checked(partial(_currencies, lookup))}
+        checked = pa.table({name: rule(columns[name]) for name, rule in rules.items()})
         masks = [column.is_valid().to_numpy() for column in checked.columns]
         references = None
         if "reference" in columns:
@@ -61,12 +66,16 @@ def read_transfers(
     return ArrowTransfers(
         transaction_ids=checked["transaction_id"].combine_chunks(),
         is_valid=is_valid,
-        valid=_columns(valid, references, coordination, caller),
+        valid=_columns(valid, references, coordination, caller, lookup),
     )
 
 
 def _columns(
-    table: Any, references: Strings | None, coordination: Coordination, caller: Caller | None
+    table: Any,
+    references: Strings | None,
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup,
 ) -> Transfers:
     both = [table[name].combine_chunks() for name in ("from_account_id", "to_account_id")]
     accounts = pa.concat_arrays(both).dictionary_encode()
@@ -77,7 +86,7 @@ def _columns(
         payers=legs[: table.num_rows],
         payees=legs[table.num_rows :],
         amounts_minor=table["amount_minor"].to_numpy(),
-        currency_codes=_strings(currencies.dictionary),
+        currency_codes=np.array([*map(lookup, currencies.dictionary.to_pylist())], object),
         currencies=currencies.indices.to_numpy().astype(np.int64),
         transaction_ids=_texts(table["transaction_id"]),
         references=references,
@@ -109,8 +118,9 @@ def _identifiers(texts: Any) -> Any:
     return pc.match_substring_regex(texts, ID_PATTERN)
 
 
-def _currencies(texts: Any) -> Any:
-    return pc.is_in(texts, value_set=pa.array(ISO_DECIMALS, texts.type))
+def _currencies(lookup: CurrencyLookup, texts: Any) -> Any:
+    known = [*filter(lookup, texts.unique().drop_null().to_pylist())]
+    return pc.is_in(texts, value_set=pa.array(known, texts.type))
 
 
 def _references(texts: Any) -> tuple[Strings, NDArray[np.bool_]]:
@@ -156,9 +166,9 @@ _RULES: Final[dict[str, Callable[[Any], Any]]] = {
     "from_account_id": _checked(_identifiers),
     "to_account_id": _checked(_identifiers),
     "amount_minor": _amounts,
-    "currency": _checked(_currencies),
 }
-_COLUMNS: Final = {*_RULES, "reference"}
+_REQUIRED: Final = {*_RULES, "currency"}
+_COLUMNS: Final = {*_REQUIRED, "reference"}
 
 
 # --- the stream ---
@@ -179,7 +189,7 @@ def _read(body: bytes) -> Any:
 
 def _check_schema(schema: Any) -> None:
     names = schema.names
-    if len(set(names)) < len(names) or not _RULES.keys() <= set(names) <= _COLUMNS:
+    if len(set(names)) < len(names) or not _REQUIRED <= set(names) <= _COLUMNS:
         raise InvalidArrowError(f"its columns are {', '.join(names)[:200]}")
     for field in schema:
         kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type

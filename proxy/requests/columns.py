@@ -68,21 +68,24 @@ def columns_of(
     amounts_minor: Sequence[int],
     coordination: Coordination,
     caller: Caller | None,
+    currencies: Sequence[str] | None = None,
 ) -> Transfers:
-    """Convert one caller's transfers to columns."""
+    """Convert one caller's transfers to columns. `currencies` replaces the codes of requests."""
     payers = [transfer.from_account_id for transfer in transfers]
     payees = [transfer.to_account_id for transfer in transfers]
     ids = [transfer.transaction_id for transfer in transfers]
     references = [transfer.reference for transfer in transfers]
     account_ids, legs = _dictionary_encode([*payers, *payees])
-    currency_codes, currencies = _dictionary_encode([transfer.currency for transfer in transfers])
+    currency_codes, indices = _dictionary_encode(
+        currencies or [transfer.currency for transfer in transfers]
+    )
     return Transfers(
         account_ids=account_ids,
         payers=legs[: len(payers)],
         payees=legs[len(payers) :],
         amounts_minor=np.array(amounts_minor, np.int64),
         currency_codes=currency_codes,
-        currencies=currencies,
+        currencies=indices,
         transaction_ids=texts_in("".join(ids).encode(), np.array([*map(len, ids)], np.int64)),
         references=np.array(references, object) if any(references) else None,
         coordination=coordination,

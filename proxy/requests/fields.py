@@ -15,6 +15,8 @@ from contracts.identifiers import ID_PATTERN, is_identifier
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     AMOUNT_TEXT_LENGTH_MAX,
+    ASSET_CODE_LENGTH_MAX,
+    ASSET_DECIMALS_MAX,
     CALLER_LENGTH_MAX,
     ID_LENGTH_MAX,
     PAGE_ENTRIES_MAX,
@@ -24,7 +26,7 @@ from contracts.limits import (
 )
 from contracts.messages.commands import AccountStatus
 from contracts.messages.queries import Consistency, Rank
-from contracts.money import AMOUNT_PATTERN, ISO_DECIMALS
+from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
 from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
@@ -51,10 +53,21 @@ Identifier = Annotated[
 Currency = Annotated[
     str,
     Meta(
-        description="ISO 4217 code.",
+        description="An ISO 4217 code, or the code of a custom asset.",
         examples=["USD"],
-        extra_json_schema={"enum": sorted(ISO_DECIMALS)},
+        extra_json_schema={"pattern": CODE_PATTERN},
     ),
+]
+AssetCode = Annotated[
+    str,
+    Meta(
+        description=f"3 to {ASSET_CODE_LENGTH_MAX} capitals or digits, but no ISO 4217 code.",
+        examples=["PTS"],
+        extra_json_schema={"pattern": CODE_PATTERN},
+    ),
+]
+Decimals = Annotated[
+    int, Meta(ge=0, le=ASSET_DECIMALS_MAX, description="Decimal places of the asset's amounts.")
 ]
 Amount = Annotated[
     str,
@@ -156,7 +169,12 @@ FIELD_ERRORS: Final = {
     "duplicate_field": "is given more than once",
     "invalid_type": "must be a string",
     "invalid_identifier": f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -",
-    "unknown_currency": "must be an ISO 4217 currency code such as USD",
+    "unknown_currency": "must be an ISO 4217 currency code such as USD, or that of a defined asset",
+    "invalid_asset_code": (
+        f"must be 3 to {ASSET_CODE_LENGTH_MAX} of A-Z and 0-9, and not a present or former ISO 4217"
+        " code"
+    ),
+    "invalid_decimals": f"must be a whole JSON number from 0 to {ASSET_DECIMALS_MAX}",
     "invalid_amount": 'must be a decimal string such as "10.50"; no sign, no exponent',
     "too_many_decimals": "has more decimals than the currency",
     "amount_too_large": f"must be at most {AMOUNT_MINOR_MAX} minor units",
@@ -274,6 +292,12 @@ def _account_token(text: str) -> tuple[str, int | None] | InvalidValue:
     return account_id, int(at_ms) if dot else None
 
 
+def _decimals(value: object) -> int | InvalidValue:
+    if type(value) is int and 0 <= value <= ASSET_DECIMALS_MAX:
+        return value
+    return invalid("invalid_decimals")
+
+
 def _validated_later(text: str) -> str:
     """Accept any string. Its validation needs more context and happens later."""
     return text
@@ -287,7 +311,8 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "to_account_id": _IDENTIFIER,
     "transaction_id": _IDENTIFIER,
     "hold_id": _IDENTIFIER,
-    "currency": _text(ISO_DECIMALS.__contains__, "unknown_currency"),
+    "currency": _text(is_code, "unknown_currency"),
+    "code": _text(is_asset_code, "invalid_asset_code"),
     "amount": _validated_later,
     "overdraft_limit": _validated_later,
     "reference": _reference,
@@ -311,5 +336,8 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
 }
 """Validation rules by field name. Each converts a string to a value or an InvalidValue."""
 
-JSON_RULES: Final[dict[str, Callable[[object], object]]] = {"transfers": _transfers}
+JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
+    "transfers": _transfers,
+    "decimals": _decimals,
+}
 """The same for the fields that are not strings. Each takes any JSON value."""

@@ -15,7 +15,7 @@ from contracts.identifiers import are_identifiers, is_identifier
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from contracts.messages.commands import Caller
 from contracts.messages.frames import DECODE_ERRORS
-from contracts.money import parse_amounts
+from contracts.money import CurrencyLookup, iso_currency, parse_amounts
 from contracts.references import is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_JSON, Problem
 from proxy.requests.columns import Transfers, columns_of
@@ -29,19 +29,28 @@ class _TransactionId(Struct):
     transaction_id: str
 
 
+class _AccountId(Struct):
+    account_id: str
+
+
 _TRANSACTION_IDS: Final = msgspec.json.Decoder(_TransactionId)
+_ACCOUNT_IDS: Final = msgspec.json.Decoder(_AccountId)
 
 
 def parse_transfers(
-    body: bytes, coordination: Coordination, caller: Caller | None, *, is_lines: bool
+    body: bytes,
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup = iso_currency,
+    *,
+    is_lines: bool,
 ) -> Transfers | None:
     """Fast path: return the batch if every transfer is certainly valid, otherwise None."""
     requests = _decode_requests(body, is_lines=is_lines)
     if requests is None or len(requests) > JSON_BATCH_TRANSFERS_MAX:
         return None
-    amounts_minor = parse_amounts(
-        [request.amount for request in requests], [request.currency for request in requests]
-    )
+    currencies = [lookup(request.currency) or "" for request in requests]
+    amounts_minor = parse_amounts([request.amount for request in requests], currencies)
     if amounts_minor is None or 0 in amounts_minor:
         return None
     references = [request.reference for request in requests]
@@ -52,7 +61,7 @@ def parse_transfers(
     )
     if not is_valid:
         return None
-    transfers = columns_of(requests, amounts_minor, coordination, caller)
+    transfers = columns_of(requests, amounts_minor, coordination, caller, currencies)
     return transfers if are_identifiers(transfers.account_ids) else None
 
 
@@ -82,8 +91,8 @@ def _may_have_duplicate_keys(body: bytes, references: Sequence[str]) -> bool:
     return body.count(b":") != expected or (colons > 0 and b"\\" in body)
 
 
-def split_transfers(body: bytes, *, is_lines: bool) -> list[bytes]:
-    """Return each transfer's raw JSON. Raise Problem if the batch is malformed or too long."""
+def split_items(body: bytes, *, is_lines: bool) -> list[bytes]:
+    """Return each item's raw JSON. Raise Problem if the batch is malformed or too long."""
     items: Sequence[bytes | msgspec.Raw]
     if is_lines:
         items = [line for line in body.split(b"\n") if line.strip()]
@@ -91,12 +100,19 @@ def split_transfers(body: bytes, *, is_lines: bool) -> list[bytes]:
         try:
             items = _ARRAYS.decode(body)
         except DECODE_ERRORS as error:
-            raise Problem(
-                INVALID_JSON, f"The body is not a JSON array of transfers: {error}."
-            ) from None
+            raise Problem(INVALID_JSON, f"The body is not a JSON array: {error}.") from None
     if len(items) > JSON_BATCH_TRANSFERS_MAX:
         raise Problem(BODY_TOO_LARGE)
     return list(map(bytes, items))
+
+
+def account_id_in(item: bytes) -> str | None:
+    """Extract the id of an invalid account, or None if it has no valid id."""
+    try:
+        name = _ACCOUNT_IDS.decode(item).account_id
+    except DECODE_ERRORS:
+        return None
+    return name if is_identifier(name) else None
 
 
 def transaction_id_in(item: bytes) -> str | None:

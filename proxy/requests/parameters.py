@@ -16,6 +16,7 @@ from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     COORDINATION_HEADER,
     COORDINATIONS,
+    AssetCode,
     DateOrTimestamp,
     Identifier,
     InvalidValue,
@@ -62,6 +63,25 @@ class AccountIdParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for opening or updating an account."""
 
     account_id: _Account
+
+
+class AssetCodeParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for defining an asset."""
+
+    code: AssetCode
+
+
+class AssetParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for retrieving an asset."""
+
+    code: AssetCode
+    consistency: _Consistency = "linearizable"
+
+
+class AssetsParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for listing assets."""
+
+    consistency: _Consistency = "linearizable"
 
 
 class AccountParameters(Struct, frozen=True, forbid_unknown_fields=True):

@@ -3,6 +3,7 @@
 Every single transfer goes through `parse_transfer`, so it first tries a fast path that accepts only
 valid bodies. The rest take the slow path, which also reports the errors.
 
+Their `lookup` turns a currency's code into the currency of a command (`proxy.gateway.assets`).
 Authorisation is checked separately, in `proxy.access`.
 """
 
@@ -15,14 +16,15 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from contracts.coordination import Coordination
 from contracts.identifiers import is_identifier
-from contracts.messages.commands import Caller, ChangeAccount, OpenAccount, Transfer
+from contracts.messages.commands import Caller, ChangeAccount, DefineAsset, OpenAccount, Transfer
 from contracts.messages.queries import AccountResponse
-from contracts.money import ISO_DECIMALS, AmountProblem, parse_amount
+from contracts.money import ISO_DECIMALS, AmountProblem, CurrencyLookup, iso_currency, parse_amount
 from contracts.references import is_reference
 from proxy.problems import INVALID_JSON, INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
     Amount,
     Currency,
+    Decimals,
     Identifier,
     Owner,
     PositiveAmount,
@@ -68,6 +70,18 @@ class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     ) = UNSET
 
 
+class AccountItem(OpenAccountRequest, frozen=True, kw_only=True):
+    """A new account in a batch."""
+
+    account_id: Annotated[Identifier, Meta(examples=["alice"])]
+
+
+class DefineAssetRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """The definition of a custom asset."""
+
+    decimals: Decimals
+
+
 class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """An account update. Omitted fields are left unchanged."""
 
@@ -98,15 +112,18 @@ _AMOUNTS: Final = {"amount": 1, "overdraft_limit": 0}
 
 
 def parse_transfer(
-    body: bytes, coordination: Coordination, caller: Caller | None = None
+    body: bytes,
+    coordination: Coordination,
+    caller: Caller | None = None,
+    lookup: CurrencyLookup = iso_currency,
 ) -> Transfer:
     """Parse a transfer. Raise Problem listing all validation errors."""
-    fast = parse_transfer_fast(body, coordination, caller)
-    return fast or _transfer_of(members_of(body), coordination, caller)
+    fast = parse_transfer_fast(body, coordination, caller, lookup)
+    return fast or _transfer_of(members_of(body), coordination, caller, lookup)
 
 
 def parse_transfer_fast(
-    body: bytes, coordination: Coordination, caller: Caller | None
+    body: bytes, coordination: Coordination, caller: Caller | None, lookup: CurrencyLookup
 ) -> Transfer | None:
     """Fast path: return the command if the body is certainly valid, otherwise None."""
     try:
@@ -116,9 +133,9 @@ def parse_transfer_fast(
     # msgspec accepts duplicate keys. A colon follows each key, so a body with exactly as many
     # colons as distinct keys has no duplicates.
     keys = REQUIRED_MEMBERS + bool(request.reference)
-    if body.count(b":") != keys or request.currency not in ISO_DECIMALS:
+    if body.count(b":") != keys or (currency := lookup(request.currency)) is None:
         return None
-    amount_minor = parse_amount(request.amount, request.currency)
+    amount_minor = parse_amount(request.amount, currency)
     if (
         isinstance(amount_minor, AmountProblem)
         or amount_minor == 0
@@ -132,7 +149,7 @@ def parse_transfer_fast(
         request.from_account_id,
         request.to_account_id,
         amount_minor,
-        request.currency,
+        currency,
         request.transaction_id,
         coordination,
         request.reference,
@@ -141,28 +158,50 @@ def parse_transfer_fast(
 
 
 def parse_transfer_message(
-    message: bytes, coordination: Coordination, caller: Caller | None = None
+    message: bytes,
+    coordination: Coordination,
+    caller: Caller | None = None,
+    lookup: CurrencyLookup = iso_currency,
 ) -> Transfer:
     """Parse a WebSocket transfer, which also has an `op`. Raise Problem listing all errors."""
     members = members_of(message)
     members.remove(TRANSFER_OPERATION)
-    return _transfer_of(members, coordination, caller)
+    return _transfer_of(members, coordination, caller, lookup)
 
 
 def _transfer_of(
-    members: Iterable[tuple[str, object]], coordination: Coordination, caller: Caller | None
+    members: Iterable[tuple[str, object]],
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup,
 ) -> Transfer:
-    values = valid_values(TransferRequest, members)
+    values = valid_values(TransferRequest, members, lookup=lookup)
     amount_minor = values.pop("amount")
     return Transfer(amount_minor=amount_minor, coordination=coordination, caller=caller, **values)
 
 
-def parse_account(account_id: str, body: bytes, caller: Caller | None = None) -> OpenAccount:
+def parse_account(
+    account_id: str,
+    body: bytes,
+    caller: Caller | None = None,
+    lookup: CurrencyLookup = iso_currency,
+) -> OpenAccount:
     """Parse a request to open an account. Raise Problem listing all validation errors.
 
     The owner defaults to the caller.
     """
-    values = valid_values(OpenAccountRequest, members_of(body))
+    return _opening(
+        account_id, valid_values(OpenAccountRequest, members_of(body), lookup=lookup), caller
+    )
+
+
+def parse_account_item(item: bytes, caller: Caller | None, lookup: CurrencyLookup) -> OpenAccount:
+    """Parse one account of a batch, like `parse_account`."""
+    values = valid_values(AccountItem, members_of(item), lookup=lookup)
+    return _opening(values["account_id"], values, caller)
+
+
+def _opening(account_id: str, values: dict[str, Any], caller: Caller | None) -> OpenAccount:
     owner = values["owner"]
     if owner is None:
         owner = "" if caller is None else caller.name
@@ -181,30 +220,45 @@ def parse_change(
     return ChangeAccount(account_id, known.settings_sequence, owner, limit_minor, status, caller)
 
 
+def parse_asset(code: str, body: bytes, caller: Caller | None) -> DefineAsset:
+    """Parse the definition of a custom asset. Raise Problem listing all validation errors."""
+    return DefineAsset(code, valid_values(DefineAssetRequest, members_of(body))["decimals"], caller)
+
+
 def parse_sign_in(body: bytes) -> str:
     """Return the API key in a sign-in request. Raise Problem listing all validation errors."""
     return str(valid_values(SignInRequest, members_of(body))["key"])
 
 
 def valid_values(
-    schema: type[Struct], members: Iterable[tuple[str, object]], currency: str | None = None
+    schema: type[Struct],
+    members: Iterable[tuple[str, object]],
+    currency: str | None = None,
+    lookup: CurrencyLookup = iso_currency,
 ) -> dict[str, Any]:
     """Return validated values, with amounts in minor units. Raise Problem listing all errors.
 
     `currency` applies if the schema has no currency field.
     """
-    values, problems = validate_body(schema, members, currency)
+    values, problems = validate_body(schema, members, currency, lookup=lookup)
     if problems:
         raise Problem(INVALID_REQUEST, errors=problems)
     return values
 
 
 def validate_body(
-    schema: type[Struct], members: Iterable[tuple[str, object]], currency: str | None = None
+    schema: type[Struct],
+    members: Iterable[tuple[str, object]],
+    currency: str | None = None,
+    *,
+    lookup: CurrencyLookup,
 ) -> tuple[dict[str, Any], list[FieldProblem]]:
     """Like `valid_values`, but return the errors with the values."""
     values, problems = validate(schema, members)
-    currency = values.get("currency", currency)
+    if "currency" in values:
+        currency = values["currency"] = lookup(values["currency"])
+        if currency is None:
+            problems.append(invalid("unknown_currency").of("currency"))
     for field, min_minor in _AMOUNTS.items():
         if values.get(field) is None:
             continue

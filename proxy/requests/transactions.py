@@ -7,6 +7,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 from contracts.coordination import Coordination
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import Caller, LinkedTransfer, PlaceHold, Transaction, Transfer
+from contracts.money import CurrencyLookup, iso_currency
 from proxy.problems import INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
     TRANSACTION_TRANSFERS_MIN,
@@ -76,15 +77,18 @@ class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def parse_transfer_or_capture(
-    body: bytes, coordination: Coordination, caller: Caller | None
+    body: bytes,
+    coordination: Coordination,
+    caller: Caller | None,
+    lookup: CurrencyLookup = iso_currency,
 ) -> Transfer | Transaction:
     """Parse a transfer. With a `hold_id` it is a transaction of one transfer.
 
     Raise Problem listing all validation errors.
     """
-    if fast := parse_transfer_fast(body, coordination, caller):
+    if fast := parse_transfer_fast(body, coordination, caller, lookup):
         return fast
-    values = valid_values(SingleTransferRequest, members_of(body))
+    values = valid_values(SingleTransferRequest, members_of(body), lookup=lookup)
     transaction_id, hold_id = values.pop("transaction_id"), values.pop("hold_id")
     values["amount_minor"] = values.pop("amount")
     if hold_id is None:
@@ -94,10 +98,14 @@ def parse_transfer_or_capture(
     return Transaction(transaction_id, (LinkedTransfer(**values),), hold_id, caller)
 
 
-def parse_transaction(body: bytes, caller: Caller | None) -> Transaction:
+def parse_transaction(
+    body: bytes, caller: Caller | None, lookup: CurrencyLookup = iso_currency
+) -> Transaction:
     """Parse a transaction. Raise Problem with the errors of all legs, and the first invalid leg."""
-    values, problems = validate_body(TransactionRequest, members_of(body))
-    legs = [_validate_leg(index, item) for index, item in enumerate(values.get("transfers", ()))]
+    values, problems = validate_body(TransactionRequest, members_of(body), lookup=lookup)
+    legs = [
+        _validate_leg(index, item, lookup) for index, item in enumerate(values.get("transfers", ()))
+    ]
     problems += [problem for _, its_problems in legs for problem in its_problems]
     if problems:
         first = next((index for index, (_, found) in enumerate(legs) if found), None)
@@ -106,12 +114,14 @@ def parse_transaction(body: bytes, caller: Caller | None) -> Transaction:
     return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller)
 
 
-def _validate_leg(index: int, item: object) -> tuple[dict[str, Any], list[FieldProblem]]:
+def _validate_leg(
+    index: int, item: object, lookup: CurrencyLookup
+) -> tuple[dict[str, Any], list[FieldProblem]]:
     """Return a leg's valid values, and its errors with paths such as `transfers[1].amount`."""
     path = f"transfers[{index}]"
     if not isinstance(item, Members):
         return {}, [invalid("invalid_transfer").of(path)]
-    values, problems = validate_body(LegRequest, item)
+    values, problems = validate_body(LegRequest, item, lookup=lookup)
     return values, [{**problem, "field": f"{path}.{problem['field']}"} for problem in problems]
 
 

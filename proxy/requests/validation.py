@@ -25,7 +25,7 @@ def validate(
     """Validate name-value pairs against a schema.
 
     Return the valid values, with defaults for omitted fields, and an error for each field that is
-    invalid, unknown, missing, duplicated or not a string.
+    invalid, unknown, missing, duplicated or of the wrong type.
     """
     known = _fields_of(schema)
     values = {

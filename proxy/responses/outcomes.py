@@ -1,4 +1,4 @@
-"""Outcomes of transfers that are sent in a batch or over WebSocket."""
+"""Outcomes of the items of a batch, and of transfers that are sent over WebSocket."""
 
 from collections.abc import Iterable
 from http import HTTPStatus
@@ -32,36 +32,43 @@ class BatchResult(NamedTuple):
     """Whether each outcome is a replay of an earlier decision. False while it is pending."""
 
 
-class TransferOutcome(TypedDict):
-    """The outcome of one transfer."""
+class _Outcome(TypedDict):
+    """The fields common to the outcomes of transfers and of openings."""
 
-    transaction_id: Annotated[
-        str | None, Meta(description="null if the transfer had no valid transaction id.")
-    ]
     status: Annotated[
         Literal["completed", "rejected", "pending"],
-        Meta(
-            description=(
-                "`pending` if the outcome was not known in time. Retry the transfer to get it."
-            )
-        ),
+        Meta(description="`pending` if the outcome was not known in time. Retry to get it."),
     ]
     replayed: NotRequired[
         Annotated[
             bool,
             Meta(
                 description=(
-                    "`true` if the transfer had already been decided and this is a replay of its"
-                    " original outcome; absent otherwise. A replay moves no money."
+                    "`true` if this is a replay of the outcome of an earlier request; absent"
+                    " otherwise. A replay changes nothing."
                 )
             ),
         ]
     ]
     code: NotRequired[
-        Annotated[str, Meta(description="Stable error code, if the transfer did not complete.")]
+        Annotated[str, Meta(description="Stable error code, if it did not complete.")]
     ]
     detail: NotRequired[str]
     errors: NotRequired[Annotated[list[FieldProblem], Meta(description="The invalid fields.")]]
+
+
+class TransferOutcome(_Outcome):
+    """The outcome of one transfer."""
+
+    transaction_id: Annotated[
+        str | None, Meta(description="null if the transfer had no valid transaction id.")
+    ]
+
+
+class AccountOutcome(_Outcome):
+    """The outcome of opening one account."""
+
+    account_id: Annotated[str | None, Meta(description="null if the item had no valid id.")]
 
 
 def code_of(result: Result | None) -> int:
@@ -94,10 +101,26 @@ def outcomes_of(transaction_ids: Iterable[str], result: BatchResult) -> list[Tra
 
 def rejection_of(transaction_id: str | None, problem: Problem) -> TransferOutcome:
     """Describe a transfer that was not executed. It is pending if a retry may succeed."""
+    return {"transaction_id": transaction_id, **_failure(problem)}
+
+
+def account_outcome(account_id: str | None, result: Result | Problem | None) -> AccountOutcome:
+    """Describe an opening by its result, by why it was not sent, or by None if it is not known."""
+    if result is None:
+        return {"account_id": account_id, "status": "pending"}
+    if isinstance(result, Problem):
+        return {"account_id": account_id, **_failure(result)}
+    if result.rejection is not None:
+        return account_outcome(account_id, Problem(BY_REJECTION[result.rejection]))
+    if result.duplicate:
+        return {"account_id": account_id, "status": "completed", "replayed": True}
+    return {"account_id": account_id, "status": "completed"}
+
+
+def _failure(problem: Problem) -> _Outcome:
     status = problem.kind.status
     may_succeed = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == TOO_MANY_REQUESTS.status
-    outcome: TransferOutcome = {
-        "transaction_id": transaction_id,
+    outcome: _Outcome = {
         "status": "pending" if may_succeed else "rejected",
         "code": problem.kind.code,
         "detail": problem.detail,

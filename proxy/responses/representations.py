@@ -272,6 +272,11 @@ def asset_definition(code: str, asset: Asset) -> AssetDefinition:
     return {"code": code, "decimals": asset.decimals, "defined_at": format_timestamp(asset.at_ms)}
 
 
+def asset_list(assets: Mapping[str, Asset]) -> AssetList:
+    """Describe all custom assets."""
+    return {"assets": [asset_definition(code, assets[code]) for code in sorted(assets)]}
+
+
 def asset_pending(command: DefineAsset, final_at: str) -> AssetPending:
     """Describe a definition whose outcome is not known yet."""
     return {"status": "pending", "code": command.code, "final_at": final_at}

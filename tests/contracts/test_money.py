@@ -4,10 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.limits import AMOUNT_MINOR_MAX, ASSET_DECIMALS_MAX
 from contracts.money import (
     ISO_DECIMALS,
     AmountProblem,
+    asset_currency,
+    currency_code,
     format_amount,
     parse_amount,
     parse_amounts,
@@ -113,3 +115,18 @@ def test_the_amounts_of_a_batch_follow_the_rules_for_single_ones(
     texts: list[str], currency: str, expected: list[int] | None
 ) -> None:
     assert parse_amounts(texts, [currency] * len(texts)) == expected
+
+
+@given(st.integers(0, AMOUNT_MINOR_MAX), st.integers(0, ASSET_DECIMALS_MAX))
+def test_an_assets_currency_determines_its_decimals(minor: int, decimals: int) -> None:
+    currency = asset_currency("GOLD9999", decimals)
+    text = format_amount(minor, currency)
+    assert (len(text.partition(".")[2]), currency_code(currency)) == (decimals, "GOLD9999")
+    assert parse_amounts([text], [currency]) == [parse_amount(text, currency)] == [minor]
+
+
+@pytest.mark.parametrize("text", ["PTS", "PTS/", "PTS/10", "PTS/0\n", "pts/0", "XAU", ""])
+def test_no_amount_is_parsed_without_known_decimals(text: str) -> None:
+    assert parse_amounts(["1"], [text]) is None
+    with pytest.raises(ValueError, match="decimals are unknown"):
+        parse_amount("1", text)

@@ -17,5 +17,5 @@ export function amountField({ label, name, value = "" }) {
 
 export function currencyField(value = "USD") {
   return html`<label class="short">Currency <input name="currency" value=${value} .value=${value}
-    required maxlength="3" pattern="[A-Z]{3}" title="three capital letters"></label>`;
+    required maxlength="8" pattern="[A-Z0-9]{3,8}" title="a code such as USD"></label>`;
 }

@@ -6,6 +6,7 @@ from contracts.messages.queries import AccountQuery, AccountResponse, EntriesRes
 from proxy import problems
 from proxy.access.authorization import check_change, check_opening, check_reads_all
 from proxy.access.identity import Scope
+from proxy.http.account_batches import submit_accounts
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
 from proxy.http.endpoints.endpoint import (
@@ -32,11 +33,13 @@ from proxy.requests.parameters import (
     entries_query,
 )
 from proxy.requests.schemas import (
+    AccountItem,
     ChangeAccountRequest,
     OpenAccountRequest,
     parse_account,
     parse_change,
 )
+from proxy.responses.outcomes import AccountOutcome
 from proxy.responses.representations import (
     AccountOpened,
     AccountPage,
@@ -58,9 +61,21 @@ async def open_account(app: App, request: Request) -> WholeResponse:
     `issue` scope, and an owner other than you requires `every-account`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
-    command = parse_account(request.values["account_id"], body, request.identity.caller)
+    account_id, caller = request.values["account_id"], request.identity.caller
+    command = await app.gateway.assets.parse(parse_account, account_id, body, caller)
     check_opening(command, request.identity)
     return await submit(app, request, command)
+
+
+async def open_accounts(app: App, request: Request) -> WholeResponse:
+    """Open a batch of accounts.
+
+    The body holds up to 10,000 accounts, as a JSON array or one per line (`application/x-ndjson`).
+    The response uses the same format and lists the outcomes in request order. Each account is
+    opened or rejected on its own, by the rules and with the scopes of a single opening. Retries are
+    safe: an account that already exists as requested is `completed` and `replayed`.
+    """
+    return await submit_accounts(app, request)
 
 
 async def change_account(app: App, request: Request) -> WholeResponse:
@@ -152,6 +167,17 @@ ACCOUNTS: Final = EndpointGroup(
                 Reply(202, PENDING, (AccountPending,), PENDING_HEADERS),
             ),
             problems=(problems.ACCOUNT_EXISTS,),
+        ),
+        Endpoint(
+            "POST",
+            "/wallet/accounts",
+            open_accounts,
+            Scope.OPEN,
+            body=AccountItem,
+            is_batch=True,
+            examples={name: {"account_id": name, "currency": "USD"} for name in ("bob", "carol")},
+            headers=("Prefer",),
+            replies=(Reply(200, "An outcome for each account.", (AccountOutcome,)),),
         ),
         Endpoint(
             "PATCH",

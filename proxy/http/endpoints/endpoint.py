@@ -41,7 +41,9 @@ class Endpoint(Struct, frozen=True):
     """Errors specific to this endpoint, excluding those that any endpoint can return."""
     body: type[Struct] | None = None
     is_batch: bool = False
-    """Whether the request and response are batches: JSON arrays, NDJSON or Arrow streams."""
+    """Whether the request and response are batches: JSON arrays or NDJSON."""
+    takes_arrow: bool = False
+    """Whether batches may also be Arrow streams."""
     is_websocket: bool = False
     """Whether the handler lasts as long as the connection, and so doesn't count as in flight."""
     headers: tuple[str, ...] = ()

@@ -89,7 +89,9 @@ async def _make_transfer(
         return rejection_of(transaction_id_in(message), Problem(INSUFFICIENT_SCOPE))
     try:
         quota.check_rate()
-        transfer = parse_transfer_message(message, app.coordination, identity.caller)
+        transfer = await app.gateway.assets.parse(
+            parse_transfer_message, message, app.coordination, identity.caller
+        )
         result = await app.gateway.submit(transfer, wait_ms=WAIT_MS_DEFAULT)
     except Problem as problem:
         return rejection_of(transaction_id_in(message), problem)

@@ -77,7 +77,8 @@ async def transfer(app: App, request: Request) -> WholeResponse:
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     coordination = _coordination(app, request.http)
-    command = parse_transfer_or_capture(body, coordination, request.identity.caller)
+    caller = request.identity.caller
+    command = await app.gateway.assets.parse(parse_transfer_or_capture, body, coordination, caller)
     return await submit(app, request, command)
 
 
@@ -94,7 +95,7 @@ async def transaction(app: App, request: Request) -> WholeResponse:
     body = await read_body(
         request.http, timeout_s=app.body_timeout_s, bytes_max=TRANSACTION_BYTES_MAX
     )
-    command = parse_transaction(body, request.identity.caller)
+    command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
     request.quota.charge(len(command.transfers) - 1)  # the request itself was charged as one
     return await submit(app, request, command)
 
@@ -250,6 +251,7 @@ TRANSFERS: Final = EndpointGroup(
             Scope.TRANSFER,
             body=TransferRequest,
             is_batch=True,
+            takes_arrow=True,
             examples={
                 name: {
                     "from_account_id": "bank",

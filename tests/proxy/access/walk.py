@@ -45,6 +45,10 @@ RULES: Final = {
     "hold": Rule(Scope.READ, 200, "account_not_found", 200),
     "holds": Rule(Scope.READ, 200, "account_not_found", 200),
     "open_account": Rule(Scope.OPEN, 201, "insufficient_scope", 201),
+    "open_accounts": Rule(Scope.OPEN, "completed", "insufficient_scope", "completed"),
+    "define_asset": Rule(Scope.ISSUE, 201, 201, 201),
+    "assets": Rule(Scope.READ, 200, 200, 200),
+    "asset": Rule(Scope.READ, 200, 200, 200),
     "change_account": Rule(Scope.OPERATE, 200, "account_not_found", 200),
     "accounts": Rule(Scope.READ, 200, 200, 200),
     "account": Rule(Scope.READ, 200, "account_not_found", 200),
@@ -95,6 +99,9 @@ async def prepare(session: aiohttp.ClientSession, bank: Client) -> None:
         path = f"/wallet/accounts/{account_id}"
         async with session.put(path, json=payload, headers=bank.headers) as response:
             assert response.status == 201, await response.text()
+    asset = {"decimals": 0}
+    async with session.put("/wallet/assets/PTS", json=asset, headers=bank.headers) as response:
+        assert response.status == 201, await response.text()
     funds = _payment("issuer", "ann") | {"amount": "29.24"}
     for payload in (funds, _payment("ann", "issuer")):
         async with session.post("/wallet/transfer", json=payload, headers=bank.headers) as response:
@@ -155,7 +162,10 @@ async def ask(
 ) -> Response:
     """Call an endpoint on an account, and return the response."""
     path = (
-        endpoint.path.format(account_id=account_id, transaction_id="paid", hold_id="held") + query
+        endpoint.path.format(
+            account_id=account_id, transaction_id="paid", hold_id="held", code="PTS"
+        )
+        + query
     )
     headers = dict(client.headers)
     if endpoint.name == "subscribe":
@@ -195,6 +205,8 @@ def _body(name: str, account_id: str, key: str) -> dict[str, Any] | list[dict[st
         "transaction": {"transaction_id": "split", "transfers": [leg, leg]},
         "place_hold": {"amount": HIDDEN},
         "open_account": {"currency": "USD", "owner": "ann"},
+        "open_accounts": [{"account_id": account_id, "currency": "USD", "owner": "ann"}],
+        "define_asset": {"decimals": 0},
         "change_account": {"status": "open"},
         "sign_in": {"key": key},
     }

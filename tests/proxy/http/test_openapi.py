@@ -10,7 +10,7 @@ import msgspec
 import orjson
 import pytest
 
-from contracts.money import ISO_DECIMALS
+from contracts.money import CODE_PATTERN
 from proxy.http.endpoints.endpoint import Endpoint
 from proxy.http.endpoints.table import ENDPOINTS, GROUPS
 from proxy.http.errors_page import errors_page
@@ -100,7 +100,7 @@ def test_the_commit_protocols_are_documented_in_requests_and_responses() -> None
 
 def test_currencies_are_listed() -> None:
     schema = DOCUMENT["components"]["schemas"]["TransferRequest"]
-    assert schema["properties"]["currency"]["enum"] == sorted(ISO_DECIMALS)
+    assert schema["properties"]["currency"]["pattern"] == CODE_PATTERN
 
 
 def test_the_errors_page_explains_every_code_once_and_loads_nothing_external() -> None:

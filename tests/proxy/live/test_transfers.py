@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
+from contracts.messages.commands import DefineAsset, OpenAccount
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet
+from tests.proxy.world import submit
 
 pytestmark = pytest.mark.server
 
@@ -78,3 +80,17 @@ async def test_a_duplicate_json_member_is_rejected(wallet: LiveWallet) -> None:
             )
             outcome = await client.hear()
             assert (outcome["transaction_id"], outcome["code"]) == ("t1", "invalid_request")
+
+
+async def test_transfers_and_live_balances_in_a_custom_asset_have_its_code_and_decimals(
+    wallet: LiveWallet,
+) -> None:
+    openings = (OpenAccount("mint", "GOLD/3", 9_000), OpenAccount("fan", "GOLD/3", 0))
+    await submit(wallet.gateway, DefineAsset("GOLD", 3), *openings)
+    async with wallet.socket() as client:
+        state = await client.subscribe("fan")  # no request has named the asset yet
+        assert (state["balance"], state["currency"]) == ("0.000", "GOLD")
+        between = {"from_account_id": "mint", "to_account_id": "fan"}
+        await client.say(**payment("t1", amount="1.5", currency="GOLD", **between))
+        heard = {each["type"]: each for each in [await client.hear() for _ in range(2)]}
+    assert (heard["change"]["amount"], heard["change"]["currency"]) == ("1.500", "GOLD")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from contracts.coordination import Coordination
 from contracts.messages.commands import Transfer
 from proxy.problems import Problem
-from proxy.requests.json_batch import parse_transfers, split_transfers
+from proxy.requests.json_batch import parse_transfers, split_items
 from proxy.requests.schemas import parse_transfer
 
 PROTOCOL = Coordination.TCC
@@ -45,7 +45,7 @@ def items(draw: st.DrawFn) -> str:
 def read_one_by_one(body: bytes, *, is_lines: bool) -> list[Transfer] | None:
     """Return the transfers in a body, or None if one is not valid."""
     try:
-        return [parse_transfer(item, PROTOCOL) for item in split_transfers(body, is_lines=is_lines)]
+        return [parse_transfer(item, PROTOCOL) for item in split_items(body, is_lines=is_lines)]
     except Problem:
         return None
 
