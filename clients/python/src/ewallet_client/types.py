@@ -90,7 +90,7 @@ class StatementEntry(TypedDict):
 
     sequence: int
     at: str
-    kind: Literal["transfer", "return", "transaction", "capture"]
+    kind: str
     transaction_id: str
     counterparty_id: str
     direction: Literal["debit", "credit"]
@@ -336,7 +336,7 @@ class ChangeMessage(_AccountMessage):
     """One change of an account, with its balances just after it. Ids that don't apply are empty."""
 
     type: Literal["change"]
-    kind: Literal["transfer", "return", "transaction", "capture", "hold", "void", "expiry"]
+    kind: str
     transaction_id: str
     hold_id: str
     counterparty_id: str
