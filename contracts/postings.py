@@ -10,7 +10,7 @@ Single events yield rows (`Posting`), and batches yield columns (`PostingColumn`
 units. Only the simulation's auditor has rules of its own, so that it can check these.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
@@ -21,7 +21,6 @@ from contracts.coordination import CREDIT_STEPS, Step
 from contracts.messages.batches import Numbers
 from contracts.messages.events import (
     CreditApplied,
-    Event,
     HoldEvent,
     HoldExpired,
     HoldPlaced,
@@ -45,7 +44,6 @@ from contracts.messages.steps import TakeStep
 from contracts.protocols import MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, LegState, Move
 from contracts.protocols.saga import RECEIVE, RETURN, SEND
-from contracts.rejections import Rejection
 
 IN_TRANSIT: Final = None
 """A partition's clearing account: what it sent to other partitions minus what it received."""
@@ -298,29 +296,3 @@ def posted_by(step: Step) -> int:
 
 PAYING_STEPS: Final = frozenset(step for step in CREDIT_STEPS if posted_by(step) > 0)
 """The steps by which the payee receives the amount."""
-
-PAYER: Final = "payer"
-PAYEE: Final = "payee"
-
-
-def unit_postings(currency: str) -> Iterator[tuple[Event, Postings]]:
-    """Yield each kind of event that can post, for one minor unit from PAYER to PAYEE.
-
-    This is the whole rule as a table, for consumers that can't call Python, such as SQL views. It
-    omits transactions and holds, whose events have many amounts: see `transaction_postings`.
-    """
-    content = (PAYER, PAYEE, 1, currency, "unit")
-    completed = TransferCompleted(*content)
-    yield completed, transfer_postings(completed)
-    returned = TransferReturned(*content, 0, 0, 1, Rejection.TO_ACCOUNT_CLOSED)
-    for moved in (TransferSent(*content, 0, 0), returned, CreditApplied(*content, 0, 0)):
-        yield moved, outbox_postings(moved)
-    for coordination in PROTOCOLS:
-        started = TransferStarted(*content, coordination)
-        yield started, leg_postings(started, None)
-    for (state, step), move in MOVES.items():
-        event: LegEvent = StepTaken(step, *content)
-        if move.to in FINAL and step not in CREDIT_STEPS:
-            reason = Rejection.TO_ACCOUNT_CLOSED if move.to is LegState.UNDONE else None
-            event = TransferFinished(PAYER, "unit", step, reason)
-        yield event, leg_postings(event, OpenLeg(1, currency, state))

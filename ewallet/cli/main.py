@@ -25,6 +25,7 @@ COMMANDS: Final = {
     "totals": "ewallet.cli.queries",
     "follow": "ewallet.cli.operator.follow",
     "sql": "ewallet.cli.operator.sql",
+    "export": "ewallet.cli.operator.export",
     "status": "ewallet.cli.status",
     "keys": "ewallet.cli.operator.keys",
     "backup": "ewallet.cli.operator.backup",

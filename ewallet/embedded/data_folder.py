@@ -5,7 +5,7 @@
 - nats-server.conf: written at every start, with new passwords
 - history/: files of the writers and readers, by partition; rebuilt from the journals if missing
 - high-water-marks/: each journal's high-water mark (its newest durable frame), to detect data loss
-- sql.duckdb: the copy of all events that `ewallet sql` queries; rebuilt if missing
+- sql.duckdb, sql.duckdb.parquet/: the tables that `ewallet sql` queries; rebuilt if missing
 - logs/: one file for each child process
 """
 

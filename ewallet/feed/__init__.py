@@ -1,1 +1,1 @@
-"""The event feed: business events from the journals, as JSON Lines and as SQL tables."""
+"""The event feed: business events from the journals, as JSON Lines."""

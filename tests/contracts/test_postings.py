@@ -13,7 +13,6 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.events import (
     AccountOpened,
-    Event,
     StepRejected,
     StepTaken,
     TransferCompleted,
@@ -31,11 +30,9 @@ from contracts.postings import (
     leg_postings,
     net_changes,
     transfer_postings,
-    unit_postings,
 )
 from contracts.protocols import MOVES
 from contracts.rejections import Rejection
-from tests.journals.scenario import play_scenario
 
 CONTENT: Final = ("ann", "ben", 7, "USD", "t")
 WHY: Final = Rejection.TO_ACCOUNT_CLOSED
@@ -126,11 +123,6 @@ def test_the_table_above_takes_every_step_of_every_protocol() -> None:
     assert {Step.CREDIT, Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT} == PAYING_STEPS
 
 
-def test_the_postings_of_every_kind_of_event_sum_to_zero() -> None:
-    for event, postings in unit_postings("USD"):
-        assert sum(posting.posted_minor for posting in postings) == 0, event
-
-
 @given(st.lists(st.sampled_from(LEGS), max_size=8), st.data())
 def test_the_books_balance_after_every_event_however_legs_interleave(
     legs: list[tuple[str, Steps]], data: st.DataObject
@@ -192,14 +184,3 @@ def test_a_transfer_that_should_have_been_rejected_is_a_bug(payee: int, amount: 
 def test_a_posting_that_breaks_a_limit_is_a_bug(postings: tuple[Posting, ...]) -> None:
     with pytest.raises(AssertionError):
         opened("ann", limit_minor=7).post(postings)
-
-
-def test_the_table_for_sql_has_each_event_in_the_shape_that_writers_record() -> None:
-    """SQL joins events to the table by their shape, so a wrong one would silently post nothing."""
-
-    def shape(event: Event) -> tuple[type, Step | None, bool]:
-        return type(event), getattr(event, "step", None), getattr(event, "reason", None) is None
-
-    world = play_scenario()
-    recorded = {shape(event) for partition in (0, 1) for event in world.events(partition)}
-    assert {shape(event) for event, postings in unit_postings("USD") if postings} <= recorded

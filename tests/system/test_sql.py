@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from datetime import datetime
 from decimal import Decimal
 from functools import partial
-from itertools import product
+from itertools import permutations, product
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,15 +27,17 @@ Rows = list[dict[str, Any]]
 FORMS: Final[Mapping[str, Callable[[Any], Any]]] = {
     "amount": Decimal,
     "balance": Decimal,
+    "held": Decimal,
     "overdraft_limit": Decimal,
     "time": datetime.fromisoformat,
 }
 ACCOUNT: Final = (
-    *("account_id", "currency", "balance", "overdraft_limit", "owner", "status", "partition"),
+    *("account_id", "currency", "balance", "held", "overdraft_limit", "owner"),
+    *("status", "partition"),
 )
 ENTRY: Final = (
     *("account_id", "sequence", "time", "direction", "amount", "balance"),
-    *("counterparty_id", "transaction_id", "reference"),
+    *("counterparty_id", "transaction_id", "reference", "kind"),
 )
 TRANSFER: Final = (
     *("partition", "sequence", "time", "status", "code"),
@@ -121,17 +123,22 @@ async def api_rows(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:
     return accounts, entries, [each async for each in pages(client.transfers, "transfers")]
 
 
-async def test_sql_agrees_with_the_api(wallet: Stack) -> None:
+async def test_sql_and_the_export_agree_with_the_api(wallet: Stack, tmp_path: Path) -> None:
     (before,) = sql_rows(wallet, "SELECT count(*) AS accounts FROM accounts")
     async with AsyncWalletClient(wallet.url, timeout_s=COMMAND_S_MAX) as client:
         await live(client)
         accounts, entries, transfers = await api_rows(client)
     assert len(accounts) > before["accounts"]
-    steps = {row["step"] for row in sql_rows(wallet, "SELECT DISTINCT step FROM events")}
-    assert {"debit", "refund", "confirm_debit", "commit_debit"} < steps
     assert alike(sql_rows(wallet, "FROM accounts"), ACCOUNT) == alike(accounts, ACCOUNT)
     assert alike(sql_rows(wallet, ENTRIES), ENTRY) == alike(entries, ENTRY)
     assert alike(sql_rows(wallet, "FROM transfers"), TRANSFER) == alike(transfers, TRANSFER)
+    ewallet("export", tmp_path, "--data-dir", wallet.data)
+    differing = [
+        f"({first} EXCEPT ALL {second})"
+        for table in ("accounts", "transfers", "entries", "holds", "assets")
+        for first, second in permutations([f"FROM {table}", f"FROM '{tmp_path / table}.parquet'"])
+    ]
+    assert sql_rows(wallet, " UNION ALL BY NAME ".join(differing)) == []
 
 
 def test_results_can_be_piped_and_errors_are_explained(wallet: Stack) -> None:

@@ -3,7 +3,7 @@
 import csv
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from decimal import Decimal
@@ -24,6 +24,7 @@ from ewallet.cli.operator.connection import (
     reader_settings,
     run_command,
 )
+from ewallet.cli.operator.history import shown_progress
 from ewallet.cli.options import setting
 from ewallet.cli.tables import render_table
 from ewallet.embedded.data_folder import new_private_file
@@ -36,7 +37,7 @@ _EXPLAIN_COLUMNS: Final = ("explain_key", "explain_value")
 @click.option(
     "--database",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="File for the copy of all events.  [default: sql.duckdb in the data folder]",
+    help="File for the copy of the tables.  [default: sql.duckdb in the data folder]",
 )
 @click.option("--csv", "as_csv", is_flag=True, help="Print lines of CSV.")
 @click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each row.")
@@ -58,17 +59,17 @@ def sql(
 ) -> None:
     """Run an SQL QUERY.
 
-    The tables are accounts, transfers and entries; "describe transfers" lists a table's columns.
-    The command first copies new events to a DuckDB file, which takes a few seconds per million
-    events. It needs only the readers' password.
+    The tables are accounts, transfers, entries, holds, assets and totals; "describe transfers"
+    lists a table's columns. The command first adds new events to a DuckDB file. It needs only the
+    readers' password.
     """
     if as_csv and as_json:
         raise click.UsageError("Give --csv or --json, not both.")
     try:
-        from ewallet.feed import database as copy  # noqa: PLC0415  # DuckDB is optional
+        from ewallet.export import database as copy  # noqa: PLC0415  # optional packages
     except ModuleNotFoundError as missing:
         raise click.ClickException(
-            "This command needs DuckDB. Install it with: pip install duckdb"
+            "This command needs DuckDB and pyarrow. Install them with: pip install duckdb pyarrow"
         ) from missing
     path = database or servers["data_dir"] / "sql.duckdb"
     partition_count = reader_settings(servers).partition_count
@@ -76,18 +77,21 @@ def sql(
         raise click.UsageError("--output must not be the database file.")
     try:
         with _private_files():
-            run_command(
-                read_as_reader(
-                    lambda broker: copy.catch_up(
-                        path, broker, partition_count, marks_folder(servers)
-                    ),
-                    servers,
-                    name="sql",
-                    restart_hint="Start the command again",
+            with shown_progress("reading new events") as progress:
+                run_command(
+                    read_as_reader(
+                        lambda broker: copy.catch_up(
+                            path, broker, partition_count, marks_folder(servers), progress=progress
+                        ),
+                        servers,
+                        name="sql",
+                        restart_hint="Start the command again",
+                    )
                 )
-            )
+            decimals = ISO_DECIMALS | copy.asset_decimals(path)
             with _opened(output) as stream:
-                show(copy.run_query(path, query), stream, as_csv=as_csv, as_json=as_json)
+                rows = copy.run_query(path, query)
+                show(rows, stream, decimals, as_csv=as_csv, as_json=as_json)
     except copy.DatabaseError as error:
         raise click.ClickException(escape_text(str(error))) from error  # it may quote values
 
@@ -121,23 +125,33 @@ def _opened(output: Path | None) -> Iterator[TextIO]:
         raise click.ClickException(f"{output} was not written: {error}") from error
 
 
-def show(rows: Iterator[tuple[Any, ...]], stream: TextIO, *, as_csv: bool, as_json: bool) -> None:
-    """Write a result, whose first row holds the column names. Only a table is buffered."""
+def show(
+    rows: Iterator[tuple[Any, ...]],
+    stream: TextIO,
+    decimals: Mapping[str, int] = ISO_DECIMALS,
+    *,
+    as_csv: bool,
+    as_json: bool,
+) -> None:
+    """Write a result, whose first row holds the column names. Only a table is buffered.
+
+    `decimals` has those of each currency code.
+    """
     names = next(rows)
     if as_json:
         keys = _unique(names)
         for row in rows:
-            line = json_line(dict(zip(keys, _texts(names, row), strict=True)))
+            line = json_line(dict(zip(keys, _texts(names, row, decimals), strict=True)))
             print(line.decode(), file=stream)
     elif as_csv:
         writer = csv.writer(stream, lineterminator="\n")
         writer.writerow(map(csv_cell, names))
-        writer.writerows(map(_csv_value, row, _texts(names, row)) for row in rows)
+        writer.writerows(map(_csv_value, row, _texts(names, row, decimals)) for row in rows)
     elif names == _EXPLAIN_COLUMNS:  # a drawing of several lines
         for _, plan in rows:
             print(escape_text(str(plan)), file=stream)
     else:
-        print(render_table(names, (_texts(names, row) for row in rows)), file=stream)
+        print(render_table(names, (_texts(names, row, decimals) for row in rows)), file=stream)
 
 
 def _unique(names: Sequence[str]) -> list[str]:
@@ -157,17 +171,17 @@ def _csv_value(value: Any, shown: Any) -> Any:
     return csv_cell(shown if isinstance(shown, str) else json_line(shown).decode())
 
 
-def _texts(names: Sequence[str], row: Sequence[Any]) -> list[Any]:
+def _texts(names: Sequence[str], row: Sequence[Any], decimals: Mapping[str, int]) -> list[Any]:
     """Format a row. Amounts have the decimals of the row's currency, or two if it has none."""
     currency = str(dict(zip(names, row, strict=True)).get("currency"))
-    return [_text(value, ISO_DECIMALS.get(currency, 2)) for value in row]
+    return [_text(value, decimals.get(currency, 2)) for value in row]
 
 
 def _text(value: Any, decimals: int) -> Any:
     """Return a value for JSON. Amounts and timestamps are formatted as in the API."""
     match value:
         case Decimal():
-            # Columns have four decimals, which hardly any currency needs.
+            # Columns have nine decimals, which hardly any currency needs.
             whole, point, fraction = f"{value:f}".partition(".")
             fraction = fraction.rstrip("0").ljust(decimals, "0")
             return f"{whole}.{fraction}" if point and fraction else whole

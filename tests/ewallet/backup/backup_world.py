@@ -3,16 +3,26 @@
 from collections import Counter
 from dataclasses import dataclass, field
 from io import BytesIO
+from itertools import count
 from random import Random
 
 from contracts.chain import Chained, genesis, verify_frame
-from contracts.messages.commands import OpenAccount, Transfer
+from contracts.messages.commands import (
+    LinkedTransfer,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
 from contracts.messages.events import (
     Event,
+    SharePosted,
     TransferDeduplicated,
 )
 from contracts.messages.frames import decode_events
 from contracts.partitions import all_partitions, partition_name
+from contracts.postings import transaction_entries
 from contracts.protocols import PROTOCOLS
 from contracts.subjects import journal_stream, journal_subject
 from ewallet.backup.file import BackupWriter, End, Header, JournalEnd
@@ -43,7 +53,7 @@ class History(World):
 
 
 def history(seed: int, transfers: int = 40) -> History:
-    """Make transfers across all partitions and protocols, with crashes, losses and timeouts."""
+    """Move money in every way across all partitions, with crashes, losses and timeouts."""
     rng = Random(seed)
     world = History(PARTITIONS)
     ids = [world.account(f"a{n}-", n % PARTITIONS) for n in range(2 * PARTITIONS)]
@@ -56,8 +66,30 @@ def history(seed: int, transfers: int = 40) -> History:
         command = transfer(payer, payee, rng.randint(1, 80), f"t{number}", protocol)
         world.transfers.append(command)
         world.command(command)
+        if number % 2:
+            _make_more(world, rng, ids, number)
         shake(world, rng, rng.randint(0, 12))
     return world
+
+
+def _make_more(world: History, rng: Random, ids: list[str], number: int) -> None:
+    """Send a batch, a transaction, or a hold that is captured, voided or left to expire."""
+    payer, kind = rng.choice(ids), rng.choice(["batch", "transaction", "hold"])
+    payees = rng.choices([each for each in ids if each != payer], k=rng.randint(1, 4))
+    if kind == "batch":
+        if not any(each.legs.locked for each in world.partitions()):
+            ids_ = (f"b{number}-{n}" for n in count())
+            batch = [transfer(payer, each, 3, next(ids_), reference=each) for each in payees * 5]
+            world.transfer_batch(*batch, batch[0])
+        return
+    hold_id = f"h{number}" if kind == "hold" else ""
+    if hold_id:
+        world.command(PlaceHold(payer, hold_id, 20, world.now_ms + 10_000))
+        if rng.random() < 0.3:
+            world.command(VoidHold(payer, hold_id))
+    pairs = [(payer, payees[0]), *(rng.sample(ids, 2) for _ in payees[1:])]
+    legs = tuple(LinkedTransfer(a, b, rng.randint(1, 20), "USD") for a, b in pairs)
+    world.command(Transaction(f"x{number}", legs, hold_id))
 
 
 def until(written: Frames, at_ms: int) -> Frames:
@@ -96,7 +128,7 @@ def chained(partition: int, frames: list[bytes]) -> list[bytes]:
 
 def restored(journals: Journals) -> World:
     """Return a wallet that starts with these journals, and with no messages in flight."""
-    world = World(len(journals) - 1)
+    world = World(len(journals) - 1, _numbers=1_000_000)  # a proxy uses each number once
     world.lose_all()
     world.now_ms = 2_000_000_000_000
     world.journals = {partition: list(frames) for partition, frames in journals.items()}
@@ -110,18 +142,32 @@ def check_recovers(world: World, transfers: list[Transfer]) -> None:
     world.check_money()
     before = world.decided()
     world.settle()
+    world.pass_time(1)  # holds expire
     world.check_settled()
+    _check_transactions_are_whole(world)
     after = world.decided()
     assert after.items() >= before.items()
     for command in transfers:
         name = command.from_account_id, command.transaction_id
         if name in after:
-            assert world.command(command) == [TransferDeduplicated(*name, after[name][0])]
+            events = world.command(command)
+            assert events == [TransferDeduplicated(*name, after[name][0])], events
     for command in transfers:
         world.command(command)
     world.settle()
     world.check_settled()
     assert not any(_posted(world).values()), "money was made or lost"
+
+
+def _check_transactions_are_whole(world: World) -> None:
+    lacking: dict[tuple[str, str], int] = {}
+    for partition in range(world.partition_count):
+        for event in world.events(partition):
+            if isinstance(event, SharePosted):
+                key = event.from_account_id, event.transaction_id
+                lacking.setdefault(key, 2 * len(event.transfers))
+                lacking[key] -= len(transaction_entries(event))
+    assert not any(lacking.values()), "a transaction was posted in part"
 
 
 def _posted(world: World) -> Counter[str]:

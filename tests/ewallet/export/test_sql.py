@@ -9,11 +9,10 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-import duckdb
 import pytest
 from click.testing import CliRunner
 
-from contracts.chain import genesis
+from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination
 from contracts.messages.events import (
     AccountOpened,
@@ -23,20 +22,22 @@ from contracts.messages.events import (
     TransferSent,
     TransferStarted,
 )
-from contracts.money import ISO_DECIMALS
+from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
+from contracts.money import ISO_DECIMALS, currency_code
+from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
 from contracts.subjects import journal_stream, journal_subject
 from contracts.totals import Totals, sum_totals
 from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
-from ewallet.feed.database import MEMORY_MAX, DatabaseError, catch_up, run_query
+from ewallet.export.database import DatabaseError, asset_decimals, catch_up, run_query
+from ewallet.export.rows import TABLES
 from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.runtime.process import FatalError
-from tests.ewallet.test_feed import journal, next_frame
+from tests.ewallet.backup.backup_world import PARTITIONS, history, store
 from tests.journals.recorded import FOLDER, read
 from tests.reader.desk import Desk
 
-COPIED: Final = "SELECT sequence FROM events ORDER BY sequence"
 HOLD: Final = "import duckdb, sys; held = duckdb.connect(sys.argv[1]); print(flush=True); input()"
 
 
@@ -46,6 +47,13 @@ def new_broker(partitions: int = 1) -> MemoryBroker:
     for partition in range(partitions):
         server.add_stream(journal_stream(partition), journal_subject(partition))
     return server.connect()
+
+
+def next_frame(tip: Tip, *events: Event) -> tuple[Tip, bytes]:
+    sources = [Source("", 0, tip.at_ms + 1, len(events))]
+    frame = EventFrame(tip.epoch, tip.sequence + 1, tip.hash, 0, sources, list(events))
+    data = EVENT_FRAME.encode(frame)
+    return advance_tip(tip, frame, data), data
 
 
 async def wallet(*frames: int) -> MemoryBroker:
@@ -58,34 +66,32 @@ async def wallet(*frames: int) -> MemoryBroker:
     return broker
 
 
-def until_filled(database: duckdb.DuckDBPyConnection) -> None:
-    while not database.execute(COPIED).fetchall():
-        pass
+def contents(file: Path) -> list[list[tuple[object, ...]]]:
+    return [list(run_query(file, f"FROM {table} ORDER BY ALL")) for table in TABLES]
 
 
-def sequences(file: Path) -> list[int]:
-    _, *rows = run_query(file, COPIED)
-    return [sequence for (sequence,) in rows]
+async def test_interrupted_and_incremental_runs_give_the_tables_of_one_run(tmp_path: Path) -> None:
+    def interrupt(fraction: float) -> None:
+        if fraction > 0.5:
+            raise InterruptedError
 
-
-async def test_an_interrupted_copy_resumes_without_gaps_or_duplicates(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ewallet.feed.database.CHUNK_BYTES", 1)
-    broker, file = new_broker(), tmp_path / "copy"
-    opened = await journal(broker)
-    copying = asyncio.create_task(catch_up(file, broker, 1))
-    await asyncio.sleep(0)  # it makes the file
-    with duckdb.connect(file, config={"memory_limit": MEMORY_MAX}) as beside:
-        await asyncio.to_thread(until_filled, beside)
-        copying.cancel()
-        await asyncio.wait([copying])
-    first = sequences(file)
-    assert first == opened[: len(first)]
-    assert len(first) < len(opened)
-    for _ in range(2):
-        await catch_up(file, broker, 1)
-        assert sequences(file) == opened
+    frames = [frame for frame in history(3).written if frame[0] != COORDINATOR]
+    broker, folder = new_broker(PARTITIONS), tmp_path / "it's [odd] a=1"
+    folder.mkdir()
+    for start in range(0, len(frames), 100):
+        await store(broker, frames[start : start + 100])
+        with pytest.raises(InterruptedError):
+            await catch_up(folder / "copy", broker, PARTITIONS, progress=interrupt)
+        await catch_up(folder / "copy", broker, PARTITIONS, loaded_rows_max=5)
+    moved = folder.rename(tmp_path / "moved [too]")
+    await catch_up(moved / "copy", broker, PARTITIONS)
+    await catch_up(tmp_path / "whole", broker, PARTITIONS)
+    assert contents(moved / "copy") == contents(tmp_path / "whole")
+    files = sorted((moved / "copy.parquet").iterdir())
+    assert sum(each.name.startswith("accounts") for each in files) == 1
+    files[-1].unlink()
+    with pytest.raises(FatalError, match=r"Files are missing in .* Delete .* to rebuild it"):
+        await catch_up(moved / "copy", broker, PARTITIONS)
 
 
 @pytest.mark.parametrize(
@@ -101,26 +107,13 @@ async def test_a_copy_of_another_or_a_later_wallet_is_rejected(
     ):
         await catch_up(file, await wallet(*frames), 1)
     await catch_up(file, await wallet(1, 1, 1, 1, 1, 2), 1)
-    assert sequences(file) == [1, 2, 3, 4, 5, 6, 7]
-
-
-async def test_sql_shows_the_balances_of_a_recorded_wallet(tmp_path: Path) -> None:
-    """The recording takes every step of every protocol, and leaves some transfers unfinished."""
-    recording = read(max(FOLDER.glob("format-*.jsonl")))
-    broker = new_broker(partitions=2)
-    for partition in (0, 1):
-        for data in recording.journal(partition):
-            await broker.publish(journal_subject(partition), data)
-    await catch_up(tmp_path / "copy", broker, 2)
-    _, *rows = run_query(tmp_path / "copy", "SELECT account_id, balance, currency FROM accounts")
-    shown = {name: balance.scaleb(ISO_DECIMALS[currency]) for name, balance, currency in rows}
-    assert shown == {each.account_id: each.posted_minor for each in recording.accounts}
+    assert list(run_query(file, "SELECT count(*) FROM accounts"))[1:] == [(7,)]
 
 
 async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) -> None:
     recording, broker = read(max(FOLDER.glob("format-*.jsonl"))), new_broker(partitions=2)
-    history: list[dict[int, dict[str, Totals]]] = [{}, {}]
-    for partition, by_time in enumerate(history):
+    totals_by_time: list[dict[int, dict[str, Totals]]] = [{}, {}]
+    for partition, by_time in enumerate(totals_by_time):
         desk = Desk(tmp_path / str(partition), partition)
         accounts = desk.projection.accounts
         for data in recording.journal(partition):
@@ -129,15 +122,14 @@ async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) 
             totals = zip(accounts.currencies, accounts.totals(), strict=True)
             by_time[desk.projection.at_ms] = dict(totals)
     await catch_up(tmp_path / "copy", broker, 2)
-    tables = {at_ms: f"totals_at(make_timestamptz({at_ms}000))" for at_ms in history[0]}
+    tables = {at_ms: f"totals_at(make_timestamptz({at_ms}000))" for at_ms in totals_by_time[0]}
     for at_ms, table in [*tables.items(), (2**62, "totals")]:
-        parts = [each[max(ms for ms in each if ms <= at_ms)] for each in history]
+        parts = [each[max(ms for ms in each if ms <= at_ms)] for each in totals_by_time]
         _, *rows = run_query(tmp_path / "copy", f"FROM {table}")
-        shown = {
-            name: tuple(each.scaleb(ISO_DECIMALS[name]) for each in sums) for name, *sums in rows
-        }
+        decimals = ISO_DECIMALS | asset_decimals(tmp_path / "copy")
+        shown = {name: tuple(each.scaleb(decimals[name]) for each in sums) for name, *sums in rows}
         assert shown == {
-            name: sum_totals(part[name] for part in parts if name in part)
+            currency_code(name): sum_totals(part[name] for part in parts if name in part)
             for name in parts[0] | parts[1]
         }
     assert any(in_transit for _, _, in_transit in shown.values())
@@ -147,7 +139,7 @@ async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_rejecte
     tmp_path: Path,
 ) -> None:
     await catch_up(tmp_path / "copy", await wallet(1, 2, 1), 1)
-    with pytest.raises(FatalError, match="sequence 4, but its journal has another event there"):
+    with pytest.raises(FatalError, match="sequence 4, but its journal lacks that event"):
         await catch_up(tmp_path / "copy", await wallet(2, 1, 1), 1)
 
 
@@ -155,8 +147,7 @@ async def test_queries_are_read_only(tmp_path: Path) -> None:
     await catch_up(tmp_path / "copy", await wallet(2), 1)
     for query in (
         "DROP VIEW accounts",
-        "DELETE FROM events",
-        "INSERT INTO events (type) VALUES ('')",
+        "DELETE FROM stored.state",
     ):
         with pytest.raises(DatabaseError, match="read-only"):
             list(run_query(tmp_path / "copy", query))
@@ -176,8 +167,8 @@ def test_a_copy_that_is_in_use_says_so(tmp_path: Path) -> None:
 
 def test_without_duckdb_the_command_says_how_to_get_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "duckdb", None)
-    monkeypatch.delitem(sys.modules, "ewallet.feed.database")
-    monkeypatch.delattr("ewallet.feed.database")
+    monkeypatch.delitem(sys.modules, "ewallet.export.database")
+    monkeypatch.delattr("ewallet.export.database")
     result = CliRunner().invoke(main, ["sql", "select 1"])
     assert result.exit_code == 1
     assert "pip install duckdb" in result.output
@@ -235,6 +226,7 @@ async def test_a_sent_transfer_is_pending_until_it_is_settled_or_returned(tmp_pa
         return "ann", "ben", 100, "USD", name
 
     frames: list[list[Event]] = [
+        [AccountOpened("ann", "USD", 900)],
         [TransferSent(*content(name), 1, offset) for offset, name in enumerate("abcd")],
         [
             TransferSent(*content("e"), 2, 0),
@@ -251,7 +243,7 @@ async def test_a_sent_transfer_is_pending_until_it_is_settled_or_returned(tmp_pa
         tip, data = next_frame(tip, *events)
         await broker.publish(journal_subject(0), data)
     await catch_up(tmp_path / "copy", broker, 1)
-    columns = "transaction_id, status, code, sequence, dense_rank() OVER (ORDER BY time)"
+    columns = "transaction_id, status, code, sequence - 1, dense_rank() OVER (ORDER BY time)"
     _, *rows = run_query(tmp_path / "copy", f"SELECT {columns} FROM transfers ORDER BY 1")  # noqa: S608
     assert rows == [
         ("a", "completed", None, 1, 1),

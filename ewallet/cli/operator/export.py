@@ -1,0 +1,52 @@
+"""`ewallet export`: accounts, transfers, entries, holds and assets as Parquet files."""
+
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ewallet.cli.operator.connection import run_command
+from ewallet.cli.operator.history import (
+    TIMESTAMP,
+    history_options,
+    opened_history,
+    shown_progress,
+)
+from ewallet.cli.tables import render_table
+from ewallet.embedded.data_folder import PRIVATE_FOLDER
+from proxy.requests.timestamps import format_timestamp
+
+
+@click.command()
+@click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
+@click.option(
+    "--until", "until_ms", type=TIMESTAMP, help="Export the state at this time (RFC 3339)."
+)
+@history_options
+def export(folder: Path, until_ms: int | None, **source: Any) -> None:
+    """Write the wallet's tables to FOLDER as Parquet.
+
+    The files are accounts.parquet, transfers.parquet, entries.parquet, holds.parquet and
+    assets.parquet. They replace those of an earlier export once they are complete.
+    """
+    run_command(_export(folder, until_ms, source))
+
+
+async def _export(folder: Path, until_ms: int | None, source: Mapping[str, Any]) -> None:
+    try:
+        from ewallet.export import parquet  # noqa: PLC0415  # pyarrow is optional
+    except ModuleNotFoundError as missing:
+        raise click.ClickException(
+            "This command needs pyarrow. Install it with: pip install pyarrow"
+        ) from missing
+    started_s = time.monotonic()
+    async with opened_history("export", source) as history:
+        folder.mkdir(PRIVATE_FOLDER, parents=True, exist_ok=True)  # noqa: ASYNC240  # nothing waits
+        with shown_progress("exporting") as progress:
+            counts = await parquet.export(history, folder, until_ms, progress)
+    rows = [(str(folder / f"{name}.parquet"), count) for name, count in counts.items()]
+    click.echo(render_table(("file", "rows"), rows))
+    complete = format_timestamp(history.complete_ms if until_ms is None else until_ms)
+    click.echo(f"complete through {complete}, {time.monotonic() - started_s:.1f} s")

@@ -1,0 +1,246 @@
+"""The DuckDB file of `ewallet sql`: an export that each run continues where the last one ended.
+
+Loading rows into DuckDB costs three times as much as writing them as Parquet. So a large file of a
+run stays as it is, in a folder beside the database, and only small ones are loaded. Each table is a
+view of both. One transaction stores a run's rows, the names of its files and the state to resume
+from, so an interrupted run leaves only files that the next one deletes.
+"""
+
+import glob
+import secrets
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import duckdb
+import msgspec
+
+from contracts.chain import tip_after
+from contracts.messages.frames import decode_events, frame_hash
+from contracts.subjects import journal_stream
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.history import Progress, no_progress
+from ewallet.export.parquet import add_history, parquet_files
+from ewallet.export.rows import TABLES
+from ewallet.export.state import Snapshot, State
+from infra.broker.port import Broker
+from infra.broker.verifier import Link
+from infra.runtime.process import FatalError
+
+LOADED_ROWS_MAX: Final = 50_000
+"""Files with more rows are queried in place."""
+
+MEMORY_MAX: Final = "1GB"
+"""Larger queries spill to disk, because the wallet may need the rest of the memory."""
+
+DatabaseError = duckdb.Error
+"""Any DuckDB error. Its message is suitable for users."""
+
+_SCHEMA: Final = """
+CREATE SCHEMA IF NOT EXISTS stored;
+CREATE TABLE IF NOT EXISTS stored.positions (
+    partition INTEGER, sequence BIGINT, stream_sequence BIGINT, hash BLOB
+);
+CREATE TABLE IF NOT EXISTS stored.files (part VARCHAR, name VARCHAR);
+CREATE TABLE IF NOT EXISTS stored.state (snapshot BLOB);
+"""
+
+_TOTALS: Final = """
+CREATE OR REPLACE MACRO totals_at(cut) AS TABLE
+SELECT
+    currency,
+    sum(greatest(coalesce(posted.balance, 0), 0)) AS positive,
+    sum(least(coalesce(posted.balance, 0), 0)) AS negative,
+    -sum(coalesce(posted.balance, 0)) AS in_transit
+FROM accounts
+LEFT JOIN (
+    SELECT account_id, sum(amount) AS balance
+    FROM entries WHERE time <= cut::TIMESTAMPTZ GROUP BY account_id
+) AS posted USING (account_id)
+WHERE opened <= cut::TIMESTAMPTZ
+GROUP BY currency ORDER BY currency;
+
+CREATE OR REPLACE VIEW totals AS
+SELECT
+    currency, sum(greatest(balance, 0)) AS positive, sum(least(balance, 0)) AS negative,
+    -sum(balance) AS in_transit
+FROM accounts GROUP BY currency ORDER BY currency;
+"""
+
+_FINAL, _CURRENT = "final", "current"
+"""A table's two parts: rows that never change, and rows that each run replaces."""
+
+
+async def catch_up(  # the last three are options
+    path: Path,
+    broker: Broker,
+    partition_count: int,
+    data_dir: Path | None = None,
+    *,
+    progress: Progress = no_progress,
+    loaded_rows_max: int = LOADED_ROWS_MAX,
+) -> None:
+    """Add the events that the database lacks, creating it if needed.
+
+    `data_dir` holds the journals' high-water marks. Raise FatalError if the file is a copy of
+    another history, BlockingIOError if it is in use, DatabaseError, or the errors of `add_history`.
+    """
+    with _open(path) as database:
+        store = _Store(database, path)
+        try:
+            after = await store.positions(broker, partition_count)
+            if not await _is_current(broker, partition_count, after):
+                history = WalletHistory(
+                    broker,
+                    partition_count,
+                    data_dir,
+                    close_timeout_s=None,
+                    after=after,
+                    partitions=range(partition_count),
+                )
+                await store.extend(history, progress, loaded_rows_max)
+            store.create_views()
+        finally:
+            store.delete_unused_files()
+
+
+async def _is_current(broker: Broker, partition_count: int, after: Mapping[int, Link]) -> bool:
+    ends = {n: await broker.last_sequence(journal_stream(n)) for n in range(partition_count)}
+    return ends == {partition: link.message.sequence for partition, link in after.items()}
+
+
+class _Store:
+    """The schema `stored`, and the folder of Parquet files."""
+
+    def __init__(self, database: duckdb.DuckDBPyConnection, path: Path) -> None:
+        self._database = database
+        self._path = path
+        self._folder = path.absolute().with_name(f"{path.name}.parquet")
+        database.execute(_SCHEMA)
+
+    async def positions(self, broker: Broker, partition_count: int) -> dict[int, Link]:
+        """Return each partition's last stored frame. Raise FatalError if its journal lacks it."""
+        if not all((self._folder / name).exists() for _, name in self._rows("files")):
+            raise self._unusable(f"Files are missing in {self._folder}.")
+        found = {}
+        for partition, sequence, stream_sequence, hash_ in self._rows("positions"):
+            message = None
+            if partition < partition_count:
+                message = await broker.stored_message(journal_stream(partition), stream_sequence)
+            if message is None or frame_hash(message.data) != hash_:
+                raise self._unusable(
+                    f"Partition {partition} was read up to sequence {sequence}, but its journal"
+                    " lacks that event. This is another wallet, or one that was restored from an"
+                    " older backup."
+                )
+            found[partition] = Link(tip_after(message.data), decode_events(message.data), message)
+        return found
+
+    async def extend(
+        self, history: WalletHistory, progress: Progress, loaded_rows_max: int
+    ) -> None:
+        """Export a history that begins at the stored positions, and commit it."""
+        self._folder.mkdir(exist_ok=True)
+        run = secrets.token_hex(8)
+        with (
+            parquet_files(self._folder, f"_{_FINAL}-{run}") as final,
+            parquet_files(self._folder, f"_{_CURRENT}-{run}") as current,
+        ):
+            state = State(final.write, self._snapshot())
+            await add_history(state, history, None, progress)
+            snapshot = msgspec.msgpack.encode(state.finish(current.write))
+        execute = self._database.execute
+        execute("BEGIN; DELETE FROM stored.state; DELETE FROM stored.positions")
+        execute("INSERT INTO stored.state VALUES (?)", [snapshot])
+        for partition, (tip, _, message) in history.last.items():
+            position = [partition, tip.sequence, message.sequence, tip.hash]
+            execute("INSERT INTO stored.positions VALUES (?, ?, ?, ?)", position)
+        for table in TABLES:
+            execute(f"DROP TABLE IF EXISTS stored.{table}_{_CURRENT}")
+            execute("DELETE FROM stored.files WHERE part = ?", [f"{table}_{_CURRENT}"])
+            for kind, files in ((_FINAL, final), (_CURRENT, current)):
+                part = f"{table}_{kind}"
+                name = f"{part}-{run}.parquet"
+                rows = self._read([name])
+                execute(f"CREATE TABLE IF NOT EXISTS stored.{part} AS {rows} LIMIT 0")
+                if files.row_counts[table] > loaded_rows_max:
+                    execute("INSERT INTO stored.files VALUES (?, ?)", [part, name])
+                elif files.row_counts[table]:
+                    execute(f"INSERT INTO stored.{part} {rows}")
+        execute("COMMIT")
+
+    def create_views(self) -> None:
+        """Define the tables that users query. Views name files by their present absolute paths."""
+        files = self._rows("files")
+        for table in TABLES:
+            parts = (f"{table}_{_FINAL}", f"{table}_{_CURRENT}")
+            sources = [f"FROM stored.{part}" for part in parts]
+            if names := [name for part, name in files if part in parts]:
+                sources.insert(0, self._read(names))
+            self._database.execute(
+                f"CREATE OR REPLACE VIEW {table} AS {' UNION ALL '.join(sources)}"
+            )
+        self._database.execute(_TOTALS)
+
+    def delete_unused_files(self) -> None:
+        """Delete the files that were loaded, replaced or never committed."""
+        with suppress(duckdb.TransactionException):
+            self._database.rollback()
+        used = {name for _, name in self._rows("files")}
+        for part in (_FINAL, _CURRENT):
+            for file in self._folder.glob(f"*_{part}-*.parquet*"):
+                if file.name not in used:
+                    file.unlink()
+        with suppress(OSError):
+            self._folder.rmdir()
+
+    def _snapshot(self) -> Snapshot:
+        for (data,) in self._rows("state"):
+            try:
+                return msgspec.msgpack.decode(data, type=Snapshot)
+            except msgspec.DecodeError as error:
+                raise self._unusable("Another version of ewallet made this file.") from error
+        return Snapshot()
+
+    def _read(self, names: list[str]) -> str:
+        """Return a query for the rows of some files."""
+        paths = (glob.escape(str(self._folder / name)).replace("'", "''") for name in names)
+        quoted = ", ".join(f"'{path}'" for path in paths)
+        return f"FROM read_parquet([{quoted}], hive_partitioning = false)"
+
+    def _rows(self, table: str) -> list[tuple[Any, ...]]:
+        return self._database.execute(f"FROM stored.{table}").fetchall()
+
+    def _unusable(self, why: str) -> FatalError:
+        return FatalError(
+            f"{why} Delete {self._path} to rebuild it, or name another file with --database."
+        )
+
+
+def asset_decimals(path: Path) -> dict[str, int]:
+    """Return the decimals of each custom asset. Raise DatabaseError."""
+    _, *rows = run_query(path, "SELECT code, decimals FROM assets")
+    return dict(rows)
+
+
+def run_query(path: Path, query: str) -> Iterator[tuple[Any, ...]]:
+    """Run a read-only query, and yield the column names and then the rows. Raise DatabaseError."""
+    with _open(path, read_only=True) as database:
+        database.execute("SET TimeZone = 'UTC'")
+        database.execute(query)
+        yield tuple(column[0] for column in database.description or ())
+        while rows := database.fetchmany(1_000):
+            yield from rows
+
+
+def _open(path: Path, *, read_only: bool = False) -> duckdb.DuckDBPyConnection:
+    try:
+        return duckdb.connect(path, read_only=read_only, config={"memory_limit": MEMORY_MAX})
+    except duckdb.IOException as error:
+        if "lock" not in str(error):
+            raise
+        raise BlockingIOError(
+            f"Another program is using {path}. Try again when it has ended, or give this one a file"
+            " of its own with --database."
+        ) from error

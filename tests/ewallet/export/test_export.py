@@ -1,0 +1,213 @@
+"""The exported tables agree with the writers, however a history is encoded or split."""
+
+from collections import Counter, defaultdict
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+import msgspec
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from click.testing import CliRunner
+from hypothesis import given
+from hypothesis import strategies as st
+
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.commands import DefineAsset, OpenAccount, Transfer, VoidHold
+from contracts.messages.frames import decode_events
+from contracts.money import decimals_of
+from contracts.rejections import Rejection
+from ewallet.backup.file import Header
+from ewallet.cli.main import main
+from ewallet.export.rows import TABLES, Row
+from ewallet.export.state import Snapshot, State
+from ewallet.export.tables import add_frame
+from proxy.problems import BY_REJECTION
+from tests.ewallet.backup.backup_world import HEADER, Frames, History, history, sealed
+from tests.journals.recorded import FOLDER, read
+from tests.strategies import examples
+from tests.writer.transactions.market import Market
+from tests.writer.world import World, opened, transfer
+
+Tables = dict[str, list[dict[str, Any]]]
+
+NAMES: Final = {kind: name for name, kind in TABLES.items()}
+
+
+def tables_of(*runs: Frames, columnar_rows_min: int = 1, chunk_rows: int = 1_000) -> Tables:
+    """Return all rows in a fixed order. Each run resumes from the snapshot of the one before."""
+    final, current, stored = Tables(), Tables(), msgspec.msgpack.encode(Snapshot())
+
+    def keep(kind: type[Row], batch: pa.RecordBatch) -> None:
+        final.setdefault(NAMES[kind], []).extend(batch.to_pylist())
+
+    def show(kind: type[Row], batch: pa.RecordBatch) -> None:
+        current.setdefault(NAMES[kind], []).extend(batch.to_pylist())
+
+    for frames in runs:
+        state = State(keep, msgspec.msgpack.decode(stored, type=Snapshot), chunk_rows)
+        for partition, data in frames:
+            add_frame(state, partition, decode_events(data), columnar_rows_min)
+        current.clear()
+        stored = msgspec.msgpack.encode(state.finish(show))
+    return {
+        name: sorted(
+            final.get(name, []) + current.get(name, []),
+            key=lambda row: (row.get("partition"), row.get("sequence")),
+        )
+        for name in TABLES
+    }
+
+
+def frames_of(world: World) -> Frames:
+    return [(number, data) for number, journal in world.journals.items() for data in journal]
+
+
+def columns(rows: list[dict[str, Any]], names: str) -> list[tuple[Any, ...]]:
+    return [tuple(row[name] for name in names.split()) for row in rows]
+
+
+@examples(15)
+@given(st.integers(0, 2**32))
+def test_balances_and_outcomes_are_those_of_the_writers(seed: int) -> None:
+    world = history(seed)
+    tables = tables_of(world.written)
+    balances = defaultdict[str, Decimal](Decimal)
+    for entry in tables["entries"]:
+        balances[entry["account_id"]] += entry["amount"]
+        assert entry["balance"] == balances[entry["account_id"]]
+    for account_id, balance, held in columns(tables["accounts"], "account_id balance held"):
+        assert (balance * 100, held * 100) == world.columns(account_id)[:2]
+        assert balance == balances[account_id]
+    assert {
+        (row["from_account_id"], row["transaction_id"]): row["code"]
+        for row in tables["transfers"]
+        if row["status"] != "pending" and not row["transaction_id"].startswith("x")
+    } == {key: why and BY_REJECTION[why].code for key, (_, why) in world.decided().items()}
+
+    world.settle()
+    tables, moved = tables_of(world.written), Counter[tuple[str, str, int]]()
+    for row in tables["transfers"]:
+        assert row["status"] != "pending"
+        for account_id, sign in ((row["from_account_id"], -1), (row["to_account_id"], +1)):
+            amount = sign * row["amount"] * (row["status"] == "completed")
+            moved[account_id, row["transaction_id"], row["leg"]] += amount
+    for row in tables["entries"]:
+        moved[row["account_id"], row["transaction_id"], row["leg"]] -= row["amount"]
+    assert not any(moved.values()), "entries add up to the completed transfers"
+
+
+@examples(10)
+@given(st.integers(0, 2**32))
+def test_columns_events_chunks_and_resumed_runs_give_the_same_rows(seed: int) -> None:
+    frames, rng = history(seed).written, Random(seed)
+    expected = tables_of(frames, columnar_rows_min=2**20)
+    first, second = sorted(rng.sample(range(len(frames)), 2))
+    runs = frames[:first], frames[first:second], frames[second:]
+    assert tables_of(*runs, chunk_rows=rng.randint(5, 50)) == expected
+
+
+@pytest.mark.parametrize("path", sorted(FOLDER.glob("format-*.jsonl")), ids=lambda path: path.stem)
+def test_journals_of_every_format_give_their_recorded_balances(path: Path) -> None:
+    recording = read(path)
+    accounts = tables_of([(each.partition, each.data) for each in recording.stored])["accounts"]
+    assets = dict(
+        columns(tables_of([(0, data) for data in recording.journal(0)])["assets"], "code decimals")
+    )
+    shown = {}
+    for account_id, code, *amounts in columns(accounts, "account_id currency balance held"):
+        decimals = assets[code] if code in assets else decimals_of(code)
+        shown[account_id] = [each.scaleb(decimals) for each in amounts]
+    assert shown == {
+        each.account_id: [each.posted_minor, each.held_minor] for each in recording.accounts
+    }
+
+
+def test_a_returned_payment_is_no_income() -> None:
+    world = History(2)
+    ann, nobody = opened(world, ann=0)["ann"], world.account("nobody", 1)
+    world.command(transfer(ann, nobody, 30))
+    assert columns(tables_of(world.written)["transfers"], "status code") == [("pending", None)]
+    world.settle()
+    tables = tables_of(world.written)
+    assert columns(tables["transfers"], "status code") == [("rejected", "to_account_not_found")]
+    assert columns(tables["entries"], "kind counterparty_id balance") == [
+        ("transfer", nobody, Decimal("-0.30")),
+        ("return", nobody, 0),
+    ]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_transaction_has_a_row_per_transfer_and_a_rejected_one_has_no_entries(
+    partitions: int,
+) -> None:
+    market = Market(partitions)
+    market.run(market.transaction("ann bob 10, bob cat 1", "paid"))
+    market.run(market.transaction("ann bob 10, bob nobody 1", "failed"))
+    tables = tables_of(frames_of(market))
+    rows = [row for row in tables["transfers"] if row["leg"] is not None]
+    assert columns(rows, "transaction_id leg status code rejected_leg") == [
+        ("paid", 0, "completed", None, None),
+        ("paid", 1, "completed", None, None),
+        ("failed", 0, "rejected", BY_REJECTION[Rejection.TO_ACCOUNT_NOT_FOUND].code, 1),
+        ("failed", 1, "rejected", BY_REJECTION[Rejection.TO_ACCOUNT_NOT_FOUND].code, 1),
+    ]
+    bobs = [row for row in tables["entries"] if row["account_id"] == market.ids["bob"]]
+    assert columns(bobs[1:], "transaction_id leg kind counterparty_id balance") == [
+        ("paid", 0, "transaction", market.ids["ann"], Decimal("1.10")),
+        ("paid", 1, "transaction", market.ids["cat"], Decimal("1.09")),
+    ]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_holds_show_how_they_ended(partitions: int) -> None:
+    market = Market(partitions)
+    for hold_id, expires_at_ms in (("a", 0), ("b", 0), ("c", market.now_ms + 5_000), ("d", 0)):
+        market.command(market.hold(20, hold_id, expires_at_ms))
+    market.run(market.transaction("ann bob 15", "bought", hold_id="a"))
+    market.command(VoidHold(market.ids["ann"], "b"))
+    market.pass_time(6_000)
+    tables = tables_of(frames_of(market))
+    assert columns(tables["holds"], "hold_id status captured transaction_id") == [
+        ("a", "captured", Decimal("0.15"), "bought"),
+        ("b", "voided", 0, None),
+        ("c", "expired", 0, None),
+        ("d", "open", 0, None),
+    ]
+    bought = [row for row in tables["entries"] if row["transaction_id"] == "bought"]
+    assert sorted(columns(bought, "kind amount leg")) == [
+        ("capture", Decimal("-0.15"), None),
+        ("transfer", Decimal("0.15"), None),
+    ]
+    assert sum(row["held"] for row in tables["accounts"]) == Decimal("0.20")
+
+
+def test_the_command_writes_exact_decimals_and_timestamps_to_private_files(tmp_path: Path) -> None:
+    world, amounts = History(1), {"JPY": AMOUNT_MINOR_MAX, "USD": 1_050, "GAS/9": 1}
+    world.command(DefineAsset("GAS", 9))
+    for currency, amount_minor in amounts.items():
+        payer, payee = f"{currency[:3]}-bank", f"{currency[:3]}-ann"
+        world.command(*(OpenAccount(each, currency, AMOUNT_MINOR_MAX) for each in (payer, payee)))
+        world.now_ms += 1
+        world.command(Transfer(payer, payee, amount_minor, currency, "t"))
+    file, folder = tmp_path / "a.backup", tmp_path / "out"
+    file.write_bytes(sealed(world.written, header=Header(HEADER.begun_at, 1)))
+
+    def exported(*options: str) -> Tables:
+        result = CliRunner().invoke(main, ["export", str(folder), "--backup", str(file), *options])
+        assert result.exit_code == 0, result.output
+        return {name: pq.read_table(folder / f"{name}.parquet").to_pylist() for name in TABLES}
+
+    tables = exported()
+    assert columns(tables["transfers"], "amount currency time") == [
+        (Decimal(AMOUNT_MINOR_MAX), "JPY", datetime(1970, 1, 1, 0, 0, 1, 1_000, UTC)),
+        (Decimal("10.50"), "USD", datetime(1970, 1, 1, 0, 0, 1, 2_000, UTC)),
+        (Decimal("0.000000001"), "GAS", datetime(1970, 1, 1, 0, 0, 1, 3_000, UTC)),
+    ]
+    assert tables["accounts"][0]["balance"] == -AMOUNT_MINOR_MAX
+    assert columns(tables["assets"], "code decimals") == [("GAS", 9)]
+    assert {each.stat().st_mode & 0o777 for each in folder.iterdir()} == {0o600}
+    assert len(exported("--until", "1970-01-01T00:00:01.002Z")["entries"]) == 4
