@@ -2,10 +2,11 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import IO, Any
 
 import click
 
+from ewallet.cli.account_file import open_file
 from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.options import CONSISTENCY, IDENTIFIER
 from ewallet.cli.requests import Wallet, wallet_options
@@ -23,13 +24,34 @@ def accounts() -> None:
 
 
 @accounts.command("open")
-@click.argument("account_id", metavar="ID", type=IDENTIFIER)
-@click.option("--currency", required=True, help="ISO 4217 code, such as USD.")
+@click.argument("account_id", metavar="ID", type=IDENTIFIER, required=False)
+@click.option("--currency", help="ISO 4217 code such as USD, or the code of a custom asset.")
 @click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
 @click.option("--owner", help="Name of the client that may pay from it. Defaults to you.")
+@click.option(
+    "--file",
+    "files",
+    type=click.File("rb"),
+    multiple=True,  # otherwise click would silently drop all but the last
+    help=(
+        "Open the accounts in a CSV file instead, or - for stdin. Its columns are account_id,"
+        " currency and, optionally, overdraft_limit and owner."
+    ),
+)
 @wallet_options
-def open_account(wallet: Wallet, **settings: Any) -> None:
-    """Open the account ID. The command is idempotent."""
+def open_account(wallet: Wallet, *, files: tuple[IO[bytes], ...], **settings: Any) -> None:
+    """Open the account ID. The command is idempotent.
+
+    With --file, exit code 1 means that an account was rejected, 2 that the file is malformed and
+    nothing was sent, and 75 that an outcome is unknown: run the command again.
+    """
+    if files:
+        if len(files) > 1 or any(value is not None for value in settings.values()):
+            raise click.UsageError("Give either one --file or a single account.")
+        open_file(wallet, files[0])
+        return
+    if None in {settings["account_id"], settings["currency"]}:
+        raise click.UsageError("Missing argument: give ID and --currency, or --file.")
     wallet.show(lambda client: client.open_account(**settings), opened_text)
 
 

@@ -15,6 +15,7 @@ COMMANDS: Final = {
     "writer": "ewallet.cli.operator.roles",
     "reader": "ewallet.cli.operator.roles",
     "accounts": "ewallet.cli.accounts",
+    "assets": "ewallet.cli.assets",
     "transfer": "ewallet.cli.transfers",
     "transfers": "ewallet.cli.transfers",
     "transaction": "ewallet.cli.transfers",

@@ -9,7 +9,8 @@ from typing import IO, Any
 import click
 from msgspec import Struct
 
-from contracts.money import ISO_DECIMALS, format_amount, parse_amount
+from contracts.money import CurrencyLookup, currency_code, format_amount, parse_amount
+from ewallet.cli.assets import currency_lookup
 from ewallet.cli.escaping import escape_line, json_line
 from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError
 from ewallet.cli.payment_file.loader import CsvOptions, PaymentFile, load
@@ -31,20 +32,22 @@ class FileOptions(Struct, frozen=True):
     csv: CsvOptions = CsvOptions()
     dry_run: bool = False
     expected_count: int | None = None
-    expected_totals_minor: Mapping[str, int] = {}
-    """Empty if no totals were stated. Otherwise the file must have exactly these currencies."""
+    expected_totals: Sequence[tuple[str, str]] = ()
+    """Amounts and codes. If there are any, the file must have exactly these currencies."""
 
 
-def parse_totals(totals: Iterable[tuple[str, str]]) -> dict[str, int]:
+def _parse_totals(totals: Iterable[tuple[str, str]], lookup: CurrencyLookup) -> dict[str, int]:
     """Return minor units by currency for (amount, currency) pairs. Raise click.BadParameter."""
-    parsed = {}
+    parsed, hint = {}, "'--expect-total'"
     for amount, code in totals:
-        currency = code.upper()
-        minor = parse_amount(amount, currency) if currency in ISO_DECIMALS else None
+        currency = lookup(code.upper()) or ""
+        minor = parse_amount(amount, currency) if currency else None
         if not isinstance(minor, int):
-            raise click.BadParameter(f"{amount} {code} is not a total such as 2500.00 USD.")
+            raise click.BadParameter(
+                f"{amount} {code} is not a total such as 2500.00 USD.", param_hint=hint
+            )
         if currency in parsed:
-            raise click.BadParameter(f"{currency} is given twice.")
+            raise click.BadParameter(f"{code.upper()} is given twice.", param_hint=hint)
         parsed[currency] = minor
     return parsed
 
@@ -53,9 +56,11 @@ def transfer_file(
     wallet: Wallet, source: IO[bytes], options: FileOptions, coordination: str | None
 ) -> None:
     """Pay a file if all of it is valid, and exit with the report's code."""
+    lookup = currency_lookup(wallet)
+    totals_minor = _parse_totals(options.expected_totals, lookup)
     try:
-        with load(source, options.csv, lambda text: click.echo(text, err=True)) as file:
-            _check_expected(file, options)
+        with load(source, options.csv, lambda text: click.echo(text, err=True), lookup) as file:
+            _check_expected(file, options, totals_minor)
             if options.dry_run:
                 _show_summary(file, as_json=wallet.as_json)
             else:
@@ -64,16 +69,18 @@ def transfer_file(
         raise InvalidFileExit(f"{error}\nNothing was sent.") from error
 
 
-def _check_expected(file: PaymentFile, options: FileOptions) -> None:
+def _check_expected(
+    file: PaymentFile, options: FileOptions, totals_minor: Mapping[str, int]
+) -> None:
     if options.expected_count not in {None, file.count}:
         raise InvalidFileError(
             f"The file has {_count_text(file.count)}, but --expect-count is"
             f" {options.expected_count:,}."
         )
-    if options.expected_totals_minor and options.expected_totals_minor != dict(file.totals_minor):
+    if totals_minor and totals_minor != dict(file.totals_minor):
         raise InvalidFileError(
             f"The file totals {_totals_text(file.totals_minor)}, but --expect-total is"
-            f" {_totals_text(options.expected_totals_minor)}."
+            f" {_totals_text(totals_minor)}."
         )
 
 
@@ -90,7 +97,10 @@ def _count_text(count: int) -> str:
 
 
 def _totals(totals_minor: Mapping[str, int]) -> dict[str, str]:
-    return {code: format_amount(minor, code) for code, minor in sorted(totals_minor.items())}
+    return {
+        currency_code(currency): format_amount(minor, currency)
+        for currency, minor in sorted(totals_minor.items())
+    }
 
 
 def _totals_text(totals_minor: Mapping[str, int]) -> str:
@@ -210,7 +220,7 @@ def _payload(batch: Batch) -> Sequence[dict[str, str] | ArrowTable]:
 
         table: ArrowTable = pa.table({**batch.texts, "amount_minor": batch.amounts_minor})
         return [table]
-    amounts = map(format_amount, batch.amounts_minor, batch.texts["currency"])
+    amounts = map(format_amount, batch.amounts_minor, batch.row_currencies())
     fields = [*batch.texts, "amount"]
     # An explicit empty reference would take the request off the wallet's fast path.
     return [

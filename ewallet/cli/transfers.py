@@ -10,7 +10,7 @@ from ewallet.cli.options import CONSISTENCY, COORDINATION, IDENTIFIER, setting
 from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import page_text, render_documents
-from ewallet.cli.transfer_file import FileOptions, parse_totals, transfer_file
+from ewallet.cli.transfer_file import FileOptions, transfer_file
 from ewallet_client.types import TransferPage, UnfinishedTransfers
 
 STEP_FIELDS: Final = ("name", "partition", "sequence", "at", "code")
@@ -66,7 +66,6 @@ _REFERENCE: Final = click.option(
     type=(str, str),
     multiple=True,
     metavar="AMOUNT CURRENCY",
-    callback=lambda _context, _option, totals: parse_totals(totals),
     help="Send nothing unless the file has exactly this total. Repeat it for each currency.",
 )
 @click.option(

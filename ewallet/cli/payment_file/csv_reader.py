@@ -12,7 +12,7 @@ from io import TextIOWrapper
 from itertools import chain, islice
 from typing import IO, Final
 
-from contracts.money import ISO_DECIMALS
+from contracts.money import CurrencyLookup
 from ewallet.cli.payment_file.columns import (
     BATCH_ROWS,
     REQUIRED,
@@ -55,10 +55,17 @@ class CsvReader:
 
     unit: Final = "line"
 
-    def __init__(self, file: IO[bytes], encoding: str | None, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        file: IO[bytes],
+        encoding: str | None,
+        warn: Callable[[str], None],
+        lookup: CurrencyLookup,
+    ) -> None:
         """Read the header of a seekable file. A byte order mark overrides `encoding`."""
-        self._encoding = _detect_encoding(file, encoding)
+        self._encoding = detect_encoding(file, encoding)
         self._warn = warn
+        self._lookup = lookup
         self._line_number = 0
         self._last_line = ""
         lines = self._lines(TextIOWrapper(file, self._encoding, _UNDECODABLE, newline=""))
@@ -124,7 +131,7 @@ class CsvReader:
         """Reject a transfer inside a cell: two stray quotes swallow the lines between them."""
         for line in (line for cell in cells for line in cell.splitlines()):
             parts = [part.strip(_BLANK).upper() for part in line.split(self.delimiter)]
-            if len(parts) >= len(REQUIRED) and not ISO_DECIMALS.keys().isdisjoint(parts):
+            if len(parts) >= len(REQUIRED) and any(map(self._lookup, parts)):
                 raise InvalidFileError(
                     f"Line {number} opens a quote that ends in line {self._line_number}, and"
                     f" encloses what looks like a transfer: {quoted(line)}. Check its quotes."
@@ -180,7 +187,8 @@ class CsvReader:
                         )
 
 
-def _detect_encoding(file: IO[bytes], stated: str | None) -> str:
+def detect_encoding(file: IO[bytes], stated: str | None) -> str:
+    """Return the encoding of a seekable file. Raise InvalidFileError if it is not text."""
     start = file.read(4)
     file.seek(0)
     for magic, kind in _OTHER_FORMATS.items():

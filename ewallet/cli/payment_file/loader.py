@@ -14,6 +14,7 @@ from typing import IO, TYPE_CHECKING, Final
 import msgspec
 from msgspec import Struct
 
+from contracts.money import CurrencyLookup, iso_currency
 from ewallet.cli.payment_file.columns import InvalidFileError, listed
 from ewallet.cli.payment_file.csv_reader import CsvReader
 from ewallet.cli.payment_file.validation import Batch, Problem, find_duplicates, validate
@@ -49,7 +50,7 @@ class PaymentFile:
         """Add transfers at the end."""
         self._sizes.append(self._spool.write(msgspec.msgpack.encode(batch)))
         self.count += len(batch.numbers)
-        for currency, amount in zip(batch.texts["currency"], batch.amounts_minor, strict=True):
+        for currency, amount in zip(batch.row_currencies(), batch.amounts_minor, strict=True):
             self.totals_minor[currency] += amount
 
     def batches(self) -> Iterator[Batch]:
@@ -61,32 +62,35 @@ class PaymentFile:
 
 @contextmanager
 def load(
-    source: IO[bytes], options: CsvOptions, warn: Callable[[str], None]
+    source: IO[bytes],
+    options: CsvOptions,
+    warn: Callable[[str], None],
+    lookup: CurrencyLookup = iso_currency,
 ) -> Iterator[PaymentFile]:
     """Validate a CSV or Parquet file, and yield its transfers. Raise InvalidFileError."""
     # Both files are private and have no name, so nothing is left behind after a crash.
     with TemporaryFile() as spool:
         with TemporaryFile() as copy:
             shutil.copyfileobj(source, copy)
-            reader = _reader(copy, options, warn)
+            reader = _reader(copy, options, warn, lookup)
             if reader.header.ignored:
                 warn(f"Ignored columns: {listed(reader.header.ignored)}.")
             file = PaymentFile(reader.unit, spool)
             separator = _decimal_separator(reader.delimiter, options.decimal_separator)
-            results = (validate(raw, separator) for raw in reader.batches())
+            results = (validate(raw, separator, lookup) for raw in reader.batches())
             _check(file.unit, _spool_valid(results, file))
         _check(file.unit, find_duplicates(file.batches, file.unit))
         yield file
 
 
 def _reader(
-    file: IO[bytes], options: CsvOptions, warn: Callable[[str], None]
+    file: IO[bytes], options: CsvOptions, warn: Callable[[str], None], lookup: CurrencyLookup
 ) -> "CsvReader | ParquetReader":
     file.seek(0)
     is_parquet = file.read(len(_PARQUET_MAGIC)) == _PARQUET_MAGIC
     file.seek(0)
     if not is_parquet:
-        return CsvReader(file, options.encoding, warn)
+        return CsvReader(file, options.encoding, warn, lookup)
     if options.decimal_separator == ",":
         raise InvalidFileError("This is a Parquet file, and --decimal-comma applies only to CSV.")
     try:

@@ -13,7 +13,14 @@ from msgspec import Struct
 
 from contracts.identifiers import are_identifiers, is_identifier
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
-from contracts.money import ISO_DECIMALS, AmountProblem, parse_amount, parse_amounts
+from contracts.money import (
+    AmountProblem,
+    CurrencyLookup,
+    currency_code,
+    decimals_of,
+    parse_amount,
+    parse_amounts,
+)
 from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
 
@@ -21,6 +28,9 @@ Problem = tuple[int, str]
 """A line or row number, and what is wrong there."""
 
 _IDS: Final = ("transaction_id", "from_account_id", "to_account_id")
+_UNKNOWN_CURRENCY: Final = (
+    "must be an ISO 4217 currency code such as USD, or that of a defined asset"
+)
 _SWAP_SEPARATORS: Final = str.maketrans(",.", ".,")
 _MINOR_UNITS: Final = re.compile(r"[0-9]{1,19}")
 _MAYBE_THOUSANDS: Final = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
@@ -35,19 +45,29 @@ class Batch(Struct, frozen=True):
     texts: dict[str, list[str]]
     """One column per API field, except the amount. `reference` is absent if none has one."""
     amounts_minor: list[int]
+    currencies: dict[str, str]
+    """The currency (`contracts.money`) of each code in `texts`."""
+
+    def row_currencies(self) -> Iterator[str]:
+        """Yield the currency of each transfer."""
+        return map(self.currencies.__getitem__, self.texts["currency"])
 
     def keys(self) -> Iterator[tuple[str, str]]:
         """Yield the idempotency key of each transfer: its payer and transaction id."""
         return zip(self.texts["from_account_id"], self.texts["transaction_id"], strict=True)
 
 
-def validate(raw: RawBatch, decimal_separator: str | None) -> Batch | list[Problem]:
+def validate(
+    raw: RawBatch, decimal_separator: str | None, lookup: CurrencyLookup
+) -> Batch | list[Problem]:
     """Return the transfers of a batch, or its problems in order.
 
     `decimal_separator` is None if it is probably a point, but a point may also group thousands.
     """
     texts = {field: list(map(str.strip, raw.cells[field])) for field in _IDS}
-    texts["currency"] = currencies = [each.strip().upper() for each in raw.cells["currency"]]
+    texts["currency"] = codes = [each.strip().upper() for each in raw.cells["currency"]]
+    known = {code: lookup(code) or "" for code in set(codes)}
+    currencies = [known[code] for code in codes]
     references = raw.cells.get("reference", ())
     if any(references):
         texts["reference"] = list(references)
@@ -64,16 +84,16 @@ def validate(raw: RawBatch, decimal_separator: str | None) -> Batch | list[Probl
     if (
         len(amounts_minor) == len(amounts)
         and all(are_identifiers(texts[field]) for field in _IDS)
-        and ISO_DECIMALS.keys() >= set(currencies)
+        and all(known.values())
         and all(map(is_reference, set(references)))
     ):
-        return Batch(raw.numbers, texts, amounts_minor)
+        return Batch(raw.numbers, texts, amounts_minor, known)
     problems = []
     for index, number in enumerate(raw.numbers):
         for field, column in texts.items():
-            if problem := _text_problem(field, column[index]):
+            if problem := _text_problem(field, column[index], lookup):
                 problems.append((number, f"{field} {quoted(column[index])} {problem}"))
-        if isinstance(amount := amounts[index], str) and currencies[index] in ISO_DECIMALS:
+        if isinstance(amount := amounts[index], str) and currencies[index]:
             problems.append((number, f"{amount_field} {quoted(cells[index])} {amount}"))
     return problems
 
@@ -95,11 +115,11 @@ def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterat
                 yield number, f"duplicate transaction_id: {key[1]!r} {used}"
 
 
-def _text_problem(field: str, text: str) -> str | None:
+def _text_problem(field: str, text: str, lookup: CurrencyLookup) -> str | None:
     if field == "reference":
         return reference_problem(text)
     if field == "currency":
-        return None if text in ISO_DECIMALS else "must be an ISO 4217 currency code such as USD"
+        return None if lookup(text) else _UNKNOWN_CURRENCY
     return (
         None if is_identifier(text) else f"must be 1 to {ID_LENGTH_MAX} of A-Z, a-z, 0-9, _ and -"
     )
@@ -113,7 +133,7 @@ def _minor_units(text: str) -> int | str:
 
 def _amount(decimal_separator: str | None, text: str, currency: str) -> int | str:
     """Return an amount in minor units, or what is wrong with it."""
-    if currency not in ISO_DECIMALS:
+    if not currency:
         return "has no valid currency"
     if decimal_separator == ",":
         text = text.translate(_SWAP_SEPARATORS)
@@ -127,7 +147,7 @@ def _amount(decimal_separator: str | None, text: str, currency: str) -> int | st
 
 def _amount_problem(problem: AmountProblem, separator: str, text: str, currency: str) -> str:
     if problem is AmountProblem.DECIMALS:
-        return f"has more than the {ISO_DECIMALS[currency]} decimals of {currency}"
+        return f"has more than the {decimals_of(currency)} decimals of {currency_code(currency)}"
     if problem is AmountProblem.RANGE:
         return "is too large"
     rule = (

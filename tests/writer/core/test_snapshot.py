@@ -11,9 +11,10 @@ from msgspec import DecodeError, msgpack
 from contracts.chain import Chained
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import AccountStatus, OpenAccount
-from contracts.messages.events import AccountOpened
+from contracts.messages.commands import AccountStatus, DefineAsset, OpenAccount
+from contracts.messages.events import AccountOpened, AssetDefinitionRejected
 from contracts.partitions import COORDINATOR
+from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.states import state_of
@@ -185,3 +186,14 @@ def test_unbalanced_books_never_get_into_a_snapshot() -> None:
     world.partitions()[0].accounts.posted_minor[0] += 1
     with pytest.raises(AssertionError, match="money was made"):
         list(frozen(world, 0))
+
+
+def test_a_restored_machine_knows_the_decimals_of_its_assets() -> None:
+    world = World(2)
+    world.command(DefineAsset("PTS", 0))
+    world.machines[0] = restored(list(frozen(world, 0)), 0, world.slots)
+    assert list(frozen(world, 0)) == list(dump_state(replayed(world, 0), STREAM_SEQUENCE))
+    rules = world.machines[0].rules
+    assert rules.decide(DefineAsset("PTS", 2)) == AssetDefinitionRejected(
+        "PTS", Rejection.ASSET_EXISTS
+    )

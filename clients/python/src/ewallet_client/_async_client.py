@@ -12,14 +12,18 @@ import msgspec
 
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batches import Transfers, split
+from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
 from ewallet_client._values import Amount, amount_text
 from ewallet_client._watched_accounts import WatchedAccounts
 from ewallet_client.types import (
     AccountOpened,
+    AccountOutcome,
     AccountPage,
     AccountState,
+    AssetDefinition,
+    AssetList,
     Consistency,
     Hold,
     HoldPage,
@@ -93,6 +97,31 @@ class AsyncWalletClient:
         body = _json(currency=currency, overdraft_limit=limit, owner=owner)
         request = Write("PUT", _account_path(account_id), body)
         return await self._transport.write(request, document_with("account_id"))
+
+    async def open_accounts(self, accounts: NewAccounts) -> list[AccountOutcome]:
+        """Open any number of accounts in batches, and return their outcomes in the same order.
+
+        An account is a dict with `account_id`, `currency` and optionally `overdraft_limit` and
+        `owner`. Each is opened or rejected on its own, and `timeout_s` applies to each batch. After
+        an error or a `pending` outcome, call this again with the same accounts.
+        """
+        outcomes = []
+        for batch in account_batches(accounts):
+            outcomes += await open_batch(self._transport, batch)
+        return outcomes
+
+    async def define_asset(self, code: str, decimals: int) -> AssetDefinition:
+        """Define a custom asset such as "PTS", or confirm that it exists with these decimals."""
+        request = Write("PUT", _asset_path(code), msgspec.json.encode({"decimals": decimals}))
+        return await self._transport.write(request, document_with("decimals"))
+
+    async def asset(self, code: str, *, consistency: Consistency | None = None) -> AssetDefinition:
+        """Return a custom asset."""
+        return await self._query(_asset_path(code), "decimals", consistency=consistency)
+
+    async def assets(self, *, consistency: Consistency | None = None) -> AssetList:
+        """Return all custom assets, by code."""
+        return await self._query("/wallet/assets", "assets", consistency=consistency)
 
     async def change_account(
         self,
@@ -382,6 +411,10 @@ def _hold_path(account_id: str, hold_id: str) -> str:
 
 def _account_path(account_id: str) -> str:
     return f"/wallet/accounts/{_segment(account_id)}"
+
+
+def _asset_path(code: str) -> str:
+    return f"/wallet/assets/{_segment(code)}"
 
 
 def _segment(identifier: str) -> str:

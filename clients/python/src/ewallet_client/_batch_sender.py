@@ -10,7 +10,7 @@ from ewallet_client._transport import Transport, Write
 from ewallet_client.errors import WalletError
 from ewallet_client.types import FieldProblem, TransferOutcome
 
-_RATE_LIMIT_WAITS_MAX: Final = 10
+RATE_LIMIT_WAITS_MAX: Final = 10
 """Waits for the rate limit that don't count towards a batch's deadline. Each transfer counts as a
 request, so one batch can make the next one wait for minutes although the wallet is healthy."""
 
@@ -78,7 +78,7 @@ async def _transfer_batch(
     Only the first request can raise. After it money may have moved, so a failed retry must not
     hide the outcomes that are known; its transfers stay pending.
     """
-    backoff = Backoff(transport.timeout_s, extensions=_RATE_LIMIT_WAITS_MAX)
+    backoff = Backoff(transport.timeout_s, extensions=RATE_LIMIT_WAITS_MAX)
     outcomes = await _send(transport, batch, coordination, backoff)
     with suppress(WalletError):
         while backoff.remaining_s:

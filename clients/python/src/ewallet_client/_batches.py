@@ -102,7 +102,8 @@ def json_batches(transfers: Iterator[Mapping[str, object]]) -> Iterator[JsonBatc
 def _normalised(transfer: Mapping[str, object]) -> dict[str, object]:
     if not hasattr(transfer, "items"):
         raise TypeError(
-            f"Transfers must be dicts or a table, but one is of type {type(transfer).__name__}."
+            "Transfers must be dicts or a table, and accounts must be dicts,"
+            f" but one is of type {type(transfer).__name__}."
         )
     normalised = {
         field: value if type(value) is str else _json_value(field, value)
@@ -120,7 +121,8 @@ def _is_missing(value: object) -> bool:
 
 def _json_value(field: str, value: object) -> object:
     """Convert what is unambiguous. The wallet rejects the rest, such as a float amount."""
-    if field == "amount" and isinstance(value, Decimal):
+    is_amount = field in {"amount", "overdraft_limit"}
+    if is_amount and isinstance(value, Decimal):
         return amount_text(value)
     is_integer = isinstance(value, Integral) and not isinstance(value, bool)
-    return str(value) if isinstance(value, str) or (is_integer and field != "amount") else value
+    return str(value) if isinstance(value, str) or (is_integer and not is_amount) else value

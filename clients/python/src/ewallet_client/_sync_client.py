@@ -21,9 +21,10 @@ from ewallet_client._async_client import (
 from ewallet_client._background import background_loop, started_loop
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batches import Transfers, split
+from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import CLOSED
-from ewallet_client.types import AccountUpdate, TransferOutcome
+from ewallet_client.types import AccountOutcome, AccountUpdate, TransferOutcome
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,6 +86,9 @@ class WalletClient:
 
     open_account = _blocking(AsyncWalletClient.open_account)
     change_account = _blocking(AsyncWalletClient.change_account)
+    define_asset = _blocking(AsyncWalletClient.define_asset)
+    asset = _blocking(AsyncWalletClient.asset)
+    assets = _blocking(AsyncWalletClient.assets)
     transfer = _blocking(AsyncWalletClient.transfer)
     transaction = _blocking(AsyncWalletClient.transaction)
     place_hold = _blocking(AsyncWalletClient.place_hold)
@@ -99,6 +103,17 @@ class WalletClient:
     totals = _blocking(AsyncWalletClient.totals)
     entries = _blocking(AsyncWalletClient.entries)
     status = _blocking(AsyncWalletClient.status)
+
+    def open_accounts(self, accounts: NewAccounts) -> list[AccountOutcome]:
+        """Open any number of accounts in batches, and return their outcomes in the same order.
+
+        See `AsyncWalletClient.open_accounts`.
+        """
+        outcomes = []
+        for batch in account_batches(accounts):
+            transport = self._client()._transport  # noqa: SLF001 - two faces of one client
+            outcomes += background_loop().run(open_batch(transport, batch))
+        return outcomes
 
     def transfer_batch(
         self, transfers: Transfers, *, coordination: str | None = None

@@ -43,6 +43,34 @@ class AccountOpened(TypedDict):
     opened_at: str
 
 
+class AccountOutcome(TypedDict):
+    """The outcome of opening one account in a batch. Send a `pending` one again to learn it.
+
+    `replayed` is true if the account already existed as requested.
+    """
+
+    account_id: str | None
+    status: Literal["completed", "rejected", "pending"]
+    replayed: NotRequired[bool]
+    code: NotRequired[str]
+    detail: NotRequired[str]
+    errors: NotRequired[list[FieldProblem]]
+
+
+class AssetDefinition(TypedDict):
+    """A custom asset. Its `code` is used like that of a currency."""
+
+    code: str
+    decimals: int
+    defined_at: str
+
+
+class AssetList(TypedDict):
+    """All custom assets, by code."""
+
+    assets: list[AssetDefinition]
+
+
 class AccountState(TypedDict):
     """An account at one sequence. `available` is `balance` - `held` + `overdraft_limit`."""
 

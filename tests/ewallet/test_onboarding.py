@@ -1,0 +1,100 @@
+"""Assets and accounts in bulk through the command line and the client, against a real wallet."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from decimal import Decimal
+
+import pytest
+from click.testing import CliRunner, Result
+
+from ewallet.cli.main import main
+from ewallet_client import AsyncWalletClient, WalletClient
+from tests.proxy.conftest import Wallet, run_wallet
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture
+async def wallet() -> AsyncIterator[Wallet]:
+    async with run_wallet(2) as served:
+        yield served
+
+
+async def run(wallet: Wallet, line: str, stdin: str = "") -> Result:
+    words = [*line.split(), "--url", wallet.url]
+    return await asyncio.to_thread(CliRunner().invoke, main, words, input=stdin)
+
+
+async def test_points_are_defined_given_accounts_and_paid_from_files(wallet: Wallet) -> None:
+    assert (await run(wallet, "assets define GOLD --decimals 3")).exit_code == 0
+    assert (await run(wallet, "assets define GOLD --decimals 2")).exit_code == 1
+    assert (await run(wallet, "assets list")).stdout.splitlines()[1].split()[:2] == ["GOLD", "3"]
+    accounts = "\ufeffAccount_Id;currency;overdraft_limit\r\nmint;GOLD;9.5\r\n\r\nann;GOLD;\r\n"
+    opened = await run(wallet, "accounts open --file -", accounts)
+    assert (opened.exit_code, opened.stdout) == (
+        0,
+        "2 opened, 0 already open, 0 rejected, 0 pending\n",
+    )
+
+    payments = "transaction_id,from,to,amount,currency\nt1,mint,ann,1.25,gold\n"
+    invalid = await run(
+        wallet, "transfer --file -", payments + "t2,mint,ann,0.0001,GOLD\nt3,mint,ann,1,TIN\n"
+    )
+    assert invalid.exit_code == 2
+    assert "line 3: amount '0.0001' has more than the 3 decimals of GOLD" in invalid.stderr
+    assert "line 4: currency 'TIN' must be" in invalid.stderr
+    checked = await run(wallet, "transfer --file - --dry-run --json", payments)
+    assert json.loads(checked.stdout) == {"count": 1, "totals": {"GOLD": "1.250"}}
+    assert (
+        await run(wallet, "transfer --file - --expect-total 1.25 GOLD", payments)
+    ).exit_code == 0
+    assert (await wallet.get("/wallet/accounts/ann"))["body"]["balance"] == "1.250"
+
+
+async def test_rejected_accounts_are_reported_by_line_and_field(wallet: Wallet) -> None:
+    await wallet.open("ann")
+    text = "account_id,currency\nann,USD\nbob,USD\n\nann,EUR\ncy,NONE\n"
+    result = await run(wallet, "accounts open --file -", text)
+    assert result.exit_code == 1
+    assert result.stdout.startswith("line 5: ann: ")
+    assert "currency" in result.stdout.partition("line 6: cy: ")[2]
+    assert result.stdout.endswith("1 opened, 1 already open, 2 rejected, 0 pending\n")
+
+
+async def test_a_malformed_file_opens_nothing(wallet: Wallet) -> None:
+    for text in (
+        "",
+        "account_id\nann\n",
+        "account_id,currency,ownr\nann,USD,shop\n",
+        "account_id,currency,currency\nann,USD,EUR\n",
+        "account_id,currency,overdraft_limit\nann,USD,0\nbob,USD,1,000\n",
+        'account_id,currency\nann,USD\n"bob,USD\n',
+    ):
+        result = await run(wallet, "accounts open --file -", text)
+        assert (result.exit_code, "Nothing was sent" in result.stderr) == (2, True), text
+    assert (await wallet.get("/wallet/accounts"))["body"]["accounts"] == []
+
+
+async def test_the_client_splits_any_number_of_accounts_into_requests(wallet: Wallet) -> None:
+    def onboard() -> list[str | None]:
+        with WalletClient(wallet.url) as client:
+            assert client.define_asset("PTS", 0) == client.asset("PTS")
+            settings = {"currency": "PTS", "overdraft_limit": Decimal("5.00")}
+            outcomes = client.open_accounts({"account_id": n, **settings} for n in range(10_001))
+            assert client.account("10000")["available"] == "5"
+        return [each["account_id"] for each in outcomes if each["status"] == "completed"]
+
+    assert await asyncio.to_thread(onboard) == [str(number) for number in range(10_001)]
+
+
+async def test_accounts_that_the_wallet_does_not_admit_stay_pending() -> None:
+    accounts = [{"account_id": name, "currency": "USD"} for name in "abcdef"]
+    async with run_wallet() as wallet, AsyncWalletClient(wallet.url) as client:
+        wallet.gateway.stop_waiting()  # as at shutdown: nothing is admitted
+        async with AsyncWalletClient(wallet.url, timeout_s=1) as impatient:
+            outcomes = await impatient.open_accounts(accounts)
+        assert {(each["status"], each["code"]) for each in outcomes} == {("pending", "unavailable")}
+        assert await client.open_accounts([]) == []
