@@ -109,6 +109,11 @@ def tip_after(data: bytes) -> Tip:
     return advance_tip(before, frame, data)
 
 
+def tip_before(frame: JournalFrame) -> Tip:
+    """Return the tip, without its time, before a frame that is known to be part of the chain."""
+    return Tip(frame.first_sequence - 1, frame.prev_hash, frame.epoch - _opens_epoch(frame), 0)
+
+
 def _has_consistent_counts(frame: JournalFrame) -> bool:
     if isinstance(frame, DecidedBatch):
         return frame.count > 0 and len(frame.outcomes.codes) in {0, frame.count}

@@ -6,12 +6,12 @@ Start a wallet (`make up`), and in another terminal:
     .venv/bin/python examples/balances_in_postgresql.py postgresql://user@host/database
 
 Kill it at any time and start it again. Each transfer is applied exactly once, because the balances
-and the feed's cursors are updated in one transaction. If the wallet was restored from a backup that
-predates a cursor, the program stops: drop both tables, and start it again.
+and the feed's cursor are updated in one transaction. If the wallet was restored from a backup that
+predates the cursor, the program stops: drop both tables, and start it again.
 """
 
 import asyncio
-import json
+import os
 import sys
 from collections import defaultdict
 from decimal import Decimal
@@ -19,65 +19,59 @@ from typing import Any
 
 import asyncpg
 
+from ewallet_client import AsyncWalletClient
+from ewallet_client.types import EventPage, EventTransfer
+
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS wallet_balances (
     account_id text PRIMARY KEY, currency text NOT NULL, balance numeric NOT NULL
 );
-CREATE TABLE IF NOT EXISTS wallet_cursors (
-    partition integer PRIMARY KEY, sequence bigint NOT NULL, hash text NOT NULL
-);
+CREATE TABLE IF NOT EXISTS wallet_cursor (id integer PRIMARY KEY, cursor text NOT NULL);
 """
 ADD_TO_BALANCE = """
 INSERT INTO wallet_balances VALUES ($1, $2, $3)
 ON CONFLICT (account_id) DO UPDATE SET balance = wallet_balances.balance + excluded.balance
 """
 SET_CURSOR = """
-INSERT INTO wallet_cursors VALUES ($1, $2, $3)
-ON CONFLICT (partition) DO UPDATE SET sequence = excluded.sequence, hash = excluded.hash
+INSERT INTO wallet_cursor VALUES (1, $1)
+ON CONFLICT (id) DO UPDATE SET cursor = excluded.cursor
 """
 
 
 async def main(address: str) -> None:
-    """Consume all events after the stored cursors."""
+    """Consume all events after the stored cursor."""
     database = await asyncpg.connect(address)
     # Wait for any other instance to exit: a killed one's last transaction may still commit.
-    await database.execute("SELECT pg_advisory_lock(hashtext('wallet_cursors'))")
+    await database.execute("SELECT pg_advisory_lock(hashtext('wallet_cursor'))")
     await database.execute(SCHEMA)
-    cursors = await database.fetch("SELECT partition, sequence, hash FROM wallet_cursors")
+    cursor = await database.fetchval("SELECT cursor FROM wallet_cursor")
 
-    pipe = asyncio.subprocess.PIPE
-    command = (sys.executable, "-m", "ewallet", "follow", "--resume", "-")
-    follow = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
-    assert follow.stdin is not None
-    assert follow.stdout is not None
-    follow.stdin.writelines(json.dumps(dict(cursor)).encode() + b"\n" for cursor in cursors)
-    follow.stdin.close()
-
-    rest = b""
-    while chunk := await follow.stdout.read(1_000_000):
-        *lines, rest = (rest + chunk).split(b"\n")
-        if lines:
-            await store(database, [json.loads(line) for line in lines])
-    sys.exit(await follow.wait())
+    url = os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")
+    async with AsyncWalletClient(url, key=os.environ.get("EWALLET_KEY")) as wallet:
+        async for page in wallet.follow(cursor):
+            await store(database, page)
 
 
-async def store(database: Any, events: list[dict[str, Any]]) -> None:
-    """Apply the events' balance changes and advance the cursors, in one transaction."""
+async def store(database: Any, page: EventPage) -> None:
+    """Apply a page's balance changes and advance the cursor, in one transaction."""
     changes: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
-    cursors = {}
-    for event in events:
-        cursors[event["partition"]] = event["partition"], event["sequence"], event["hash"]
+    transfers: list[EventTransfer] = []
+    for event in page["events"]:
         if event["type"] == "account_opened":
             changes[event["account_id"], event["currency"]] += 0
-        if event["type"] == "transfer_completed":  # the only one that says that money moved
-            amount = Decimal(event["amount"])
-            changes[event["from_account_id"], event["currency"]] -= amount
-            changes[event["to_account_id"], event["currency"]] += amount
+        elif event["type"] == "transfer_completed":  # only these two say that money moved
+            transfers.append(event)
+        elif event["type"] == "transaction_completed":
+            transfers += event["transfers"]
+    for transfer in transfers:
+        amount = Decimal(transfer["amount"])
+        changes[transfer["from_account_id"], transfer["currency"]] -= amount
+        changes[transfer["to_account_id"], transfer["currency"]] += amount
     async with database.transaction():
         await database.executemany(
             ADD_TO_BALANCE, [(*account, change) for account, change in changes.items()]
         )
-        await database.executemany(SET_CURSOR, cursors.values())
+        await database.execute(SET_CURSOR, page["cursor"])
 
 
 if __name__ == "__main__":

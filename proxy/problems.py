@@ -417,6 +417,12 @@ QUERY_TIMEOUT: Final = ProblemKind(
     "No up-to-date reader responded in time. Retry in a few seconds, or accept a stale read with"
     " consistency=stale.",
 )
+JOURNAL_UNREADABLE: Final = ProblemKind(
+    "journal_unreadable",
+    503,
+    "The events after this cursor are damaged, or in an archive that the reader can't read. Ask an"
+    " operator to check the reader's log, and then retry with the same cursor.",
+)
 TOO_MANY_REQUESTS: Final = ProblemKind(
     "too_many_requests",
     429,
@@ -488,4 +494,5 @@ BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.HISTORY: HISTORY_REPLACED,
     Missing.JOURNAL_END: QUERY_TIMEOUT,
     Missing.HOLD: HOLD_NOT_FOUND,
+    Missing.JOURNAL: JOURNAL_UNREADABLE,
 }

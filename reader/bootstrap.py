@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
+from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import Broker
 from infra.runtime.coalescer import Coalescer
@@ -18,6 +19,7 @@ from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
 from infra.runtime.wall_clock import unix_us
 from infra.storage.partition_store import FILES_MAX, history_folder
+from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import Lookups
 from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
@@ -62,6 +64,8 @@ async def serve_on(
         asyncio.Lock(),
         Lookups(ThreadPoolExecutor(1, "past")),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
+        JournalCache(broker),
+        SlotMap(settings.partition_count),
     )
     with ExitStack() as files:
         factories: dict[int, Callable[[], Partition]] = {}

@@ -11,7 +11,6 @@ columns, in a `ReceivedRange`. Numeric columns are little-endian.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import repeat
 from typing import Annotated, Any, Final, NamedTuple
 
 import numpy as np
@@ -277,11 +276,12 @@ class ReceivedRange(StrictStruct, frozen=True):
     outcomes: Outcomes
     """Only `codes` (COMPLETED or a `Rejection` value) and `accounts` (-1 for the payers)."""
 
-    def events(self) -> Iterator[CreditApplied | CreditRejected]:
-        """Yield one event per transfer. Raise InvalidBatchError."""
+    def events(self, rows: range) -> Iterator[CreditApplied | CreditRejected]:
+        """Yield the events of the transfers at these indexes. Raise InvalidBatchError."""
         codes = self.outcomes.codes or bytes(self.transfers.count)
-        rows = zip(transfers_of(self.transfers), codes, strict=True)
-        for offset, (transfer, code) in enumerate(rows, self.first_offset):
+        commands = commands_of(self.transfers, columns_of(self.transfers), rows)
+        for row, transfer in zip(rows, commands, strict=True):
+            code, offset = codes[row], self.first_offset + row
             content, reference = _content_of(transfer), transfer.reference
             if code == COMPLETED:
                 yield CreditApplied(*content, self.sender, offset, reference)
@@ -325,17 +325,19 @@ def numbers_of(transfers: TransferBatch, known: Mapping[str, int], outcomes: Out
     return np.frombuffer(outcomes.accounts, "<i4").astype(np.int64)
 
 
-def events_of(transfers: TransferBatch, outcomes: Outcomes) -> Iterator[Event]:
-    """Yield the events of a decided batch in order."""
-    first_sequences = iter(np.frombuffer(outcomes.first_sequences, "<i8").tolist())
-    commands = transfers_of(transfers)
-    codes = outcomes.codes or repeat(COMPLETED, len(commands))
-    positions = {
-        row: (sent.receiver, offset)
-        for sent in sent_ranges(outcomes)
-        for offset, row in enumerate(sent.rows.tolist(), sent.first_offset)
-    }
-    for row, (command, code) in enumerate(zip(commands, codes, strict=True)):
+def events_of(transfers: TransferBatch, outcomes: Outcomes, rows: range) -> Iterator[Event]:
+    """Yield the events at consecutive indexes of a decided batch. Raise InvalidBatchError."""
+    codes = outcomes.codes or bytes(transfers.count)
+    duplicates_before = codes.count(DUPLICATE, 0, rows.start)
+    first_sequences = map(int, np.frombuffer(outcomes.first_sequences, "<i8")[duplicates_before:])
+    commands = commands_of(transfers, columns_of(transfers), rows)
+    positions = {}
+    for sent in sent_ranges(outcomes):
+        start, stop = np.searchsorted(sent.rows, (rows.start, rows.stop)).tolist()
+        for offset, row in enumerate(sent.rows[start:stop].tolist(), sent.first_offset + start):
+            positions[row] = (sent.receiver, offset)
+    for row, command in zip(rows, commands, strict=True):
+        code = codes[row]
         if code == SENT:
             yield TransferSent(*_content_of(command), *positions[row], command.reference)
         else:

@@ -140,16 +140,20 @@ class DecidedBatch(StrictStruct, frozen=True):
         """Times of the decisions in order, Unix ms."""
         return [self.at_ms]
 
-    def expanded(self) -> EventFrame:
-        """Return the equivalent frame with one event per transfer. Raise InvalidBatchError."""
-        batch, count = self.transfers, self.count
+    def expanded(self, rows: range | None = None) -> EventFrame:
+        """Return the equivalent frame with one event per transfer. Raise InvalidBatchError.
+
+        With `rows`, it has only the events at these consecutive indexes.
+        """
+        rows = range(self.count) if rows is None else rows
+        batch, count = self.transfers, len(rows)
         return EventFrame(
             epoch=self.epoch,
-            first_sequence=self.first_sequence,
+            first_sequence=self.first_sequence + rows.start,
             prev_hash=self.prev_hash,
             command_sequence=self.command_sequence,
-            sources=[Source(batch.sender_id, batch.first_number, self.at_ms, count)],
-            events=list(events_of(batch, self.outcomes)),
+            sources=[Source(batch.sender_id, batch.first_number + rows.start, self.at_ms, count)],
+            events=list(events_of(batch, self.outcomes, rows)),
             callers=(batch.caller,) if batch.caller else (),
             caller_indexes=(1,) * count if batch.caller else (),
         )
@@ -177,15 +181,26 @@ class ReceivedBatch(StrictStruct, frozen=True):
         """Times of the decisions in order, Unix ms."""
         return [self.at_ms]
 
-    def expanded(self) -> EventFrame:
-        """Return the equivalent frame with one event per credit. Raise InvalidBatchError."""
+    def expanded(self, rows: range | None = None) -> EventFrame:
+        """Return the equivalent frame with one event per credit. Raise InvalidBatchError.
+
+        With `rows`, it has only the events at these consecutive indexes.
+        """
+        rows = range(self.count) if rows is None else rows
+        events: list[Event] = []
+        first = 0
+        for received in self.ranges:
+            count = received.transfers.count
+            if own := range(max(rows.start - first, 0), min(rows.stop - first, count)):
+                events += received.events(own)
+            first += count
         return EventFrame(
             epoch=self.epoch,
-            first_sequence=self.first_sequence,
+            first_sequence=self.first_sequence + rows.start,
             prev_hash=self.prev_hash,
             command_sequence=self.command_sequence,
-            sources=[Source("", 0, self.at_ms, self.count)],
-            events=[event for received in self.ranges for event in received.events()],
+            sources=[Source("", 0, self.at_ms, len(rows))],
+            events=events,
         )
 
 

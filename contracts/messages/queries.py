@@ -11,6 +11,7 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_KEYS_MAX
 from contracts.messages.changes import Change, Kind
 from contracts.messages.commands import AccountStatus
+from contracts.messages.feed import FeedQuery, FeedResponse, TipQuery
 from contracts.rejections import Rejection
 
 Consistency = Literal["linearizable", "stale"]
@@ -238,6 +239,8 @@ Query = (
     | OutcomesQuery
     | ClockQuery
     | TotalsQuery
+    | FeedQuery
+    | TipQuery
     | FundsQuery
     | HoldQuery
     | HoldsQuery
@@ -261,6 +264,8 @@ class Missing(IntEnum):
     """The cursor's event is not in this history, for example after a restore from backup."""
     JOURNAL_END = 8
     """The reader did not learn the journal's end, or did not reach it, in time."""
+    JOURNAL = 9
+    """A part of the journal is damaged, or is in an archive that the reader can't read."""
     HOLD = 30
     """The account exists, and has never used that hold id."""
 
@@ -579,6 +584,7 @@ Response = (
     | TransfersResponse
     | ClockResponse
     | TotalsResponse
+    | FeedResponse
     | FundsResponse
     | HoldResponse
     | HoldsResponse

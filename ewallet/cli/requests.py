@@ -73,16 +73,21 @@ def _hint(error: BaseException | None) -> str:
 
 
 def wallet_options(command: Function) -> Function:
+    """Add the connection options and `--json` to a command, and pass it a `Wallet`."""
+    as_json = click.option("--json", "as_json", is_flag=True, help="Print the API's JSON document.")
+    return connection_options(as_json(command))
+
+
+def connection_options(command: Function) -> Function:
     """Add the connection options to a command, and pass it a `Wallet`."""
 
     def run(
-        *, as_json: bool, url: str, timeout: float, key: Any, ca_file: Any, **options: Any
+        *, as_json: bool = False, url: str, timeout: float, key: Any, ca_file: Any, **options: Any
     ) -> None:
         named = {"url": url, "timeout_s": timeout, "key": key, "ca_file": ca_file}
         command(Wallet(as_json, named), **options)
 
     add_options: tuple[Callable[[Function], Function], ...] = (
-        click.option("--json", "as_json", is_flag=True, help="Print the API's JSON document."),
         setting(
             "--timeout",
             type=click.FloatRange(min=0.1),

@@ -9,6 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import Any, Final
 
 from infra.broker.archive import Archive
@@ -21,6 +22,10 @@ from infra.broker.port import (
 )
 
 _GROUP_MESSAGES: Final = 64
+
+_PIPELINED_MESSAGES: Final = 8
+"""Messages that one read requests from NATS, if the first one is small. Any may have 1 MiB."""
+_SMALL_BYTES: Final = 64 * 1_024
 
 
 class ArchivedJournals(ABC):
@@ -67,6 +72,21 @@ class ArchivedJournals(ABC):
             if not archived:
                 raise
             return archived[0]
+
+    async def stored_messages(self, stream: str, first: int, last: int) -> Sequence[StoredMessage]:
+        """See the port."""
+        try:
+            head = await self._stored_message(stream, first)
+        except JournalTruncatedError:
+            archived = await self._archived(stream, first)
+            if not archived:
+                raise
+            return archived[: last - first + 1]
+        if head is None or len(head.data) > _SMALL_BYTES:
+            return [] if head is None else [head]
+        later = range(first + 1, min(first + _PIPELINED_MESSAGES, last + 1))
+        rest = await asyncio.gather(*(self.stored_message(stream, each) for each in later))
+        return [head, *filter(None, takewhile(bool, rest))]
 
     async def _archived(self, stream: str, first: int) -> Sequence[StoredMessage]:
         """Return archived messages from sequence `first` on, or nothing if there are none."""

@@ -12,7 +12,7 @@ BrokerError
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -225,6 +225,13 @@ class Broker(Protocol):
 
     async def stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
         """Return one message from the stream's leader, None if the stream does not have it."""
+        ...
+
+    async def stored_messages(self, stream: str, first: int, last: int) -> Sequence[StoredMessage]:
+        """Return consecutive messages from `first` on: those up to `last` that one read yields.
+
+        The result is empty if the stream does not have the first.
+        """
         ...
 
     async def subscribe(

@@ -63,6 +63,7 @@ from proxy.gateway.batch_delivery import Delivery
 from proxy.gateway.batch_sender import BatchSender
 from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands
+from proxy.gateway.feed import EventFeed
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
@@ -114,6 +115,7 @@ class Gateway:
         """Parses requests whose currency may be a custom asset."""
         self.openings: Final = OpeningSender(self._commands, slots)
         """Opens batches of accounts."""
+        self.feed: Final = EventFeed(self._readers, slots.partition_count)
         delivery = Delivery(self._commands)
         self._commands.on_batch_results = delivery.receive
         self._batch_sender = BatchSender(delivery, slots, self.query_partition)

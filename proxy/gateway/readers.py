@@ -41,16 +41,17 @@ class Readers:
         """Future responses of the queries in flight. They are cancelled when the proxy stops."""
         self._timeout_s = _TIMEOUT_S
 
-    async def query(self, partition: int, query: Query) -> Response:
+    async def query(self, partition: int, query: Query, *, held_s: float = 0) -> Response:
         """Return the first response from a reader of a partition.
 
+        `held_s` is how long a healthy reader may hold the query, and postpones hedging.
         Raise Problem on timeout, or immediately if the reader or this proxy is overloaded.
         """
         if len(self._open) >= QUERIES_MAX:
             raise Problem(
                 QUERY_TIMEOUT, "Too many reads are waiting on this server. Retry in a few seconds."
             )
-        response = await self._first_response(partition, encode_query(query))
+        response = await self._first_response(partition, encode_query(query), held_s)
         if isinstance(response, Overloaded):
             raise Problem(
                 QUERY_TIMEOUT,
@@ -65,9 +66,9 @@ class Readers:
         for response in self._open:
             response.cancel()
 
-    async def _first_response(self, partition: int, query: bytes) -> Response:
+    async def _first_response(self, partition: int, query: bytes, held_s: float) -> Response:
         response: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        subject, pause_s = query_subject(partition), _RETRY_S
+        subject, pause_s = query_subject(partition), held_s + _RETRY_S
         requests = []
         self._open.add(response)
         try:

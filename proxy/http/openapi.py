@@ -64,7 +64,7 @@ _SECURITY_SCHEMES: Final = {
 _REQUEST_HEADERS: Final = {
     "Prefer": {
         "description": (
-            "`wait=n` waits up to n seconds (at most 60) for the outcome. `server-timing`"
+            "`wait=n` waits up to n seconds (at most 60) for the result. `server-timing`"
             " requests the `Server-Timing` header. Other preferences are ignored (RFC 7240)."
         ),
         "schema": {"type": "string"},
@@ -85,7 +85,7 @@ def describe(groups: Sequence[EndpointGroup]) -> dict[str, Any]:
     endpoints = [endpoint for group in groups for endpoint in group.endpoints]
     kinds: list[type] = [ProblemDocument]
     for endpoint in endpoints:
-        kinds += [kind for reply in endpoint.replies for kind in reply.kinds]
+        kinds += [kind for reply in endpoint.replies for kind in (*reply.kinds, *reply.parts)]
         kinds += [endpoint.body] if endpoint.body else []
     _, components = msgspec.json.schema_components(dict.fromkeys(kinds), ref_template=_REF)
     paths: dict[str, dict[str, Any]] = {}

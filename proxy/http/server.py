@@ -15,9 +15,10 @@ from proxy.http.connection import Connection
 from proxy.http.routing import Routes
 from proxy.http.whole_response import problem_response
 from proxy.problems import TOO_MANY_CONNECTIONS, Problem
+from proxy.requests.feed_cursor import cursor_length
 
 REQUEST_LINE_BYTES_MAX: Final = 4_096
-"""The longest valid URL has under 600 bytes."""
+"""The longest valid URL has under 600 bytes, not counting a cursor of the event feed."""
 
 HEADERS_MAX: Final = 64
 
@@ -46,6 +47,8 @@ class HttpServer(web.Server):
     def __init__(self, app: App) -> None:
         super().__init__(Routes(app).dispatch)
         self._app = app
+        cursor_bytes = cursor_length(app.gateway.slots.partition_count)
+        self._line_bytes_max = REQUEST_LINE_BYTES_MAX + cursor_bytes
         self._open_connections = 0
         self._all_closed = asyncio.Event()
 
@@ -58,7 +61,7 @@ class HttpServer(web.Server):
             # This timer also starts on connect, so it limits the first request's headers too.
             keepalive_timeout=self._app.idle_timeout_s,
             access_log=None,
-            max_line_size=REQUEST_LINE_BYTES_MAX,
+            max_line_size=self._line_bytes_max,
             max_field_size=HEADER_BYTES_MAX,
             max_headers=HEADERS_MAX,
             lingering_time=LINGER_S,

@@ -29,6 +29,7 @@ from contracts.messages.queries import Consistency, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
 from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
+from proxy.requests.feed_cursor import NOW, parse_feed_cursor
 from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
 
 SEQUENCE_MAX: Final = 2**63 - 1
@@ -298,6 +299,11 @@ def _decimals(value: object) -> int | InvalidValue:
     return invalid("invalid_decimals")
 
 
+def _feed_cursor(text: str) -> object:
+    found = text if text == NOW else parse_feed_cursor(text)
+    return found or InvalidValue("invalid_cursor", "must be the cursor of an earlier page, or now")
+
+
 def _validated_later(text: str) -> str:
     """Accept any string. Its validation needs more context and happens later."""
     return text
@@ -332,6 +338,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "after_account_id": _account_token,
     "after_hold_id": _text(is_identifier, "invalid_page_token"),
     "before": _rank_token,
+    "cursor": _feed_cursor,
     "key": _validated_later,
 }
 """Validation rules by field name. Each converts a string to a value or an InvalidValue."""

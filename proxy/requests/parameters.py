@@ -191,6 +191,24 @@ class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
     consistency: _Consistency = "linearizable"
 
 
+class EventsParameters(Struct, frozen=True, forbid_unknown_fields=True):
+    """Parameters for reading the event feed."""
+
+    cursor: (
+        Annotated[
+            str,
+            Meta(
+                description=(
+                    "`cursor` of the previous page, or `now` to skip all past events. Without it,"
+                    " the feed starts with the wallet's first event."
+                )
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
+    limit: Annotated[PageLimit, Meta(description="Events per page.")] = PAGE_ENTRIES_DEFAULT
+
+
 class TransferParameters(Struct, frozen=True, forbid_unknown_fields=True):
     """Parameters for retrieving a transfer or a transaction. The account is its (first) payer."""
 

@@ -14,6 +14,7 @@ from msgspec import structs
 
 from contracts.cursors import EventCursor
 from contracts.limits import REPLAY_CHANGES_MAX, SEQUENCE_WAIT_MS
+from contracts.messages.feed import TIP_WAIT_MS, FeedQuery, TipQuery
 from contracts.messages.queries import (
     AccountChanges,
     AccountQuery,
@@ -45,13 +46,16 @@ from contracts.messages.queries import (
     encode_response,
 )
 from contracts.postings import PAYING_STEPS
+from contracts.slot_map import SlotMap
 from infra.runtime.waits import Progress
 from infra.storage.checked_file import CorruptFileError
 from reader.core.projection import Projection
 from reader.queries.accounts import AccountQueryHandler
 from reader.queries.changes import changed_accounts
+from reader.queries.feed import FeedQueryHandler, publisher_of
 from reader.queries.history import History
 from reader.queries.holds import HoldQueryHandler
+from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import Lookups, OverloadedError
 from reader.queries.transfers import TransferQueryHandler
 
@@ -72,6 +76,8 @@ class QueryDispatcher:
         history: History,
         lookups: Lookups,
         on_damage: Callable[[CorruptFileError], None],
+        journal: JournalCache,
+        slots: SlotMap,
     ) -> None:
         """`projected` counts sequences. `catch_up` is that of the partition's ReadIndex."""
         self._partition = partition
@@ -80,6 +86,8 @@ class QueryDispatcher:
         self._account_handler = AccountQueryHandler(partition, projection, history, lookups)
         self._hold_handler = HoldQueryHandler(partition, projection, history)
         self.transfers = TransferQueryHandler(partition, projection, history, lookups)
+        publisher = publisher_of(partition, slots, projection.directory, self.transfers)
+        self._feed = FeedQueryHandler(partition, journal, publisher)
         self._projected = projected
         self._catch_up = catch_up
         self._history = history
@@ -150,9 +158,11 @@ class QueryDispatcher:
         match query:
             case OutcomesQuery() | TotalsQuery() | StatementQuery():
                 return False  # the response is immutable from the query's sequence on
+            case TipQuery():
+                return False  # a `FeedQuery` follows
             case UnfinishedQuery():
                 return False  # operators need it most in an outage
-            case ChangesQuery() | FundsQuery():
+            case ChangesQuery() | FundsQuery() | FeedQuery():
                 return True
             case CreditStepsQuery(is_paid=True, consistency="linearizable"):
                 steps = self.transfers.credit_steps(query).steps
@@ -160,7 +170,7 @@ class QueryDispatcher:
             case _:
                 return query.consistency == "linearizable"
 
-    async def _respond_now(self, query: Query) -> Response:  # noqa: C901, PLR0911  # a case per kind
+    async def _respond_now(self, query: Query) -> Response:  # noqa: C901, PLR0911, PLR0912  # a case per kind
         match query:
             case (
                 AccountQuery() | EntriesQuery() | StatementQuery() | AccountsQuery() | TotalsQuery()
@@ -187,8 +197,19 @@ class QueryDispatcher:
                 return await self._respond_changes(query)
             case HoldQuery() | HoldsQuery():
                 return self._hold_handler.respond(query)
+            case FeedQuery() | TipQuery():
+                return await self._respond_feed(query)
             case _:
                 assert_never(query)
+
+    async def _respond_feed(self, query: FeedQuery | TipQuery) -> Response:
+        if isinstance(query, TipQuery):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(TIP_WAIT_MS / 1_000):
+                    await self._projected.reach(query.after_sequence + 1)
+            return await self._respond_now(ClockQuery())
+        found = await self._feed.respond(query, self._projection.cursor)
+        return self._missing(found) if isinstance(found, Missing) else found
 
     async def _respond_changes(self, query: ChangesQuery) -> Response:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
@@ -218,6 +239,8 @@ class QueryDispatcher:
 
 def _required_sequence(query: Query) -> int:
     """Return the sequence that must be reached before a query is served."""
+    if isinstance(query, FeedQuery | TipQuery):
+        return 0
     if isinstance(
         query,
         AssetsQuery | CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery | FundsQuery,

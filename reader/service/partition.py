@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.status import ReaderPartition
+from contracts.slot_map import SlotMap
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
@@ -23,6 +24,7 @@ from reader.core.projection import Projection
 from reader.core.rows import Cursor
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.history import History
+from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import Lookups
 from reader.queries.read_index import ReadIndex
 from reader.service.changes import Changes
@@ -43,6 +45,8 @@ class Shared(Struct, frozen=True):
     lookups: Lookups
     due_events: int
     """Number of new events after which a partition flushes its memtable."""
+    journal: JournalCache
+    slots: SlotMap
 
 
 class Partition:
@@ -195,6 +199,8 @@ class Partition:
             history=self._history,
             lookups=self._shared.lookups,
             on_damage=self.flusher.give_up,
+            journal=self._shared.journal,
+            slots=self._shared.slots,
         )
         handler = dispatcher.response_bytes
         self._served += [

@@ -23,7 +23,15 @@ from ewallet_client import (
     types,
 )
 from proxy.live import messages
-from proxy.responses import holds, outcomes, overview, recorded, representations, transactions
+from proxy.responses import (
+    events,
+    holds,
+    outcomes,
+    overview,
+    recorded,
+    representations,
+    transactions,
+)
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "clients" / "python"
@@ -71,6 +79,7 @@ def shape(kind: Any) -> Any:
         (types.HoldPage, holds.HoldPage),
         (types.StateMessage, messages.StateMessage),
         (types.ChangeMessage, messages.ChangeMessage),
+        *zip(get_args(types.Event), events.EVENT_TYPES, strict=True),
         (types.WalletStatus, overview.Overview),
     ],
 )

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.server, pytest.mark.xdist_group("restored wallet")]
 class Cursors(NamedTuple):
     """The cursors that consumers have stored at one point in time."""
 
-    lines: str
+    events: str
     live: str
     entries: str | None
     transfers: str | None
@@ -48,10 +48,10 @@ def pay(client: WalletClient, amount: str, count: int) -> None:
         client.transfer("a", "b", amount, "USD", f"t{amount[:-3]}-{number}")
 
 
-def cursors_of(stack: Stack, client: WalletClient) -> Cursors:
+def cursors_of(client: WalletClient) -> Cursors:
     with client.subscribe("b") as live:
         return Cursors(
-            ewallet("follow", "--from-start", "--until-now", "--data-dir", stack.data),
+            client.events()["cursor"],
             next(live)["cursor"],
             client.entries("b", limit=1)["next_page_token"],
             client.transfers(limit=1)["next_page_token"],
@@ -67,10 +67,10 @@ def restored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restored]:
             for account_id in "ab":
                 client.open_account(account_id, "USD", overdraft_limit="1000.00")
             pay(client, "5.00", 2)
-            kept = cursors_of(old, client)
+            kept = cursors_of(client)
             kept_at = client.totals()["at"]
             pay(client, "100.00", 3)
-            lost = cursors_of(old, client)
+            lost = cursors_of(client)
             ewallet("sql", "from accounts", "--data-dir", old.data)
         old.stop()
         stopped_ms = unix_ms()
@@ -86,12 +86,15 @@ def restored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Restored]:
         new.end()
 
 
-def test_follow_resumes_only_within_the_backup(restored: Restored) -> None:
-    command = ("follow", "--resume", "-", "--until-now", "--data-dir", restored.stack.data)
-    ended = run(*command, stdin=restored.lost.lines)
+def test_follow_resumes_only_within_the_backup(restored: Restored, tmp_path: Path) -> None:
+    cursor = tmp_path / "cursor"
+    command = ("follow", "--cursor-file", cursor, "--until-now", "--url", restored.stack.url)
+    cursor.write_text(restored.lost.events)
+    ended = run(*command)
     assert (ended.returncode, ended.stdout) == (os.EX_CONFIG, "")
-    assert "Partition 0 was read up to sequence 9, but its journal has another" in ended.stderr
-    lines = ewallet(*command, stdin=restored.kept.lines).splitlines()
+    assert "restored from an older backup" in ended.stderr
+    cursor.write_text(restored.kept.events)
+    lines = ewallet(*command).splitlines()
     assert [json.loads(line)["amount"] for line in lines] == 3 * ["1.00"]
 
 

@@ -1,4 +1,4 @@
-"""`ewallet follow` prints every event once, even if NATS dies or its reader is killed."""
+"""`ewallet follow` prints every event once, even if any of the wallet's processes is killed."""
 
 import asyncio
 import json
@@ -36,7 +36,7 @@ Line = dict[str, Any]
 async def load(stack: Stack) -> AsyncIterator[Bank]:
     """Make cross-partition transfers with every protocol, and wait for the last outcomes."""
     stack.configure(
-        EWALLET_PARTITIONS="2", EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS)
+        EWALLET_PARTITIONS="2", EWALLET_GROUPS="2", EWALLET_COORDINATION_CHOICES=",".join(PROTOCOLS)
     ).start()
     bank = Bank(stack.url, PROTOCOLS)
     await open_accounts(stack.url)
@@ -58,10 +58,10 @@ async def balances(bank: Bank) -> dict[str, int]:
     return {account_id: minor(shown[account_id]["balance"]) for account_id in ACCOUNTS}
 
 
-def follow(stack: Stack, *options: str, earlier: str = "") -> str:
+def follow(stack: Stack, *options: str) -> str:
     """Return the lines of `ewallet follow` up to the newest event."""
     words = ("follow", "--until-now", *options)
-    return ewallet(*words, stdin=earlier, EWALLET_DATA_DIR=str(stack.data))
+    return ewallet(*words, EWALLET_URL=stack.url)
 
 
 def by_partition(text: str) -> list[list[Line]]:
@@ -72,12 +72,12 @@ def by_partition(text: str) -> list[list[Line]]:
 @contextmanager
 def consumer_into(live: Path, stack: Stack) -> Iterator[subprocess.Popen[bytes]]:
     """Stream all events into a file until the block exits."""
-    command = [sys.executable, "-m", "ewallet", "follow", "--from-start"]
+    command = [sys.executable, "-m", "ewallet", "follow", "--from-start", f"--timeout={WAIT_S_MAX}"]
     with (
         live.open("wb") as output,
         subprocess.Popen(
             command,
-            env=environment(EWALLET_DATA_DIR=str(stack.data)),
+            env=environment(EWALLET_URL=stack.url),
             stdout=output,
             stderr=subprocess.PIPE,
         ) as consumer,
@@ -98,43 +98,40 @@ def until_grown(file: Path, consumer: subprocess.Popen[bytes], *, above: int) ->
         time.sleep(0.05)
 
 
-async def test_every_event_is_printed_once_even_if_nats_dies(stack: Stack, tmp_path: Path) -> None:
-    live = tmp_path / "live.jsonl"
+async def test_every_event_is_printed_once_even_if_processes_die(
+    stack: Stack, tmp_path: Path
+) -> None:
+    live, cursor_file = tmp_path / "live.jsonl", f"--cursor-file={tmp_path / 'cursor'}"
     with ExitStack() as ends:
         async with load(stack) as bank:
             consumer = ends.enter_context(consumer_into(live, stack))
-            for role in ("nats-server", "writer"):
+            for role in ("nats-server", "writer", "reader"):
                 await asyncio.to_thread(until_grown, live, consumer, above=live.stat().st_size)
                 stack.kill(role)
+            await bank.reach(len(bank.reported) + LOADED)
+            half = await asyncio.to_thread(follow, stack, "--from-start", cursor_file)
             await bank.reach(len(bank.reported) + LOADED)
         everything = await asyncio.to_thread(follow, stack, "--from-start")
         await asyncio.to_thread(until_grown, live, consumer, above=len(everything) - 1)
         assert by_partition(live.read_text()) == by_partition(everything)
 
-        lines = everything.splitlines(keepends=True)
-        half = "".join(lines[: len(lines) // 2])
-        rest = await asyncio.to_thread(follow, stack, "--resume", "-", earlier=half)
+        rest = await asyncio.to_thread(follow, stack, cursor_file)
         assert by_partition(half + rest) == by_partition(everything)
 
         added = dict.fromkeys(ACCOUNTS, 0)
-        for line in map(json.loads, lines):
+        for line in map(json.loads, everything.splitlines()):
             if line["type"] == "transfer_completed":
                 added[line["from_account_id"]] -= minor(line["amount"])
                 added[line["to_account_id"]] += minor(line["amount"])
         assert added == await balances(bank)
         await asyncio.to_thread(check_quiet_end, stack)
 
-        stack.stop()
-        stack.start()
-        _, errors = await asyncio.to_thread(consumer.communicate, timeout=WAIT_S_MAX)
-        assert errors.endswith(b"Continue with --resume\n"), "a new start has new passwords"
-
 
 def check_quiet_end(stack: Stack) -> None:
     """Check that the command ends when its reader has ended, as `head -n 1` does."""
     with subprocess.Popen(
         [sys.executable, "-m", "ewallet", "follow", "--from-start"],
-        env=environment(EWALLET_DATA_DIR=str(stack.data)),
+        env=environment(EWALLET_URL=stack.url),
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
     ) as consumer:
@@ -170,7 +167,7 @@ def example(stack: Stack, address: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run the example, and kill it after the block."""
     program = ROOT / "examples" / "balances_in_postgresql.py"
     command = [sys.executable, str(program), address]
-    with subprocess.Popen(command, env=environment(EWALLET_DATA_DIR=str(stack.data))) as running:
+    with subprocess.Popen(command, env=environment(EWALLET_URL=stack.url)) as running:
         try:
             yield running
         finally:
@@ -184,7 +181,7 @@ async def until_stored(database: Any, program: subprocess.Popen[bytes]) -> None:
         while program.poll() is None:
             await asyncio.sleep(0.02)
             with suppress(asyncpg.UndefinedTableError):
-                rows = await database.fetch("SELECT * FROM wallet_cursors ORDER BY partition")
+                rows = await database.fetch("SELECT * FROM wallet_cursor")
                 if before not in (None, rows):
                     return
                 before = rows

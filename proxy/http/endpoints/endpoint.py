@@ -23,6 +23,8 @@ class Reply(Struct, frozen=True):
     kinds: tuple[type, ...] = ()
     """Possible types of the JSON body."""
     headers: tuple[str, ...] = ()
+    parts: tuple[type, ...] = ()
+    """Types that the schema of the body refers to only by name."""
     content_type: str = JSON
 
 

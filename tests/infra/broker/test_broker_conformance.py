@@ -122,6 +122,15 @@ async def test_a_stored_message_is_read_by_its_sequence(connect: Connect) -> Non
     assert await broker.stored_message(JOURNAL, 2) is None
 
 
+async def test_consecutive_messages_are_read_together(connect: Connect) -> None:
+    broker = await connect()
+    for number, data in enumerate((b"a", b"b", b"c")):
+        await append(broker, data, number)
+    for first, last, expected in ((1, 2, b"ab"), (2, 9, b"bc"), (4, 9, b"")):
+        messages = await broker.stored_messages(JOURNAL, first, last)
+        assert b"".join(message.data for message in messages) == expected
+
+
 async def test_a_missing_stream_is_an_error(connect: Connect) -> None:
     broker = await connect()
     with pytest.raises(BrokerError):

@@ -13,7 +13,7 @@ from contracts.partitions import COORDINATOR
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import StoredMessage
 from infra.broker.verifier import ORPHANS_MAX, BrokenChainError, ChainVerifier
-from tests.ewallet.test_feed import next_frame
+from tests.chained_frames import next_frame
 from tests.journals.recorded import FOLDER, read
 
 IN_FLIGHT_MAX = 8

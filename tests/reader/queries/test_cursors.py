@@ -21,9 +21,12 @@ from contracts.messages.queries import (
     TransfersQuery,
     TransfersResponse,
 )
+from contracts.slot_map import SlotMap
+from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from reader.core.projection import COLUMNS_MIN
 from reader.queries.dispatcher import QueryDispatcher
+from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import Lookups
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, transfer, written, written_frames
@@ -66,6 +69,8 @@ async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> Non
             history=desk.history,
             lookups=Lookups(thread),
             on_damage=lambda _: None,
+            journal=JournalCache(MemoryServer(lambda: 0).connect()),
+            slots=SlotMap(1),
         )
         for change in changes[:: 1 + len(changes) // 20]:
             cursor = change.account_id, change.sequence

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount
 from contracts.messages.events import HoldEvent, TimestampClosed, TransactionEvent
+from contracts.messages.feed import FeedQuery, TipQuery
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
@@ -44,10 +45,13 @@ from contracts.messages.queries import (
     UnfinishedQuery,
 )
 from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
+from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from infra.storage import rows, segments
 from infra.storage.checked_file import CheckedFile, CorruptFileError
 from reader.queries.dispatcher import QueryDispatcher
+from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import Lookups
 from tests.reader.changed_books import changes_response
 from tests.reader.desk import Desk
@@ -283,6 +287,8 @@ async def _check(desk: Desk, books: TransactionBooks, requests: list[Query]) -> 
             history=desk.history,
             lookups=Lookups(threads),
             on_damage=_no_damage,
+            journal=JournalCache(MemoryServer(lambda: 0).connect()),
+            slots=SlotMap(1),
         )
         for query in requests:
             if _claimed(query) > tip:
@@ -312,6 +318,7 @@ def _no_damage(damage: CorruptFileError) -> None:
 
 
 def _expected(books: TransactionBooks, query: Query, tip: int, tip_ms: int) -> Response:  # noqa: PLR0911  # a case per kind
+    assert not isinstance(query, FeedQuery | TipQuery), "these read the journal: see test_feed.py"
     match query:
         case AccountQuery() | EntriesQuery():
             return _expected_account(books, query, tip)

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from contracts.messages.frames import EVENT_FRAME, decode_event_frame
 from contracts.slot_map import SlotMap
-from ewallet_client import AsyncWalletClient
+from ewallet_client import AsyncWalletClient, UnavailableError
 from infra.broker.archive import Archive
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
@@ -49,7 +49,6 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
     broken = f"Partition 0: the hash chain of the journal EVT_0 is broken at sequence {sequence}:"
     commands = [
         ("backup", tmp_path / "wallet.backup"),
-        ("follow", "--from-start", "--until-now"),
         ("sql", "from accounts"),
     ]
     for command in commands:
@@ -57,6 +56,9 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
         assert (ended.returncode, broken in ended.stderr) == (os.EX_CONFIG, True), ended.stderr
         assert '"amount":"0.01"' not in ended.stdout
     assert not (tmp_path / "wallet.backup").exists()
+    async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
+        with pytest.raises(UnavailableError, match="journal_unreadable"):
+            await client.events()
     stack.stop()
     await check_rejected(stack, broken)
 

@@ -44,6 +44,8 @@ async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
     content = part.read_bytes()
     part.write_bytes(content[: len(content) // 2])
     await _check(stack.start())
+    lines = ewallet("follow", "--from-start", "--until-now", "--url", stack.url)
+    assert lines.count('"transfer_completed"') == TRANSFERS
     assert part.read_bytes() == content
     stack.stop()
 

@@ -12,6 +12,7 @@ import msgspec
 
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batches import Transfers, split
+from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
@@ -25,6 +26,7 @@ from ewallet_client.types import (
     AssetDefinition,
     AssetList,
     Consistency,
+    EventPage,
     Hold,
     HoldPage,
     LegRequest,
@@ -376,6 +378,30 @@ class AsyncWalletClient:
         """
         accounts = WatchedAccounts(account_ids, from_cursor or {})
         return AsyncSubscription(self._transport, accounts, on_loss)
+
+    async def events(
+        self, cursor: str | None = None, *, limit: int = PAGE_EVENTS, wait_s: int = 0
+    ) -> EventPage:
+        """Return the events of all accounts after the `cursor` of an earlier page.
+
+        None starts with the wallet's first event, and "now" after its newest. If there are no
+        events, wait up to `wait_s` (at most 60) for one. This needs the scope `every-account`.
+        """
+        return await read_events(self._transport, cursor, limit, wait_s)
+
+    async def follow(
+        self, cursor: str | None = None, *, limit: int = PAGE_EVENTS
+    ) -> AsyncIterator[EventPage]:
+        """Yield the pages of `events` without end, and wait for new events when there are none.
+
+        Process a page and store its `cursor` atomically to handle every event exactly once. Pages
+        may be empty; the first one never waits. Failed requests are retried, and `timeout_s` limits
+        each outage. If a restore from a backup has undone events before the cursor, iterating
+        raises RejectedError with the code `history_replaced`.
+        """
+        feed = Feed(cursor, limit)
+        while True:
+            yield await feed.next_page(self._transport)
 
     async def status(self) -> WalletStatus:
         """Return which processes serve each partition, and what is missing."""

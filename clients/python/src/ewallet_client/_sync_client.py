@@ -21,10 +21,11 @@ from ewallet_client._async_client import (
 from ewallet_client._background import background_loop, started_loop
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batches import Transfers, split
+from ewallet_client._feed import PAGE_EVENTS, Feed
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import CLOSED
-from ewallet_client.types import AccountOutcome, AccountUpdate, TransferOutcome
+from ewallet_client.types import AccountOutcome, AccountUpdate, EventPage, TransferOutcome
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -102,6 +103,7 @@ class WalletClient:
     accounts = _blocking(AsyncWalletClient.accounts)
     totals = _blocking(AsyncWalletClient.totals)
     entries = _blocking(AsyncWalletClient.entries)
+    events = _blocking(AsyncWalletClient.events)
     status = _blocking(AsyncWalletClient.status)
 
     def open_accounts(self, accounts: NewAccounts) -> list[AccountOutcome]:
@@ -160,6 +162,16 @@ class WalletClient:
         """
         subscribe = partial(self._client().subscribe, *account_ids, from_cursor=from_cursor)
         return Subscription(self, subscribe, on_loss)
+
+    def follow(self, cursor: str | None = None, *, limit: int = PAGE_EVENTS) -> Iterator[EventPage]:
+        """Yield the pages of `events` without end, and wait for new events when there are none.
+
+        See `AsyncWalletClient.follow`.
+        """
+        feed = Feed(cursor, limit)
+        while True:
+            transport = self._client()._transport  # noqa: SLF001 - two faces of one client
+            yield background_loop().run(feed.next_page(transport))
 
     def _client(self) -> AsyncWalletClient:
         """Return the asyncio client for this process. A forked child gets a new one."""

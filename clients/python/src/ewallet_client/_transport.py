@@ -101,16 +101,22 @@ class Transport:
         if self._session is not None:
             await self._session.close()
 
-    async def query(self, path: str, parse: Parser, parameters: Mapping[str, str]) -> Any:
-        """Return the result of a GET request, which is retried only while it is rate-limited."""
+    async def query(
+        self, path: str, parse: Parser, parameters: Mapping[str, str], wait_s: int = 0
+    ) -> Any:
+        """Return the result of a GET request, which is retried only while it is rate-limited.
+
+        The wallet may hold it for `wait_s`, which doesn't count towards the deadline.
+        """
+        options = {"params": parameters, "headers": {"Prefer": f"wait={wait_s}"} if wait_s else {}}
         backoff = Backoff(self.timeout_s)
-        response = await self._send("GET", path, self.timeout_s, params=parameters)
+        response = await self._send("GET", path, self.timeout_s + wait_s, **options)
         while response.status == HTTPStatus.TOO_MANY_REQUESTS:
             await backoff.wait(response.retry_after_s)
             if not (remaining_s := backoff.remaining_s):
                 break
             try:
-                response = await self._send("GET", path, remaining_s, params=parameters)
+                response = await self._send("GET", path, remaining_s + wait_s, **options)
             except UnavailableError as error:
                 if not isinstance(error.__cause__, TimeoutError):
                     raise

@@ -377,6 +377,90 @@ AccountUpdate = StateMessage | ChangeMessage
 """What a subscription yields."""
 
 
+class _Event(TypedDict):
+    id: str
+    at: str
+    partition: int
+    sequence: int
+    caller: str
+
+
+class AccountEvent(_Event):
+    """An account's settings, as it was opened or changed."""
+
+    type: Literal["account_opened", "account_changed"]
+    account_id: str
+    currency: str
+    overdraft_limit: str
+    owner: str
+    status: str
+
+
+class AssetEvent(_Event):
+    """The definition of a custom asset."""
+
+    type: Literal["asset_defined"]
+    currency: str
+    decimals: int
+
+
+class EventTransfer(TypedDict):
+    """The content of a transfer."""
+
+    from_account_id: str
+    to_account_id: str
+    amount: str
+    currency: str
+    reference: str
+
+
+class TransferEvent(_Event, EventTransfer):
+    """A transfer's start or outcome. Only `transfer_completed` says that money moved."""
+
+    type: Literal["transfer_started", "transfer_completed", "transfer_rejected"]
+    kind: Literal["transfer", "capture", "return"]
+    transaction_id: str
+    hold_id: str | None
+    code: str | None
+    coordination: str | None
+
+
+class TransactionEvent(_Event):
+    """A transaction's start or outcome. Only `transaction_completed` says that money moved."""
+
+    type: Literal["transaction_started", "transaction_completed", "transaction_rejected"]
+    kind: Literal["transaction"]
+    transaction_id: str
+    transfers: list[EventTransfer]
+    hold_id: str | None
+    code: str | None
+    leg: int | None
+
+
+class HoldEvent(_Event):
+    """A hold that was placed or released. A capture is a transfer or transaction with its id."""
+
+    type: Literal["hold_placed", "hold_voided", "hold_expired"]
+    account_id: str
+    hold_id: str
+    amount: str
+    currency: str
+    expires_at: str | None
+    reference: str | None
+
+
+Event = AccountEvent | AssetEvent | TransferEvent | TransactionEvent | HoldEvent
+"""An event of the feed. Later versions of the wallet may add types."""
+
+
+class EventPage(TypedDict):
+    """A page of the event feed. `has_more` is false once the feed is caught up."""
+
+    events: list[Event]
+    cursor: str
+    has_more: bool
+
+
 class WriterStatus(TypedDict):
     """The writer that leads a partition."""
 

@@ -1,0 +1,96 @@
+"""The event feed's queries to a reader, and their responses (ADR 0040)."""
+
+from typing import Final
+
+from msgspec import Struct
+
+from contracts.messages.changes import Kind
+from contracts.messages.events import (
+    AccountChanged,
+    AccountOpened,
+    AssetDefined,
+    HoldExpired,
+    HoldPlaced,
+    HoldVoided,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionRejected,
+    TransferCompleted,
+    TransferRejected,
+    TransferStarted,
+)
+
+HASH_PREFIX_BYTES: Final = 4
+"""How much of a frame's hash identifies a history. It detects accidents, not forgery."""
+
+TIP_WAIT_MS: Final = 5_000
+"""How long a reader holds a `TipQuery`."""
+
+PublicEvent = (
+    AccountOpened
+    | AccountChanged
+    | AssetDefined
+    | TransferStarted
+    | TransferCompleted
+    | TransferRejected
+    | TransactionBegun
+    | TransactionCompleted
+    | TransactionRejected
+    | HoldPlaced
+    | HoldVoided
+    | HoldExpired
+)
+"""What the feed reports. The events of commit protocols are translated to these."""
+
+
+class Position(Struct, frozen=True, array_like=True):
+    """How far a partition's journal has been read. The default is its start."""
+
+    sequence: int = 0
+    """Sequence of the last event read, which may be in the middle of its frame."""
+    stream_sequence: int = 0
+    """Where that frame is stored. A restore may move it to a lower one."""
+    hash: bytes = bytes(HASH_PREFIX_BYTES)
+    """Prefix of the frame's hash, which covers all earlier frames too."""
+    at_ms: int = 0
+    """Time of the frame's last event, Unix ms."""
+
+
+class FeedRecord(Struct, frozen=True, array_like=True):
+    """A public event, and where its journal has it."""
+
+    sequence: int
+    hash: bytes
+    """Prefix of its frame's hash."""
+    at_ms: int
+    caller: str
+    event: PublicEvent
+    kind: Kind = Kind.TRANSFER
+    """RETURN for a rejected transfer whose payer was debited and refunded."""
+    currency: str = ""
+    """For `AccountChanged`, that of the account."""
+
+
+class FeedQuery(Struct, frozen=True, array_like=True, tag=45):
+    """Get a partition's public events after a position. It is always linearizable."""
+
+    after: Position | None
+    """None for the journal's current end."""
+    limit: int
+    """Maximum number of events. With 0, the position is only verified."""
+
+
+class TipQuery(Struct, frozen=True, array_like=True, tag=46):
+    """Wait up to TIP_WAIT_MS for an event after a sequence. The response is a `ClockResponse`."""
+
+    after_sequence: int
+
+
+class FeedResponse(Struct, frozen=True, array_like=True, tag=45):
+    """Public events in the order of their journal."""
+
+    records: list[FeedRecord]
+    position: Position
+    """Where the next query continues."""
+    has_more: bool
+    """Whether the journal goes on after it. A response may end before the query's limit."""

@@ -1,0 +1,1 @@
+"""Commands that consume the event feed: `ewallet follow` and `ewallet webhooks`."""

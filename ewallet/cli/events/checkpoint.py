@@ -1,0 +1,80 @@
+"""Where a command starts in the feed, and the file in which it durably keeps its cursor."""
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Final
+
+import click
+
+from ewallet_client import RejectedError
+from infra.storage.checked_file import sync_folder
+
+FROM_START: Final = click.option(
+    "--from-start",
+    is_flag=True,
+    help="Without a stored cursor, begin with the first event instead of the next new one.",
+)
+CURSOR_FILE_TYPE: Final = click.Path(dir_okay=False, path_type=Path)
+
+
+class UnrecoverableExit(click.ClickException):
+    """Exits a command that a restart won't help."""
+
+    exit_code = os.EX_CONFIG
+
+
+class Checkpoint:
+    """The cursor after the last page that a command has completely handled."""
+
+    def __init__(self, path: Path | None, cursor: str | None) -> None:
+        self._path = path
+        self.cursor = cursor
+        """None for the start of the feed."""
+
+    def advance(self, cursor: str) -> None:
+        """Store a cursor. After a crash, the file has either this one or the one before."""
+        if self._path is not None and cursor != self.cursor:
+            draft = self._path.with_name(f"{self._path.name}.new")
+            try:
+                with draft.open("w") as file:
+                    file.write(f"{cursor}\n")
+                    file.flush()
+                    os.fsync(file.fileno())
+                draft.replace(self._path)
+                sync_folder(self._path.parent)
+            except OSError as error:
+                raise click.ClickException(f"The cursor can't be stored: {error}") from error
+        self.cursor = cursor
+
+    def check(self, error: RejectedError) -> None:
+        """Raise UnrecoverableExit if it is the cursor that the wallet has rejected."""
+        if error.code == "history_replaced":
+            raise UnrecoverableExit(
+                f"The cursor in {self._path or 'use'} names events that this wallet does not have."
+                " It is another wallet, or was restored from an older backup. Reconcile what you"
+                " built from those events, remove the cursor, and start again."
+            ) from error
+        if error.code == "invalid_request":
+            raise UnrecoverableExit(f"{self._path} does not hold a cursor: {error}") from error
+
+
+@contextmanager
+def open_checkpoint(path: Path | None, *, from_start: bool) -> Iterator[Checkpoint]:
+    """Yield the checkpoint in a file, which no other process may use meanwhile."""
+    cursor = None if from_start else "now"
+    with ExitStack() as files:
+        try:
+            if path is not None:
+                lock = files.enter_context(path.with_name(f"{path.name}.lock").open("w"))
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                cursor = path.read_text(errors="replace").strip() if path.exists() else cursor
+        except BlockingIOError as error:
+            raise click.ClickException(
+                f"Another process is using {path}. Stop it, or name another --cursor-file."
+            ) from error
+        except OSError as error:
+            raise UnrecoverableExit(f"--cursor-file can't be used: {error}") from error
+        yield Checkpoint(path, cursor)

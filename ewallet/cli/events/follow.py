@@ -1,0 +1,60 @@
+"""`ewallet follow`: the event feed as JSON Lines."""
+
+import os
+import stat
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from ewallet.cli.escaping import json_line
+from ewallet.cli.events.checkpoint import CURSOR_FILE_TYPE, FROM_START, open_checkpoint
+from ewallet.cli.requests import Wallet, connection_options
+from ewallet_client import AsyncWalletClient, RejectedError
+from ewallet_client.types import Event
+
+
+@click.command()
+@FROM_START
+@click.option(
+    "--cursor-file",
+    type=CURSOR_FILE_TYPE,
+    help="Resume after the cursor in this file, and keep it up to date.",
+)
+@click.option("--until-now", is_flag=True, help="Exit at the newest event instead of waiting.")
+@connection_options
+def follow(wallet: Wallet, *, from_start: bool, cursor_file: Path | None, until_now: bool) -> None:
+    """Print every event as a line of JSON.
+
+    Events are about accounts, assets, transfers, transactions and holds. With authentication, the
+    command needs the scopes `read` and `every-account`.
+    """
+    if until_now and not from_start and cursor_file is None:
+        raise click.UsageError("--until-now needs --from-start or --cursor-file.")
+
+    async def print_pages(client: AsyncWalletClient) -> None:
+        try:
+            async for page in client.follow(checkpoint.cursor):
+                _print(page["events"], is_durable=cursor_file is not None)
+                checkpoint.advance(page["cursor"])
+                if until_now and not page["has_more"]:
+                    return
+        except RejectedError as error:
+            checkpoint.check(error)
+            raise
+
+    with (
+        suppress(KeyboardInterrupt),
+        open_checkpoint(cursor_file, from_start=from_start) as checkpoint,
+    ):
+        wallet.request(print_pages)
+
+
+def _print(events: list[Event], *, is_durable: bool) -> None:
+    """Print events. If they go to a file, a stored cursor must not reach the disk before them."""
+    output = sys.stdout.buffer
+    output.write(b"".join(json_line(event) + b"\n" for event in events))
+    output.flush()
+    if events and is_durable and stat.S_ISREG(os.fstat(output.fileno()).st_mode):
+        os.fsync(output.fileno())

@@ -1,0 +1,166 @@
+"""`ewallet webhooks`: delivers the event feed to a URL, in order and at least once."""
+
+import asyncio
+import logging
+import os
+import signal
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TextIO, get_args, get_type_hints
+from urllib.parse import urlsplit
+
+import aiohttp
+import click
+
+from ewallet.cli.events.checkpoint import (
+    CURSOR_FILE_TYPE,
+    FROM_START,
+    Checkpoint,
+    UnrecoverableExit,
+    open_checkpoint,
+)
+from ewallet.cli.events.delivery import EndpointGoneError, Receiver, parse_secrets
+from ewallet.cli.requests import Wallet, connection_options
+from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
+from ewallet_client.types import Event
+from infra.runtime.waits import first_of
+
+_log = logging.getLogger(__name__)
+
+SECRET_VARIABLE: Final = "EWALLET_WEBHOOK_SECRET"  # noqa: S105  # only its name
+
+PAGE_EVENTS: Final = 100
+"""Events between two checkpoints, and so the most that are delivered again after a crash."""
+
+_SHUTDOWN_S: Final = 5.0
+"""How long a shutdown waits for the rest of a page to be delivered."""
+
+_TYPES: Final = [
+    name for kind in get_args(Event) for name in get_args(get_type_hints(kind)["type"])
+]
+
+
+@click.command()
+@click.argument("receiver_url", metavar="URL")
+@click.option(
+    "--cursor-file",
+    type=CURSOR_FILE_TYPE,
+    default="webhooks.cursor",
+    show_default=True,
+    help="File that records what has been delivered. Each receiver needs its own.",
+)
+@FROM_START
+@click.option(
+    "--type",
+    "types",
+    type=click.Choice(_TYPES),
+    metavar="TYPE",
+    multiple=True,
+    help=f"Deliver only events of this type; may be repeated. One of {', '.join(_TYPES)}.",
+)
+@click.option(
+    "--secret-file",
+    type=click.File(errors="replace"),
+    help=f"File with the signing secret, instead of the variable {SECRET_VARIABLE}.",
+)
+@connection_options
+def webhooks(
+    wallet: Wallet,
+    *,
+    receiver_url: str,
+    cursor_file: Path,
+    from_start: bool,
+    types: Sequence[str],
+    secret_file: TextIO | None,
+) -> None:
+    """POST every event to URL, signed according to Standard Webhooks.
+
+    Events are sent one at a time, and each is retried with backoff until the receiver responds with
+    2xx. With authentication, the command needs the scopes `read` and `every-account`.
+    """
+    host = _host_of(receiver_url)
+    keys = parse_secrets(secret_file.read() if secret_file else os.environ.get(SECRET_VARIABLE, ""))
+    if keys is None:
+        raise click.UsageError(
+            f"{SECRET_VARIABLE} or --secret-file must hold a secret of 24 to 64 bytes in base64."
+            ' Create one with: echo "whsec_$(openssl rand -base64 32)"'
+        )
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s webhooks %(levelname)s %(message)s")
+
+    async def run(client: AsyncWalletClient) -> None:
+        timeout = aiohttp.ClientTimeout(total=wallet.options["timeout_s"])
+        async with aiohttp.ClientSession(timeout=timeout) as session:
+            _log.info("Delivering events to %s, with the cursor in %s", host, cursor_file)
+            await _Relay(client, Receiver(session, receiver_url, keys), checkpoint, types).run()
+
+    with open_checkpoint(cursor_file, from_start=from_start) as checkpoint:
+        try:
+            wallet.request(run)
+        except EndpointGoneError as error:
+            raise UnrecoverableExit(
+                f"{host} responded to {error} with 410 Gone, so it wants no more webhooks. Start"
+                " the command again to retry."
+            ) from error
+
+
+def _host_of(url: str) -> str:
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
+            return parts.hostname
+    raise click.UsageError("URL must be a valid URL that starts with https:// or http://.")
+
+
+class _Relay:
+    """Moves pages from the wallet to the receiver, and checkpoints after each."""
+
+    def __init__(
+        self,
+        client: AsyncWalletClient,
+        receiver: Receiver,
+        checkpoint: Checkpoint,
+        types: Collection[str],
+    ) -> None:
+        self._client = client
+        self._receiver = receiver
+        self._checkpoint = checkpoint
+        self._types = types
+        self._page = asyncio.Lock()
+        """Held while a page is delivered."""
+        self._delivered = 0
+
+    async def run(self) -> None:
+        """Relay until SIGTERM or SIGINT, and then finish the page. Raise what ends it earlier."""
+        stop = asyncio.Event()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        relay = asyncio.create_task(self._relay())
+        await first_of(asyncio.wait([relay]), stop.wait())
+        try:
+            await asyncio.wait_for(self._page.acquire(), _SHUTDOWN_S)
+        except TimeoutError:
+            _log.warning("A page is unfinished. Its events will be sent again at the next start")
+        relay.cancel()
+        with suppress(asyncio.CancelledError):
+            await relay
+        _log.info("Stopped after delivering %d events", self._delivered)
+
+    async def _relay(self) -> None:
+        while True:
+            try:
+                async for page in self._client.follow(self._checkpoint.cursor, limit=PAGE_EVENTS):
+                    async with self._page:
+                        await self._deliver(page["events"])
+                        self._checkpoint.advance(page["cursor"])
+            except UnavailableError as error:
+                _log.warning("The feed can't be read, still trying: %s", error)
+            except RejectedError as error:
+                self._checkpoint.check(error)
+                raise
+
+    async def _deliver(self, events: list[Event]) -> None:
+        for event in events:
+            if not self._types or event["type"] in self._types:
+                await self._receiver.deliver(event)
+                self._delivered += 1

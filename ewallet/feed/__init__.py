@@ -1,1 +1,0 @@
-"""The event feed: business events from the journals, as JSON Lines."""

@@ -1,0 +1,130 @@
+"""Assembles pages of the event feed from the readers of all partitions, with long polling.
+
+A request that finds no events waits for a reader to report a new one. All such requests of a proxy
+share one held query per partition, so idle consumers cost nearly nothing.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from operator import attrgetter
+
+from msgspec import Struct
+
+from contracts.messages.feed import TIP_WAIT_MS, FeedQuery, FeedResponse, Position, TipQuery
+from contracts.messages.queries import ClockResponse, Missing, NotFound
+from proxy.gateway.readers import Readers
+from proxy.problems import BY_MISSING, HISTORY_REPLACED, QUERY_TIMEOUT, Problem
+from proxy.requests.feed_cursor import FeedCursor
+from proxy.responses.events import PartitionRecord
+
+
+class Page(Struct, frozen=True):
+    """Events in the order of their timestamps, and the cursor after them."""
+
+    records: list[PartitionRecord]
+    cursor: FeedCursor
+    has_more: bool
+
+
+class EventFeed:
+    """One proxy process's client for the event feed."""
+
+    def __init__(self, readers: Readers, partition_count: int) -> None:
+        self._readers = readers
+        self._partitions = range(partition_count)
+        self._tips: dict[tuple[int, int], asyncio.Task[int | None]] = {}
+        """The `TipQuery`s in flight, by partition and sequence."""
+
+    def start(self) -> FeedCursor:
+        """Return the cursor before the first event."""
+        return FeedCursor((Position(),) * len(self._partitions))
+
+    async def end(self) -> FeedCursor:
+        """Return the cursor after the newest event. Raise Problem if a query fails."""
+        responses = [await self._query(each, FeedQuery(None, 0)) for each in self._partitions]
+        return FeedCursor(tuple(response.position for response in responses))
+
+    async def page(self, cursor: FeedCursor, *, limit: int, wait_ms: int) -> Page:
+        """Return up to `limit` events after a cursor, and wait up to `wait_ms` for the first.
+
+        Raise Problem if any partition can't be read or lacks the cursor's position.
+        """
+        if len(cursor.positions) != len(self._partitions):
+            raise Problem(HISTORY_REPLACED, "The cursor belongs to another wallet.")
+        until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
+        page = await self._read(cursor, self._partitions, limit)
+        while wait_ms and not (page.records or page.has_more):
+            try:
+                async with asyncio.timeout_at(until_s):
+                    advanced = await self._advanced(page.cursor.positions)
+            except TimeoutError:
+                break
+            page = await self._read(page.cursor, advanced, limit)
+        return page
+
+    async def _read(self, cursor: FeedCursor, partitions: Iterable[int], limit: int) -> Page:
+        """Fill a page from one partition after the other. Once it is full, verify the rest."""
+        positions, first, count = (
+            list(cursor.positions),
+            cursor.first_partition,
+            len(self._partitions),
+        )
+        records: list[PartitionRecord] = []
+        has_more = False
+        for partition in sorted(
+            partitions, key=lambda each: (each - cursor.first_partition) % count
+        ):
+            query = FeedQuery(positions[partition], limit - len(records))
+            response = await self._query(partition, query)
+            positions[partition] = response.position
+            has_more |= response.has_more
+            if response.records:
+                records += [PartitionRecord(partition, record) for record in response.records]
+                first = (partition + 1) % count
+        records.sort(key=attrgetter("record.at_ms"))
+        return Page(records, FeedCursor(tuple(positions), first), has_more)
+
+    async def _query(self, partition: int, query: FeedQuery) -> FeedResponse:
+        response = await self._readers.query(partition, query)
+        if not isinstance(response, NotFound):
+            assert isinstance(response, FeedResponse)
+            return response
+        if response.missing in {Missing.SEQUENCE, Missing.JOURNAL_END}:
+            raise Problem(
+                QUERY_TIMEOUT,
+                f"No reader of partition {partition} could read from the cursor in time. Retry in a"
+                " few seconds. If the wallet is healthy, the cursor may belong to another one.",
+            )
+        raise Problem(BY_MISSING[response.missing])
+
+    async def _advanced(self, positions: Sequence[Position]) -> list[int]:
+        """Wait until partitions have events after their positions, or fail. Return those."""
+        while True:
+            tips = [self._tip(each, positions[each].sequence) for each in self._partitions]
+            await asyncio.wait(tips, return_when=asyncio.FIRST_COMPLETED)
+            advanced = [
+                partition
+                for partition, tip in enumerate(tips)
+                if tip.done()
+                and ((newest := tip.result()) is None or newest > positions[partition].sequence)
+            ]
+            if advanced:
+                return advanced
+
+    def _tip(self, partition: int, after_sequence: int) -> asyncio.Task[int | None]:
+        """Return the held query for a sequence. It outlives the requests that wait for it."""
+        key = (partition, after_sequence)
+        if key not in self._tips:
+            self._tips[key] = asyncio.create_task(self._hold(*key))
+            self._tips[key].add_done_callback(lambda _: self._tips.pop(key))
+        return self._tips[key]
+
+    async def _hold(self, partition: int, after_sequence: int) -> int | None:
+        """Return a partition's newest sequence once it is higher or time is up; None on failure."""
+        with suppress(Problem):
+            query = TipQuery(after_sequence)
+            response = await self._readers.query(partition, query, held_s=TIP_WAIT_MS / 1_000)
+            if isinstance(response, ClockResponse):
+                return response.sequence
+        return None

@@ -1,0 +1,53 @@
+"""The endpoint of the event feed."""
+
+from typing import Final
+
+from proxy import problems
+from proxy.access.authorization import check_reads_all
+from proxy.access.identity import Scope
+from proxy.http.app import App, Request
+from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.whole_response import WholeResponse, json_response
+from proxy.problems import Problem
+from proxy.requests.feed_cursor import NOW
+from proxy.requests.parameters import EventsParameters
+from proxy.requests.preferences import parse_preferences
+from proxy.responses.events import EVENT_TYPES, EventPage, event_document
+
+
+async def events(app: App, request: Request) -> WholeResponse:
+    """List the events of all accounts after a cursor.
+
+    Following the cursors returns every event exactly once. With `Prefer: wait=n`, a request that
+    finds no events waits up to n seconds for one. The `every-account` scope is also required.
+    """
+    check_reads_all(request.identity)
+    feed, cursor = app.gateway.feed, request.values["cursor"]
+    wait_ms = parse_preferences(request.http.headers.get("Prefer", "")).wait_ms or 0
+    cursor = await feed.end() if cursor == NOW else cursor or feed.start()
+    page = await feed.page(cursor, limit=request.values["limit"], wait_ms=wait_ms)
+    if not (app.authenticator.is_off or app.authenticator.is_current(request.identity)):
+        raise Problem(problems.UNAUTHENTICATED, "Your key or token expired or was revoked.")
+    documents = [event_document(*record) for record in page.records]
+    body: EventPage = {"events": documents, "cursor": str(page.cursor), "has_more": page.has_more}
+    return json_response(200, body)
+
+
+EVENTS: Final = EndpointGroup(
+    "Events",
+    "Keep other services in sync with everything that happens in the wallet.",
+    (
+        Endpoint(
+            "GET",
+            "/wallet/events",
+            events,
+            Scope.READ,
+            parameters=EventsParameters,
+            headers=("Prefer",),
+            replies=(
+                Reply(200, "The next events, oldest first.", (EventPage,), parts=EVENT_TYPES),
+            ),
+            problems=(problems.HISTORY_REPLACED, problems.JOURNAL_UNREADABLE),
+        ),
+    ),
+)

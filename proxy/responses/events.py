@@ -1,0 +1,247 @@
+"""The events of the feed as JSON, described in docs/guide/events.md."""
+
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypedDict, assert_never
+
+from msgspec import Meta
+
+from contracts.coordination import COORDINATION_NAMES
+from contracts.messages import events
+from contracts.messages.commands import LinkedTransfer
+from contracts.messages.feed import FeedRecord
+from contracts.money import currency_code, format_amount
+from proxy.problems import BY_REJECTION
+from proxy.requests.fields import Owner, Reference, Status
+from proxy.requests.timestamps import format_timestamp
+from proxy.responses.representations import (
+    KIND_NAMES,
+    AccountId,
+    CoordinationName,
+    Currency,
+    Text,
+    Timestamp,
+    TransactionId,
+)
+
+
+class PartitionRecord(NamedTuple):
+    """An event, and the partition whose journal has it."""
+
+    partition: int
+    record: FeedRecord
+
+
+class _Event(TypedDict):
+    id: Annotated[
+        str,
+        Meta(
+            description="Unique and permanent. It is not reused, even after a restore.",
+            examples=["evt_0_7_9c1185a5"],
+        ),
+    ]
+    at: Timestamp
+    partition: Annotated[int, Meta(description="Partition that recorded the event.")]
+    sequence: Annotated[int, Meta(description="Orders the events of that partition.")]
+    caller: Annotated[str, Meta(description="The client that caused it directly, or empty.")]
+
+
+class AccountEvent(_Event):
+    """An account's settings, as it was opened or changed."""
+
+    type: Literal["account_opened", "account_changed"]
+    account_id: AccountId
+    currency: Currency
+    overdraft_limit: Text
+    owner: Owner
+    status: Status
+
+
+class AssetEvent(_Event):
+    """The definition of a custom asset."""
+
+    type: Literal["asset_defined"]
+    currency: Currency
+    decimals: int
+
+
+class EventTransfer(TypedDict):
+    """The content of a transfer."""
+
+    from_account_id: AccountId
+    to_account_id: AccountId
+    amount: Text
+    currency: Currency
+    reference: Reference
+
+
+class _Outcome(_Event):
+    transaction_id: TransactionId
+    hold_id: Annotated[str | None, Meta(description="The hold that it names, unless rejected.")]
+    code: Annotated[str | None, Meta(description="The error code, if it was rejected.")]
+
+
+class TransferEvent(_Outcome, EventTransfer):
+    """A transfer's start or outcome. Only `transfer_completed` says that money moved."""
+
+    type: Literal["transfer_started", "transfer_completed", "transfer_rejected"]
+    kind: Annotated[
+        Literal["transfer", "capture", "return"],
+        Meta(description="`return`: rejected after the payer was debited, and refunded."),
+    ]
+    coordination: Annotated[
+        CoordinationName | None, Meta(description="Null except in `transfer_started`.")
+    ]
+
+
+class TransactionEvent(_Outcome):
+    """A transaction's start or outcome. Only `transaction_completed` says that money moved."""
+
+    type: Literal["transaction_started", "transaction_completed", "transaction_rejected"]
+    kind: Literal["transaction"]
+    transfers: list[EventTransfer]
+    leg: Annotated[int | None, Meta(description="Index of the transfer that was rejected.")]
+
+
+class HoldEvent(_Event):
+    """A hold that was placed or released. A capture is a transfer or transaction with its id."""
+
+    type: Literal["hold_placed", "hold_voided", "hold_expired"]
+    account_id: AccountId
+    hold_id: str
+    amount: Text
+    currency: Currency
+    expires_at: Annotated[Timestamp | None, Meta(description="Null except in `hold_placed`.")]
+    reference: Annotated[str | None, Meta(description="Null except in `hold_placed`.")]
+
+
+EVENT_TYPES: Final = (AccountEvent, AssetEvent, TransferEvent, TransactionEvent, HoldEvent)
+
+# msgspec can't describe a union of TypedDicts.
+_ANY_EVENT: Final = {
+    "oneOf": [{"$ref": f"#/components/schemas/{kind.__name__}"} for kind in EVENT_TYPES]
+}
+
+
+class EventPage(TypedDict):
+    """A page of the event feed."""
+
+    events: list[Annotated[Any, Meta(extra_json_schema=_ANY_EVENT)]]
+    cursor: Annotated[str, Meta(description="Pass it to get the events after these.")]
+    has_more: Annotated[
+        bool, Meta(description="Whether the next page is available at once. It may be empty.")
+    ]
+
+
+Fields = dict[str, Any]
+
+
+def event_document(partition: int, record: FeedRecord) -> Fields:
+    """Return an event as one of EVENT_TYPES."""
+    return {
+        "id": f"evt_{partition}_{record.sequence}_{record.hash.hex()}",
+        **_fields(record),
+        "at": format_timestamp(record.at_ms),
+        "partition": partition,
+        "sequence": record.sequence,
+        "caller": record.caller,
+    }
+
+
+def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
+    match event := record.event:
+        case events.TransferCompleted() | events.TransferStarted() | events.TransferRejected():
+            return _transfer(event, KIND_NAMES[record.kind])
+        case events.AccountOpened():
+            return _account("account_opened", event, event.currency, "open")
+        case events.AccountChanged():
+            return _account("account_changed", event, record.currency, event.status.name.lower())
+        case events.AssetDefined():
+            return {"type": "asset_defined", "currency": event.code, "decimals": event.decimals}
+        case events.TransactionCompleted():
+            return _transaction(
+                "completed", event, event.capture.hold_id if event.capture else None
+            )
+        case events.TransactionBegun():
+            return _transaction("started", event, event.hold_id or None)
+        case events.TransactionRejected():
+            return _transaction("rejected", event, None)
+        case events.HoldPlaced() | events.HoldVoided() | events.HoldExpired():
+            return _hold(event)
+        case _:
+            assert_never(event)
+
+
+def _account(
+    name: str, event: events.AccountOpened | events.AccountChanged, currency: str, status: str
+) -> Fields:
+    return {
+        "type": name,
+        "account_id": event.account_id,
+        "currency": currency_code(currency),
+        "overdraft_limit": format_amount(event.overdraft_limit_minor, currency),
+        "owner": event.owner,
+        "status": status,
+    }
+
+
+_Transfer = events.TransferCompleted | events.TransferStarted | events.TransferRejected
+
+
+def _transfer(event: _Transfer, kind: str) -> Fields:
+    status, code, coordination = "completed", None, None
+    if isinstance(event, events.TransferRejected):
+        status, code = "rejected", BY_REJECTION[event.reason].code
+    elif isinstance(event, events.TransferStarted):
+        status, coordination = "started", COORDINATION_NAMES[event.coordination]
+    return {
+        "type": f"transfer_{status}",
+        "kind": kind,
+        "transaction_id": event.transaction_id,
+        **_content(event),
+        "hold_id": None,
+        "code": code,
+        "coordination": coordination,
+    }
+
+
+def _transaction(
+    status: str,
+    event: events.TransactionCompleted | events.TransactionBegun | events.TransactionRejected,
+    hold_id: str | None,
+) -> Fields:
+    """Describe a transaction. The API shows one with a single transfer as a capture."""
+    code = leg = None
+    if isinstance(event, events.TransactionRejected):
+        code, leg = BY_REJECTION[event.reason].code, event.transfer_index
+    shared = {"transaction_id": event.transaction_id, "hold_id": hold_id, "code": code}
+    if len(event.transfers) == 1:
+        content = _content(event.transfers[0]) | {"coordination": None}
+        return {"type": f"transfer_{status}", "kind": "capture", **shared, **content}
+    transfers = {"transfers": [*map(_content, event.transfers)], "leg": leg}
+    return {"type": f"transaction_{status}", "kind": "transaction", **shared, **transfers}
+
+
+def _content(transfer: _Transfer | LinkedTransfer) -> Fields:
+    return {
+        "from_account_id": transfer.from_account_id,
+        "to_account_id": transfer.to_account_id,
+        "amount": format_amount(transfer.amount_minor, transfer.currency),
+        "currency": currency_code(transfer.currency),
+        "reference": transfer.reference,
+    }
+
+
+def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired) -> Fields:
+    name = "hold_voided" if isinstance(event, events.HoldVoided) else "hold_expired"
+    expires_at = reference = None
+    if isinstance(event, events.HoldPlaced):
+        name, reference = "hold_placed", event.reference
+        expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None
+    return {
+        "type": name,
+        "account_id": event.account_id,
+        "hold_id": event.hold_id,
+        "amount": format_amount(event.amount_minor, event.currency),
+        "currency": currency_code(event.currency),
+        "expires_at": expires_at,
+        "reference": reference,
+    }

@@ -1,0 +1,117 @@
+"""Which events the feed reports, and as what. Commit protocols and duplicates stay internal.
+
+Every transfer and transaction has one event that reports its outcome. For a completed transfer it
+is the one that credits the payee, and for a transaction it is the driver's decision: neither can
+be undone. A consumer may start anywhere in a journal, so no report depends on an earlier one.
+"""
+
+from collections.abc import Callable, Iterator
+from itertools import chain, count, repeat
+from typing import Protocol
+
+from msgspec import Struct
+
+from contracts.coordination import Coordination, Step
+from contracts.identifiers import IdempotencyKey
+from contracts.messages import events
+from contracts.messages.changes import Kind
+from contracts.messages.feed import FeedRecord, PublicEvent
+from contracts.messages.frames import EventFrame, JournalFrame
+from contracts.postings import PAYING_STEPS
+from contracts.rejections import KEY_NOT_CONSUMED
+
+
+class _Content(Protocol):
+    @property
+    def from_account_id(self) -> str: ...
+    @property
+    def to_account_id(self) -> str: ...
+    @property
+    def amount_minor(self) -> int: ...
+    @property
+    def currency(self) -> str: ...
+    @property
+    def transaction_id(self) -> str: ...
+    @property
+    def reference(self) -> str: ...
+
+
+class Publisher(Struct, frozen=True):
+    """Translates one partition's events. Its functions supply what a few of them don't carry."""
+
+    is_local: Callable[[str], bool]
+    """Whether an account id belongs to this partition."""
+    currency_of: Callable[[str], str]
+    """The currency of one of its accounts."""
+    transfer_of: Callable[[IdempotencyKey], _Content]
+    """A transfer that one of its accounts has started."""
+
+    def records(self, frame: JournalFrame, rows: range, frame_hash: bytes) -> Iterator[FeedRecord]:
+        """Yield the records for the events at these indexes of a frame."""
+        if not isinstance(frame, EventFrame):
+            frame = frame.expanded(rows)
+            rows = range(len(rows))
+        times = chain.from_iterable(repeat(each.at_ms, each.count) for each in frame.sources)
+        facts = zip(count(frame.first_sequence), times, frame.events, frame.callers_of_events())
+        for sequence, at_ms, event, caller in list(facts)[rows.start : rows.stop]:
+            if (public := self.public(event)) is None:
+                continue
+            currency = ""
+            if isinstance(event, events.AccountChanged):
+                currency = self.currency_of(event.account_id)
+            yield FeedRecord(
+                sequence,
+                frame_hash,
+                at_ms,
+                "" if caller is None else caller.name,
+                public,
+                Kind.RETURN if _is_refund(event) else Kind.TRANSFER,
+                currency,
+            )
+
+    def public(self, event: events.Event) -> PublicEvent | None:  # a table
+        """Return what the feed reports for an event, or None if it is internal."""
+        match event:
+            case events.CreditApplied():
+                return events.TransferCompleted(*_content(event), event.reference)
+            case events.TransferSent():
+                protocol = Coordination.CHOREOGRAPHY
+                return events.TransferStarted(*_content(event), protocol, event.reference)
+            case events.StepTaken() if event.step in PAYING_STEPS:
+                return events.TransferCompleted(*_content(event), event.reference)
+            case events.TransferReturned():
+                return events.TransferRejected(*_content(event), event.reason, event.reference)
+            case events.TransferFinished() if event.reason is not None:
+                started = self.transfer_of((event.from_account_id, event.transaction_id))
+                return events.TransferRejected(*_content(started), event.reason, started.reference)
+            case events.SharePosted() if self.is_local(event.from_account_id):
+                transaction = (event.transaction_id, event.transfers)
+                return events.TransactionCompleted(*transaction, event.capture)
+            case events.ShareReleased() if self.is_local(event.from_account_id):
+                failure = (event.reason, event.transfer_index, (event.from_account_id,))
+                return events.TransactionRejected(
+                    event.transaction_id, event.transfers, "", *failure
+                )
+            # These two are no outcome of their idempotency key, which another request may use.
+            case events.TransferRejected() if event.reason in KEY_NOT_CONSUMED:
+                return None
+            case events.TransactionRejected(payer_ids=()):
+                return None
+            case _:
+                return event if isinstance(event, PublicEvent) else None
+
+
+def _content(transfer: _Content) -> tuple[str, str, int, str, str]:
+    return (
+        transfer.from_account_id,
+        transfer.to_account_id,
+        transfer.amount_minor,
+        transfer.currency,
+        transfer.transaction_id,
+    )
+
+
+def _is_refund(event: events.Event) -> bool:
+    if isinstance(event, events.TransferFinished):
+        return event.step is Step.REFUND
+    return isinstance(event, events.TransferReturned)

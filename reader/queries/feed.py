@@ -1,0 +1,170 @@
+"""Serves a partition's part of the event feed, by reading its journal again from a position.
+
+A read starts with the position's own frame, verifies the hash chain from there, and never passes
+the projection. So it reports no fenced or modified frame, and this reader's queries reflect all
+that it reports. Its work is bounded and yields after each slice, so that results aren't delayed.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from typing import Final
+
+import msgspec
+
+from contracts.chain import Tip, UnsupportedFormatError, genesis, tip_before
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
+from contracts.messages.feed import HASH_PREFIX_BYTES, FeedQuery, FeedRecord, FeedResponse, Position
+from contracts.messages.frames import FrameDecodeError, decode_events, frame_hash
+from contracts.messages.queries import Missing, TransferQuery, TransferResponse
+from contracts.slot_map import SlotMap
+from infra.broker.high_water_mark import HighWaterMark
+from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+from infra.broker.verifier import ChainVerifier, Link
+from reader.core.directory import Directory
+from reader.core.feed import Publisher
+from reader.core.rows import Cursor
+from reader.queries.journal_cache import JournalCache
+from reader.queries.transfers import TransferQueryHandler
+
+_log = logging.getLogger(__name__)
+
+SLICE_EVENTS: Final = PAGE_ENTRIES_MAX
+"""Events of a frame that are examined without yielding."""
+
+SLICES_MAX: Final = 256
+"""Slices per query. It bounds a query that finds only internal events, such as duplicates."""
+
+_RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - 1_024
+
+
+def publisher_of(
+    partition: int, slots: SlotMap, directory: Directory, transfers: TransferQueryHandler
+) -> Publisher:
+    """Return the publisher for events that a partition has already projected."""
+
+    def currency_of(account_id: str) -> str:
+        account = directory.account(account_id)
+        assert account is not None, "only an open account changes"
+        return account.currency
+
+    def transfer_of(key: IdempotencyKey) -> TransferResponse:
+        found = transfers.transfer(TransferQuery(*key))
+        assert isinstance(found, TransferResponse), "only a started transfer finishes"
+        return found
+
+    return Publisher(
+        lambda account: slots.partition_of(account) == partition, currency_of, transfer_of
+    )
+
+
+class FeedQueryHandler:
+    """The feed of one partition. It serves one query at a time."""
+
+    def __init__(self, partition: int, journal: JournalCache, publisher: Publisher) -> None:
+        self._partition = partition
+        self._journal = journal
+        self._publisher = publisher
+        self._lock = asyncio.Lock()
+
+    async def respond(self, query: FeedQuery, end: Cursor) -> FeedResponse | Missing:
+        """Return the events after the query's position, at most up to the projection's `end`."""
+        after, newest = query.after, _position(end.tip.sequence, end.tip, end.stream_sequence)
+        if after is None or after == newest:
+            return FeedResponse([], newest, has_more=False)
+        if after.sequence > newest.sequence:
+            # A journal's time never runs backwards. Otherwise another reader may be ahead.
+            return Missing.HISTORY if after.at_ms < newest.at_ms else Missing.SEQUENCE
+        try:
+            async with asyncio.timeout(SEQUENCE_WAIT_MS / 1_000), self._lock:
+                return await self._read(after, query.limit, end)
+        except (FatalBrokerError, UnsupportedFormatError) as error:
+            _log.error("The event feed can't be read: %s", error)  # not a bug
+            self._journal.clear()
+            return Missing.JOURNAL
+        except (BrokerError, TimeoutError):
+            return Missing.JOURNAL_END
+
+    async def _read(self, position: Position, limit: int, end: Cursor) -> FeedResponse | Missing:
+        tip, first = genesis(self._partition), 1
+        if position.sequence:
+            message = await self._locate(position, end.stream_sequence)
+            if message is None:
+                return Missing.HISTORY
+            tip, first = tip_before(decode_events(message.data)), message.sequence
+        if not limit:
+            return FeedResponse([], position, position.sequence < end.tip.sequence)
+        records: list[FeedRecord] = []
+        size = slices = 0
+        async with aclosing(self._slices(self._links(tip, first, end), position.sequence)) as found:
+            async for (tip, frame, message), rows in found:
+                for record in self._publisher.records(frame, rows, tip.hash[:HASH_PREFIX_BYTES]):
+                    size += len(msgspec.msgpack.encode(record))
+                    if len(records) == limit or size > _RECORDS_BYTES_MAX:
+                        if record.sequence > frame.first_sequence:
+                            position = _position(record.sequence - 1, tip, message.sequence)
+                        return FeedResponse(records, position, has_more=True)
+                    records.append(record)
+                position = _position(frame.first_sequence + rows[-1], tip, message.sequence)
+                if (slices := slices + 1) == SLICES_MAX:
+                    break
+                await asyncio.sleep(0)  # noqa: TID251  # yields
+        return FeedResponse(records, position, position.sequence < end.tip.sequence)
+
+    async def _links(self, tip: Tip, first: int, end: Cursor) -> AsyncIterator[Link]:
+        """Yield the verified frames from stream sequence `first`, which continues `tip`."""
+        last = end.stream_sequence
+        mark = HighWaterMark(end.tip.sequence, end.tip.hash, last)
+        chain = ChainVerifier(self._partition, tip, end=last, mark=mark)
+        for sequence in range(first, last + 1):
+            for link in chain.verify(await self._journal.message(self._partition, sequence, last)):
+                yield link
+
+    @staticmethod
+    async def _slices(
+        links: AsyncIterator[Link], after: int
+    ) -> AsyncGenerator[tuple[Link, range], None]:
+        """Yield frames with the indexes of their events after a sequence, in slices."""
+        async for link in links:
+            rows = range(max(after + 1 - link.frame.first_sequence, 0), link.frame.count)
+            for at in range(0, len(rows), SLICE_EVENTS):
+                yield link, rows[at : at + SLICE_EVENTS]
+
+    async def _locate(self, position: Position, last: int) -> StoredMessage | None:
+        """Return the message with a position's frame, or None if this history lacks it.
+
+        A restore drops fenced frames, which moves later ones. What it restored is then in order,
+        so a binary search finds the frame. The first guess is where the frame was.
+        """
+        low, high = 1, min(position.stream_sequence, last)
+        guess, read_ahead = high, last
+        while low <= high:
+            message = await self._journal.message(self._partition, guess, read_ahead)
+            sequences = _sequences_in(message)
+            if position.sequence in sequences and frame_hash(message.data).startswith(
+                position.hash
+            ):
+                return message
+            if sequences and sequences[-1] < position.sequence:
+                low = guess + 1
+            else:
+                high = guess - 1
+            guess = read_ahead = (low + high) // 2
+        return None
+
+
+def _position(sequence: int, tip: Tip, stream_sequence: int) -> Position:
+    """Return the position after an event of the frame that ends at `tip`."""
+    if not sequence:
+        return Position()
+    return Position(sequence, stream_sequence, tip.hash[:HASH_PREFIX_BYTES], tip.at_ms)
+
+
+def _sequences_in(message: StoredMessage) -> range:
+    try:
+        frame = decode_events(message.data)
+    except FrameDecodeError:
+        return range(0)
+    return range(frame.first_sequence, frame.first_sequence + frame.count)

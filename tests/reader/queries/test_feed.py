@@ -1,0 +1,181 @@
+"""A partition's feed resumes from any position without gaps, duplicates or fenced frames."""
+
+from collections.abc import Sequence
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Final, NoReturn
+
+import msgspec
+import pytest
+
+from contracts.chain import Chained, genesis, verify_frame
+from contracts.limits import FRAME_BYTES_MAX
+from contracts.messages.commands import LinkedTransfer
+from contracts.messages.events import (
+    AccountOpened,
+    EpochOpened,
+    Event,
+    TimestampClosed,
+    TransactionCompleted,
+)
+from contracts.messages.feed import FeedQuery, FeedRecord, FeedResponse, Position
+from contracts.messages.queries import Missing, encode_response
+from contracts.subjects import journal_stream, journal_subject
+from infra.broker.archive import Archive
+from infra.broker.memory.broker import MemoryServer
+from reader.core.feed import Publisher
+from reader.core.rows import Cursor
+from reader.queries.feed import SLICES_MAX, FeedQueryHandler
+from reader.queries.journal_cache import JournalCache
+from tests.chained_frames import next_frame
+
+KEY: Final = b"the fingerprint key"
+START: Final = Position()
+
+
+def unused(_: object) -> NoReturn:
+    raise AssertionError("these journals have only self-contained events")
+
+
+class Journal:
+    """A stored journal, and the feed of a reader that has projected all of it."""
+
+    def __init__(self, messages: Sequence[bytes]) -> None:
+        times = count(1)
+        self.server = MemoryServer(lambda: next(times))
+        self.server.add_stream(journal_stream(0), journal_subject(0))
+        self.end = Cursor(genesis(0), 0)
+        self.chained: list[bytes] = []
+        for number, data in enumerate(messages, 1):
+            self.server.publish(journal_subject(0), data)
+            if isinstance(link := verify_frame(self.end.tip, data), Chained):
+                self.end = Cursor(link.tip, number)
+                self.chained.append(data)
+        self.broker = self.server.connect()
+        cache = JournalCache(self.broker, bytes_max=4_000)
+        self._feed = FeedQueryHandler(0, cache, Publisher(unused, unused, unused))
+
+    async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:
+        return await self._feed.respond(FeedQuery(after, limit), self.end)
+
+    async def pages(self, after: Position = START, limit: int = 500) -> list[FeedResponse]:
+        pages: list[FeedResponse] = []
+        while not pages or pages[-1].has_more:
+            page = await self.respond(pages[-1].position if pages else after, limit)
+            assert isinstance(page, FeedResponse)
+            assert len(page.records) <= limit
+            assert len(encoded := encode_response(page)) <= FRAME_BYTES_MAX
+            assert KEY not in encoded
+            pages.append(page)
+        return pages
+
+    async def records(self, after: Position = START, limit: int = 500) -> list[FeedRecord]:
+        return [record for page in await self.pages(after, limit) for record in page.records]
+
+
+def frames_of(*groups: Sequence[Event]) -> list[bytes]:
+    tip, frames = genesis(0), []
+    for events in groups:
+        tip, data = next_frame(tip, *events)
+        frames.append(data)
+    return frames
+
+
+def openings(letters: str) -> list[bytes]:
+    """Return a frame for each letter, which opens an account of that name."""
+    return frames_of(*([AccountOpened(letter, "USD", 0)] for letter in letters))
+
+
+def turbulent() -> tuple[list[bytes], list[Event]]:
+    """Return a journal with fenced frames, duplicates and garbage, and its real openings."""
+    rng, tip, messages, opened = Random(7), genesis(0), list[bytes](), list[Event]()
+    late: list[bytes] = []
+    for number in range(80):
+        events: list[Event] = [
+            AccountOpened(f"a-{number}-{each}", "USD", 0) for each in range(rng.randint(1, 4))
+        ]
+        opened += events
+        if number % 10 == 0:
+            fork, first = next_frame(tip, AccountOpened("late", "USD", 0))
+            late += [first, next_frame(fork, AccountOpened("late", "USD", 0))[1], b"garbage"]
+            late += messages[-1:]
+            events = [EpochOpened("writer", KEY), *events, TimestampClosed()]
+        tip, data = next_frame(tip, *events)
+        messages.append(data)
+        if late and rng.random() < 0.4:
+            messages.append(late.pop(0))
+    return messages, opened
+
+
+@pytest.mark.parametrize("limit", [1, 2, 7, 500])
+async def test_pages_of_any_size_have_each_event_once_and_no_fenced_one(limit: int) -> None:
+    messages, opened = turbulent()
+    assert [record.event for record in await Journal(messages).records(limit=limit)] == opened
+
+
+async def test_positions_and_ids_survive_a_restore_that_drops_fenced_frames() -> None:
+    old = Journal(turbulent()[0])
+    restored, records = Journal(old.chained), await old.records()
+    for number, page in enumerate(await old.pages(limit=3), 1):
+        assert await restored.records(page.position) == records[3 * number :]
+
+
+@pytest.mark.parametrize("restored", ["abxy", "abxyz", "abxd", "abxde" + 100 * "f"])
+async def test_a_position_of_a_lost_history_is_rejected(restored: str) -> None:
+    _, kept, _, lost = await Journal(openings("abcd")).pages(limit=1)
+    journal = Journal(openings(restored))
+    for limit in (0, 1):
+        assert await journal.respond(lost.position, limit) is Missing.HISTORY
+    assert len(await journal.records(kept.position)) == len(restored) - 2
+
+
+async def test_a_position_beyond_the_end_is_rejected_only_if_the_end_is_newer() -> None:
+    """Otherwise this reader may merely be behind the one that served the last page."""
+    journal = Journal(openings("abc"))
+    assert await journal.respond(Position(9, 9, b"1234", at_ms=2)) is Missing.HISTORY
+    assert await journal.respond(Position(9, 9, b"1234", at_ms=3)) is Missing.SEQUENCE
+
+
+@pytest.mark.parametrize("known", ["", "ab"])
+async def test_the_end_is_a_position_before_all_later_events(known: str) -> None:
+    now = await Journal(openings(known)).respond(None)
+    assert isinstance(now, FeedResponse)
+    assert (now.records, now.has_more) == ([], False)
+    assert len(await Journal(openings(known + "xyz")).records(now.position)) == 3
+
+
+@pytest.mark.parametrize("changed", [0, 1, 2])
+async def test_a_frame_that_was_modified_later_is_never_reported(changed: int) -> None:
+    journal = Journal(openings("abc"))
+    stored = journal.server.streams[journal_stream(0)].messages
+    data = stored[changed].data.replace(b"USD", b"EUR")
+    stored[changed] = msgspec.structs.replace(stored[changed], data=data)
+    assert await journal.respond(START) is Missing.JOURNAL
+
+
+async def test_a_truncated_journal_is_read_through_the_archive(tmp_path: Path) -> None:
+    messages, opened = turbulent()
+    journal, stream = Journal(messages), journal_stream(0)
+    stored, archive = list(journal.server.streams[stream].messages), Archive((tmp_path,))
+    name = (await journal.broker.extent(stream)).archived_as
+    archive.store(tmp_path, name, stored[:30])
+    archive.store(tmp_path, name, stored[30:60])
+    await journal.broker.truncate(stream, 60)
+    assert await journal.respond(START) is Missing.JOURNAL
+    journal.broker.archive = archive
+    assert [record.event for record in await journal.records(limit=11)] == opened
+
+
+async def test_a_query_examines_a_bounded_number_of_internal_events() -> None:
+    internal = [[TimestampClosed()]] * (SLICES_MAX + 1)
+    pages = await Journal(frames_of(*internal, [AccountOpened("a", "USD", 0)])).pages()
+    assert [len(page.records) for page in pages] == [0, 1]
+
+
+async def test_a_page_of_the_largest_events_fits_in_a_message() -> None:
+    transfer = LinkedTransfer(64 * "a", 64 * "b", 1, "USD", 140 * "\N{MONEY BAG}")
+    events = [TransactionCompleted(f"t{number}", 16 * (transfer,)) for number in range(120)]
+    pages = await Journal(frames_of(events[:60], events[60:])).pages()
+    assert len(pages) == 2
+    assert [record.event for page in pages for record in page.records] == events
