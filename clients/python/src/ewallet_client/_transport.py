@@ -174,7 +174,8 @@ class Transport:
         if request.coordination is not None:
             headers["Wallet-Coordination"] = request.coordination
         body = BytesIO(request.body)  # aiohttp warns about large bodies of plain bytes
-        return await self._send(request.method, request.path, timeout_s, data=body, headers=headers)
+        options = {"data": body, "headers": headers, "middlewares": (_send_once,)}
+        return await self._send(request.method, request.path, timeout_s, **options)
 
     async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
         timeout = aiohttp.ClientTimeout(total=timeout_s)
@@ -204,6 +205,18 @@ class Transport:
                 " the client a CA file with its authority"
             )
         return UnavailableError(f"No wallet responds at {self.url} ({cause})")
+
+
+async def _send_once(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Keep aiohttp from silently resending a PUT or DELETE, whose first attempt is in doubt."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        raise aiohttp.ClientConnectionError(str(error)) from error
 
 
 def wait_s(timeout_s: float) -> int:
