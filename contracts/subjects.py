@@ -47,7 +47,11 @@ READERS_INBOX: Final = f"{inbox_prefix('reader')}."
 """Prefix of the subjects on which readers receive responses and journal messages."""
 
 REQUESTERS_INBOXES: Final = (f"{inbox_prefix('proxy')}.", READERS_INBOX)
-"""Prefixes of all subjects that services respond to. Only proxies and readers send them requests.
+"""Prefixes of the subjects on which services respond to proxies and readers."""
+
+AUDIT_INBOX: Final = f"{inbox_prefix('writer')}.audit"
+"""The inbox on which readers respond to `ewallet verify`, which has the writers' password. No
+writer subscribes to it, and no response from JetStream goes there.
 """
 
 

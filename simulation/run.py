@@ -27,6 +27,7 @@ from simulation.fault_schedule import FaultSchedule
 from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
 from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.trace import TraceHandler
+from simulation.verification import check_verified
 from simulation.workload import Workload
 from simulation.world import Appended, World
 
@@ -145,6 +146,7 @@ class _Run:
             self._world, self._auditor, self._queries, Random(f"{self._seed} finish")
         )
         await finish.check()
+        check_verified(self._world)
         self._responses.check_rejected(self._clients.only_rejected)
 
     async def _reach_cases(self) -> None:

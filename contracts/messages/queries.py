@@ -146,6 +146,8 @@ class AccountsQuery(Struct, frozen=True, array_like=True, tag=7):
     """A closed timestamp, Unix ms: list the accounts that were open then, as they were then."""
     min_sequence: int = 0
     consistency: Consistency = "linearizable"
+    at_sequence: int | None = None
+    """Like `at_ms`, but after the event with this sequence, which is at most `min_sequence`."""
 
 
 class Rank(Struct, frozen=True, array_like=True, order=True):

@@ -32,6 +32,9 @@ COMMANDS: Final = {
     "keys": "ewallet.cli.operator.keys",
     "backup": "ewallet.cli.operator.backup",
     "restore": "ewallet.cli.operator.backup",
+    "verify": "ewallet.cli.operator.audit",
+    "checkpoint": "ewallet.cli.operator.audit",
+    "replay": "ewallet.cli.operator.audit",
     "cluster-config": "ewallet.cli.operator.cluster_config",
 }
 """Each subcommand and its module. The function there has the same name, with `_` for `-`."""

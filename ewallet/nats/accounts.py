@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from contracts.subjects import (
+    AUDIT_INBOX,
     LEADER_ELECTED,
     REQUESTERS_INBOXES,
     consumer_subject,
@@ -28,8 +29,18 @@ _REQUESTS: Final = {
     "CONSUMER.DELETE.*.*": "CONSUMER.DELETE.$1.$2",
 }
 """Requests to JetStream, and their subjects in a mapping. Each user may send only some of them."""
-_TO_WALLET: Final = (consumer_subject("*"), "$JS.FC.>", status_subject(Role.WRITER.value))
-_TO_REQUESTERS: Final = (*(f"{inbox}>" for inbox in REQUESTERS_INBOXES), f"{LEADER_ELECTED}.*")
+_QUERIES: Final = "wallet.qry.*"
+_TO_WALLET: Final = (
+    consumer_subject("*"),
+    "$JS.FC.>",
+    status_subject(Role.WRITER.value),
+    f"{AUDIT_INBOX}.>",
+)
+_TO_REQUESTERS: Final = (
+    *(f"{inbox}>" for inbox in REQUESTERS_INBOXES),
+    f"{LEADER_ELECTED}.*",
+    _QUERIES,
+)
 
 
 def accounts(users: Mapping[Role, Mapping[str, Any]]) -> dict[str, Any]:

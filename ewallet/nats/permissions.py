@@ -87,6 +87,8 @@ def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
             *(subjects.step_subject(partition) for partition in led),
             # Backups and audits have the writers' password, and close timestamps.
             *(subjects.command_subject(partition) for partition in partitions),
+            # Audits also compare their result with what readers serve.
+            *(subjects.query_subject(partition) for partition in partitions),
             *(f"$JS.API.STREAM.CREATE.{stream}" for stream in (*streams, *buckets)),
             *_consumer((*streams, subjects.LEASES_STREAM)),
             *(
@@ -124,6 +126,7 @@ def _reader(partitions: Sequence[int]) -> Permissions:
             *(subjects.consumer_subject(stream) for stream in journals),
             *(f"$JS.FC.{stream}.>" for stream in journals),
             _inbox(Role.PROXY),
+            f"{subjects.AUDIT_INBOX}.>",
         ),
         subscribe=(
             _inbox(Role.READER),

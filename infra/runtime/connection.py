@@ -12,6 +12,7 @@ async def connect(
     role: str,
     replicas: int = 1,
     append_timeout_s: float = APPEND_S_MAX,
+    inbox: str | None = None,
 ) -> NatsBroker:
     """See NatsBroker.connect."""
     return await NatsBroker.connect(
@@ -23,4 +24,5 @@ async def connect(
         append_timeout_s=append_timeout_s,
         ca_file=settings.nats_ca_file,
         archive=settings.archive,
+        inbox=inbox,
     )

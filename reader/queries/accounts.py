@@ -69,9 +69,9 @@ class AccountQueryHandler:
         if isinstance(query, TotalsQuery):
             return await self._totals(query.at_ms, tip)
         if isinstance(query, AccountsQuery):
-            if query.at_ms is None:
+            if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
                 return self._list(query)
-            return await self._list_at(query, query.at_ms)
+            return await self._list_at(query)
         return await self._one_account(query, tip, at_ms)
 
     async def _one_account(
@@ -134,10 +134,15 @@ class AccountQueryHandler:
             }
         )
 
-    async def _list_at(self, query: AccountsQuery, at_ms: int) -> AccountsResponse:
-        """List the accounts that were open at a closed timestamp, as they were then."""
+    async def _list_at(self, query: AccountsQuery) -> AccountsResponse:
+        """List the accounts that were open at a closed timestamp or sequence, as they were then."""
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        opened_count = bisect_right(self._accounts.opened_at_ms, at_ms)
+        at_ms, at_sequence = query.at_ms, query.at_sequence or 0
+        opened_count = (
+            bisect_right(self._accounts.opened_sequence, at_sequence)
+            if at_ms is None
+            else bisect_right(self._accounts.opened_at_ms, at_ms)
+        )
         ids: list[str] = []
         after, numbers = query.after_account_id, self._accounts.numbers
         while len(ids) < min(limit, opened_count):
@@ -151,7 +156,7 @@ class AccountQueryHandler:
         tip = self._projection.cursor.tip.sequence
 
         def rewound() -> dict[str, AccountResponse]:
-            sequence = self._history.sequence_at(at_ms, tip)
+            sequence = at_sequence if at_ms is None else self._history.sequence_at(at_ms, tip)
             then_ms = self._history.time_of(sequence)
             return {
                 each: self._account_response(self._rewind(now, sequence, tip), sequence, then_ms)

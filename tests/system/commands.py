@@ -30,7 +30,7 @@ def run(*words: object, stdin: str = "", **settings: str) -> subprocess.Complete
             check=False,
         )
         assert "Traceback" not in ended.stderr, ended.stderr  # a crash exits with 1 as well
-        if ended.returncode != 1:
+        if ended.returncode != (os.EX_UNAVAILABLE if words[0] == "verify" else 1):
             return ended
         if time.monotonic() > deadline_s:
             raise TimeoutError(ended.stderr)

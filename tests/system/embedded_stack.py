@@ -18,7 +18,7 @@ from contracts.subjects import journal_stream
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from tests.journal_files import Record, block_paths, records_of, stream_folders
-from tests.system.commands import environment
+from tests.system.commands import environment, run
 
 STOP_S_MAX = 60.0
 
@@ -83,6 +83,10 @@ class Stack:
         for log in filter(Path.is_file, [self._stderr, *self.data.glob("logs/*")]):
             before, found, after = log.read_text(errors="replace").partition("AssertionError")
             assert not found, f"{log}:\n{before[-3_000:]}{found}{after[:500]}"
+
+    def verify(self, *options: object) -> subprocess.CompletedProcess[str]:
+        """Run `ewallet verify` on the wallet, running or stopped. Retry if NATS timed out."""
+        return run("verify", "--data-dir", self.data, *options, **self._settings)
 
     def kill(self, role: str, number: signal.Signals = signal.SIGKILL) -> None:
         """Signal the first child of a role."""

@@ -12,7 +12,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVar
 
 import click
 import uvloop
@@ -33,6 +33,8 @@ _STDOUT: Final = 1
 _CHECK_S: Final = 0.5
 _NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
+
+_T = TypeVar("_T")
 
 
 def nats_options(command: Function) -> Function:
@@ -103,11 +105,11 @@ async def connected(
         await broker.close()
 
 
-def run_command(work: Coroutine[Any, Any, None]) -> None:
-    """Run a command's coroutine. On an expected error, print its message and exit."""
+def run_command(work: Coroutine[Any, Any, _T]) -> _T:
+    """Return the result of a coroutine. On an expected error, print its message and exit."""
     logging.basicConfig(stream=sys.stderr, level=logging.WARNING, format="%(message)s")
     try:
-        uvloop.run(work)
+        return uvloop.run(work)
     except (FatalError, FatalBrokerError, UnsupportedFormatError) as error:
         exit_fatal(str(error))
     except BrokenPipeError:  # click ends quietly

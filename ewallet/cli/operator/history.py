@@ -60,8 +60,7 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
         yield checked_backup(source["backup"])
         return
     async with AsyncExitStack() as stack:
-        folder = DataFolder(source["data_dir"].expanduser().absolute())
-        is_stopped = not source["nats_url"] and folder.partitions and not is_locked(folder)
+        folder, is_stopped = _folder_of(source), not is_running(source)
         if is_stopped:
             binary = os.environ.get("EWALLET_NATS_SERVER") or None
             await stack.enter_async_context(server_on(folder.root, folder.partitions, binary))
@@ -73,6 +72,18 @@ async def opened_history(name: str, source: Mapping[str, Any]) -> AsyncIterator[
             marks_folder(source),
             close_timeout_s=0 if is_stopped else CLOSE_TIMEOUT_S,
         )
+
+
+def is_running(source: Mapping[str, Any]) -> bool:
+    """Return False if the options name a backup, or an embedded wallet that is stopped."""
+    if source.get("backup") is not None:
+        return False
+    folder = _folder_of(source)
+    return bool(source["nats_url"]) or not folder.partitions or is_locked(folder)
+
+
+def _folder_of(source: Mapping[str, Any]) -> DataFolder:
+    return DataFolder(source["data_dir"].expanduser().absolute())
 
 
 def checked_backup(path: Path) -> Backup:

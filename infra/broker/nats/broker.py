@@ -91,6 +91,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         append_timeout_s: float = APPEND_S_MAX,
         ca_file: str | None = None,
         archive: Archive | None = None,
+        inbox: str | None = None,
     ) -> Self:
         """Connect as a role, which has its own inbox. Raise BrokerError after 10 s without success.
 
@@ -98,7 +99,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         user name, unless the addresses contain credentials. `replicas` is the replication factor of
         streams that this connection creates. After `append_timeout_s` without an acknowledgement,
         an append's outcome is unknown. `ca_file` holds the CA certificates for tls:// addresses, if
-        not the system's. `archive` holds the messages truncated from journals.
+        not the system's. `archive` holds the messages truncated from journals. `inbox` replaces
+        the prefix of the role's inbox.
         """
         client = Client()
         broker = cls(client, replicas=replicas, append_timeout_s=append_timeout_s)
@@ -113,7 +115,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 user=role if password else None,
                 password=password,
                 tls=tls_context(ca_file),
-                inbox_prefix=inbox_prefix(role),
+                inbox_prefix=inbox or inbox_prefix(role),
                 pending_size=-1,  # buffer nothing: a deposed writer's frame must not leave late
                 allow_reconnect=True,
                 max_reconnect_attempts=-1,

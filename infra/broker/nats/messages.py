@@ -16,7 +16,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
-from contracts.subjects import REQUESTERS_INBOXES, WALLET_STREAM
+from contracts.subjects import AUDIT_INBOX, REQUESTERS_INBOXES, WALLET_STREAM
 from infra.broker.nats.appends import stored_revision
 from infra.broker.nats.streams import API_TIMEOUT_S, is_missing, stored_message
 from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage, SubjectSubscription
@@ -83,7 +83,7 @@ class NatsMessages:
 
         async def respond(message: Msg) -> None:
             # NATS lets clients name any reply subject, even one that only this role may publish to.
-            if not message.reply.startswith(REQUESTERS_INBOXES):
+            if not message.reply.startswith((*REQUESTERS_INBOXES, f"{AUDIT_INBOX}.")):
                 return
             try:
                 data = await handler(message.data)

@@ -1,0 +1,194 @@
+"""The accounts of one partition as a journal's postings leave them, in columns by number."""
+
+from array import array
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from contracts.identifiers import IdempotencyKey, is_identifier
+from contracts.limits import ID_LENGTH_MAX
+from contracts.messages.batches import Numbers, Outcomes, Texts, TransferBatch, numbers_of
+from contracts.messages.commands import AccountStatus, Caller
+from contracts.messages.events import (
+    AccountChanged,
+    AccountOpened,
+    CreditApplied,
+    Event,
+    HoldEvent,
+    TransactionEvent,
+    TransferCompleted,
+    TransferReturned,
+    TransferSent,
+)
+from contracts.postings import (
+    IN_TRANSIT,
+    LegEvent,
+    OpenLeg,
+    Postings,
+    account_of,
+    leg_after,
+    leg_postings,
+    outbox_postings,
+    total_minor,
+    transaction_postings,
+    transfer_postings,
+)
+from ewallet.audit.findings import ViolationError
+
+_ID: Final = np.dtype(f"S{ID_LENGTH_MAX}")
+
+_SelfContained = TransactionEvent | HoldEvent
+
+
+class Account(NamedTuple):
+    """An account's state. Amounts are in minor units."""
+
+    account_id: str
+    currency: str
+    posted_minor: int
+    held_minor: int
+    overdraft_limit_minor: int
+    owner: str
+    status: AccountStatus
+
+
+class Books:
+    """One partition's accounts. Methods raise ViolationError for what can't be booked."""
+
+    def __init__(self, partition: int) -> None:
+        self.partition = partition
+        self.numbers: dict[str, int] = {}
+        self.posted_minor = array("q")
+        self.held_minor = array("q")
+        self.limit_minor = array("q")
+        self.statuses = array("B")
+        self.owners: list[str] = []
+        self.currency_numbers = array("I")
+        self.currencies: dict[str, int] = {}
+        """Currency → its value in `currency_numbers`."""
+        self.in_transit_minor = Counter[str]()
+        """By currency, the balance of the clearing account."""
+        self.prepared_minor: dict[int, int] = {}
+        """By account number, the debit for which a payer has voted in a two-phase commit."""
+        self._ids = bytearray()
+        self._legs: dict[IdempotencyKey, OpenLeg] = {}
+
+    def accounts(self) -> Iterator[Account]:
+        """Yield all accounts, ordered by id."""
+        currencies = [*self.currencies]
+        for account_id in sorted(self.numbers):
+            number = self.numbers[account_id]
+            yield Account(
+                account_id,
+                currencies[self.currency_numbers[number]],
+                self.posted_minor[number],
+                self.held_minor[number],
+                self.limit_minor[number],
+                self.owners[number],
+                AccountStatus(self.statuses[number]),
+            )
+
+    def sums(self) -> Iterator[tuple[str, int, int]]:
+        """Yield each currency with the sums of its positive and of its negative balances."""
+        posted, currency_numbers = np.array(self.posted_minor), np.array(self.currency_numbers)
+        for currency, number in self.currencies.items():
+            balances = posted[currency_numbers == number]
+            yield currency, total_minor(balances[balances > 0]), total_minor(balances[balances < 0])
+
+    def number_of(self, account_id: str) -> int:
+        """Return the number of an account that must exist."""
+        number = self.numbers.get(account_id)
+        if number is None:
+            raise ViolationError("account", f"{account_id} was never opened in this partition")
+        return number
+
+    def available_minor(self, number: int) -> int:
+        """Return what an account can pay: posted - held + overdraft limit."""
+        return self.posted_minor[number] - self.held_minor[number] + self.limit_minor[number]
+
+    def may_debit(self, caller: Caller | None, number: int) -> bool:
+        """Return whether a caller may debit an account. Without authentication, anyone may."""
+        return caller is None or caller.may_debit_any or caller.name == self.owners[number]
+
+    # --- single events ---
+
+    def apply(self, event: Event) -> Postings:
+        """Book any event, and return its postings."""
+        try:
+            postings = self._postings_of(event)
+            self._post(postings)
+            if type(event) is AccountOpened:
+                self._open(event)
+            elif type(event) is AccountChanged:
+                number = self.number_of(event.account_id)
+                self.limit_minor[number] = event.overdraft_limit_minor
+                self.owners[number], self.statuses[number] = event.owner, event.status
+        except OverflowError:
+            raise ViolationError("limit", "a balance or limit does not fit in 64 bits") from None
+        return postings
+
+    def _postings_of(self, event: Event) -> Postings:
+        if type(event) is TransferCompleted:
+            return transfer_postings(event)
+        if isinstance(event, (TransferSent, CreditApplied, TransferReturned)):
+            return outbox_postings(event)
+        if isinstance(event, LegEvent):
+            return self._leg_postings(event)
+        return transaction_postings(event) if isinstance(event, _SelfContained) else ()
+
+    def _leg_postings(self, event: LegEvent) -> Postings:
+        key = event.from_account_id, event.transaction_id
+        leg = self._legs.pop(key, None)
+        try:
+            postings, after = leg_postings(event, leg), leg_after(event, leg)
+        except KeyError:
+            detail = f"the leg of {key[1]} at {account_of(event)} can't take this step now"
+            raise ViolationError("protocol", detail) from None
+        if after is not None:
+            self._legs[key] = after
+        return postings
+
+    def _post(self, postings: Postings) -> None:
+        for posting in postings:
+            if posting.account_id is IN_TRANSIT:
+                self.in_transit_minor[posting.currency] += posting.posted_minor
+                continue
+            number = self.number_of(posting.account_id)
+            if self.currency_numbers[number] != self.currencies.get(posting.currency):
+                detail = f"{posting.account_id} does not hold {posting.currency}"
+                raise ViolationError("currency", detail)
+            self.posted_minor[number] += posting.posted_minor
+            self.held_minor[number] += posting.held_minor
+
+    def _open(self, opened: AccountOpened) -> None:
+        account_id = opened.account_id
+        if account_id in self.numbers:
+            raise ViolationError("account", f"{account_id} is opened twice")
+        self.limit_minor.append(opened.overdraft_limit_minor)
+        self.numbers[account_id] = len(self.numbers)
+        self.posted_minor.append(0)
+        self.held_minor.append(0)
+        self.statuses.append(AccountStatus.OPEN)
+        self.owners.append(opened.owner)
+        currency_number = self.currencies.setdefault(opened.currency, len(self.currencies))
+        self.currency_numbers.append(currency_number)
+        # Early journals have ids that no batch can name.
+        name = account_id.encode() if is_identifier(account_id) else b""
+        self._ids += name.ljust(_ID.itemsize, b"\0")
+
+    # --- batches ---
+
+    def numbers_in(self, transfers: TransferBatch, ids: Texts, outcomes: Outcomes) -> Numbers:
+        """Return the numbers that a batch stores for its accounts, after checking them."""
+        numbers = numbers_of(transfers, self.numbers, outcomes)
+        known = np.flatnonzero(numbers >= 0)
+        if len(numbers) == len(ids) and numbers.max() < len(self.numbers):
+            found = np.frombuffer(self._ids, _ID).take(numbers[known]).view(np.uint32)
+            found = found.reshape(len(known), _ID.itemsize // 4)
+            width = ids.itemsize // 4
+            expected = ids.take(known).view(np.uint32).reshape(len(known), width)
+            if (found[:, :width] == expected).all() and not found[:, width : width + 1].any():
+                return numbers
+        raise ViolationError("encoding", "a batch's account numbers don't belong to its ids")

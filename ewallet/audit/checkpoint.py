@@ -1,0 +1,99 @@
+"""Checkpoints: the tip of every journal, as a few lines of text that an auditor keeps.
+
+    ewallet checkpoint 1
+    0 1207 5f3c…      partition, sequence of its last event, hash of its last frame
+    c0 1 9a41…
+
+A frame's hash covers that of its predecessor, so a tip commits to the whole journal before it.
+Blank lines and lines that begin with # are ignored.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from contracts.chain import Tip, genesis
+from contracts.partitions import all_partitions, parse_partition_name, partition_name
+from ewallet.audit.findings import Finding
+
+_TITLE: Final = "ewallet checkpoint 1"
+_LINE: Final = re.compile(r"([0-9]{1,4}|c0)\s+([0-9]{1,19})\s+([0-9a-f]{64})")
+
+
+class InvalidCheckpointError(Exception):
+    """The text is not a whole checkpoint. The message says why."""
+
+
+class Commitment(NamedTuple):
+    """The end of one journal at a checkpoint."""
+
+    sequence: int
+    hash: bytes
+
+
+Checkpoint = Mapping[int, Commitment]
+"""By partition, the coordinator included."""
+
+
+def format_checkpoint(tips: Mapping[int, Tip], comment: str) -> str:
+    """Return the checkpoint of journals that end at these tips."""
+    lines = [
+        f"{partition_name(partition)} {tip.sequence} {tip.hash.hex()}"
+        for partition, tip in sorted(tips.items())
+    ]
+    return "\n".join([_TITLE, f"# {comment}", *lines])
+
+
+def parse_checkpoint(text: str) -> Checkpoint:
+    """Read what `format_checkpoint` wrote. Raise InvalidCheckpointError."""
+    lines = [line for line in map(str.strip, text.splitlines()) if line[:1] not in {"", "#"}]
+    if lines[:1] != [_TITLE]:
+        raise InvalidCheckpointError(f'its first line is not "{_TITLE}"')
+    found = {}
+    for line in lines[1:]:
+        if (match := _LINE.fullmatch(line)) is None:
+            raise InvalidCheckpointError(f"{line!r} is not a partition, a sequence and a hash")
+        found[parse_partition_name(match[1])] = Commitment(int(match[2]), bytes.fromhex(match[3]))
+    if len(found) < 2 or [*found] != all_partitions(len(lines) - 2):  # noqa: PLR2004
+        raise InvalidCheckpointError("it does not have one line for each journal")
+    return found
+
+
+class Extension:
+    """Proves that journals extend a checkpoint: each must pass through its committed tip."""
+
+    def __init__(self, checkpoint: Checkpoint) -> None:
+        self._checkpoint = checkpoint
+        self._passed: set[int] = set()
+        for partition in checkpoint:
+            self.advance(partition, genesis(partition))
+
+    def advance(self, partition: int, tip: Tip) -> None:
+        """Take a journal's next tip."""
+        if self._checkpoint.get(partition) == (tip.sequence, tip.hash):
+            self._passed.add(partition)
+
+    def findings(self, tips: Mapping[int, Tip]) -> list[Finding]:
+        """Return a finding for each journal that does not extend it, given their last tips."""
+        if odd := tips.keys() ^ self._checkpoint.keys():
+            detail = "the checkpoint is of another wallet: only one of them has this partition"
+            return [Finding(min(odd), 0, "checkpoint", detail)]
+        return [
+            _finding(partition, committed.sequence, tips[partition].sequence)
+            for partition, committed in self._checkpoint.items()
+            if partition not in self._passed
+        ]
+
+
+def _finding(partition: int, committed: int, reached: int) -> Finding:
+    if reached < committed:
+        detail = (
+            f"the journal ends here, but the checkpoint reaches sequence {committed}: this history"
+            " was cut short, is older than the checkpoint, or is another wallet's"
+        )
+    else:
+        detail = (
+            "the history up to here is not the one that the checkpoint commits to: it was"
+            " rewritten, or is another wallet's"
+        )
+    return Finding(partition, min(committed, reached), "checkpoint", detail)

@@ -1,0 +1,56 @@
+"""The event that is being verified, and the checks that transfers, transactions and holds share."""
+
+from msgspec import Struct
+
+from contracts.messages.commands import AccountStatus, Caller
+from ewallet.audit.books import Books
+from ewallet.audit.findings import ViolationError
+from ewallet.audit.keys import ConsumedKeys
+
+
+class Context(Struct, gc=False):
+    """An event's position and caller, and the books before it. Checks raise ViolationError."""
+
+    books: Books
+    keys: ConsumedKeys
+    sequence: int
+    at_ms: int
+    caller: Caller | None
+
+    @property
+    def partition(self) -> int:
+        """The event's partition."""
+        return self.books.partition
+
+    def consume(self, account_id: str, name: str) -> None:
+        """Record that the event consumes an idempotency key."""
+        self.keys.add(self.books.partition, account_id, name, self.sequence)
+
+    def check_owner(self, account_id: str, caller: Caller | None) -> None:
+        """Check that a caller may debit and change an account."""
+        if caller is not None and not self.books.may_debit(
+            caller, self.books.number_of(account_id)
+        ):
+            raise ViolationError("authorisation", f"{caller.name} does not own {account_id}")
+
+    def check_payer(self, account_id: str, caller: Caller | None) -> None:
+        """Check that a caller may begin a debit of an account now."""
+        self.check_owner(account_id, caller)
+        if self.books.statuses[self.books.number_of(account_id)] != AccountStatus.OPEN:
+            raise ViolationError("account", f"{account_id} pays although it is frozen or closed")
+
+    def check_shortfall(self, account_id: str, amount_minor: int) -> None:
+        """Check that a rejection for insufficient funds is justified."""
+        available_minor = self.books.available_minor(self.books.number_of(account_id))
+        if amount_minor <= available_minor:
+            raise ViolationError(
+                "rejection",
+                f"a debit of {amount_minor} minor units is rejected for funds, but {account_id}"
+                f" has {available_minor} available",
+            )
+
+
+def check_amount(amount_minor: int) -> None:
+    """Check that an amount is positive. A negative one would debit the payee."""
+    if amount_minor < 1:
+        raise ViolationError("amount", f"{amount_minor} is not a positive amount")

@@ -1,0 +1,68 @@
+"""Checks that each hold is authorised, and ends once: captured, voided or expired."""
+
+from typing import NamedTuple
+
+from contracts.messages.events import Capture, HoldExpired, HoldPlaced, HoldRejected, HoldVoided
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from ewallet.audit.context import Context, check_amount
+from ewallet.audit.findings import ViolationError
+
+
+class _Hold(NamedTuple):
+    amount_minor: int
+    expires_at_ms: int
+
+
+class Holds:
+    """The open holds of all partitions. Methods raise ViolationError."""
+
+    def __init__(self) -> None:
+        self._open: dict[tuple[str, str], _Hold] = {}
+
+    def amount_minor(self, account_id: str, hold_id: str) -> int:
+        """Return the amount of a hold that must be open."""
+        hold = self._open.get((account_id, hold_id))
+        if hold is None:
+            raise ViolationError("hold", f"{account_id} has no open hold {hold_id}")
+        return hold.amount_minor
+
+    def place(self, at: Context, event: HoldPlaced) -> None:
+        """Open a hold."""
+        check_amount(event.amount_minor)
+        at.check_payer(event.account_id, at.caller)
+        _consume(at, event)
+        self._open[event.account_id, event.hold_id] = _Hold(event.amount_minor, event.expires_at_ms)
+
+    def reject(self, at: Context, event: HoldRejected) -> None:
+        """Check a rejected hold."""
+        if event.reason is Rejection.INSUFFICIENT_FUNDS:
+            at.check_shortfall(event.account_id, event.amount_minor)
+        if event.reason not in KEY_NOT_CONSUMED:
+            _consume(at, event)
+
+    def void(self, at: Context, event: HoldVoided) -> None:
+        """End a hold at a caller's request."""
+        at.check_owner(event.account_id, at.caller)
+        self._end(event.account_id, event.hold_id, event.amount_minor)
+
+    def expire(self, at: Context, event: HoldExpired) -> None:
+        """End a hold whose time must have come."""
+        hold = self._end(event.account_id, event.hold_id, event.amount_minor)
+        if not 0 < hold.expires_at_ms <= at.at_ms:
+            raise ViolationError("hold", f"{event.hold_id} of {event.account_id} expires early")
+
+    def capture(self, account_id: str, capture: Capture, net_debit_minor: int) -> None:
+        """End a hold that must cover its account's net debit in a transaction."""
+        self._end(account_id, capture.hold_id, capture.held_minor)
+        if not net_debit_minor == capture.captured_minor <= capture.held_minor:
+            detail = f"the capture of {capture.hold_id} is not the debit, or exceeds the hold"
+            raise ViolationError("hold", detail)
+
+    def _end(self, account_id: str, hold_id: str, amount_minor: int) -> _Hold:
+        if self.amount_minor(account_id, hold_id) != amount_minor:
+            raise ViolationError("hold", f"{hold_id} of {account_id} ends with another amount")
+        return self._open.pop((account_id, hold_id))
+
+
+def _consume(at: Context, event: HoldPlaced | HoldRejected) -> None:
+    at.consume(event.account_id, f"{event.hold_id} (hold)")  # no transaction id has a space

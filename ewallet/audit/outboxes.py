@@ -1,0 +1,176 @@
+"""Matches each credit with its debit in the sender's outbox, and each refund with its rejection.
+
+Events are checked in causal order, so only the transfers in flight are kept.
+"""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import numpy as np
+
+from contracts.messages.batches import Columns, Numbers, ReceivedRange, TransferBatch, commands_of
+from contracts.messages.events import (
+    CreditApplied,
+    CreditRejected,
+    OutboxSettled,
+    TransferReturned,
+)
+from contracts.postings import total_minor
+from contracts.rejections import Rejection
+from ewallet.audit.content import Content, content_of, describe
+from ewallet.audit.findings import MissingCauseError, ViolationError
+
+
+class Debit(NamedTuple):
+    """One transfer in an outbox."""
+
+    content: Content
+    sequence: int
+
+
+class Debits(NamedTuple):
+    """The rows of a batch that went into one outbox."""
+
+    transfers: TransferBatch
+    columns: Columns
+    rows: Numbers
+    first_sequence: int
+    """Of the batch."""
+
+    def singly(self) -> list[Debit]:
+        """Return the transfers one by one."""
+        rows = self.rows.tolist()
+        transfers = zip(commands_of(self.transfers, self.columns, rows), rows, strict=True)
+        return [Debit(content_of(each), self.first_sequence + row) for each, row in transfers]
+
+    def equal(self, transfers: TransferBatch, columns: Columns) -> bool:
+        """Return whether a batch has exactly these transfers."""
+        sent, rows, references = self.columns, self.rows, self.transfers.references
+        pairs = (
+            (sent.amounts_minor[rows], columns.amounts_minor),
+            (sent.transaction_ids[rows], columns.transaction_ids),
+            (sent.account_ids[sent.payers[rows]], columns.account_ids[columns.payers]),
+            (sent.account_ids[sent.payees[rows]], columns.account_ids[columns.payees]),
+        )
+        chosen = tuple(map(references.__getitem__, rows.tolist())) if references else ()
+        return (
+            transfers.currency == self.transfers.currency
+            and transfers.references == chosen
+            and all(np.array_equal(*pair) for pair in pairs)
+        )
+
+
+class _Outbox:
+    """The transfers from one partition to another. The counters are end offsets."""
+
+    def __init__(self) -> None:
+        self.sent = self.received = self.settled = 0
+        self.uncredited: deque[Debit | Debits] = deque()
+        self.rejected: dict[int, tuple[Debit, Rejection]] = {}
+        """By offset, ascending: the transfers whose refund is due."""
+
+    def unpaid(self) -> Iterator[tuple[str, int]]:
+        """Yield the currencies and amounts that neither a payee nor a payer has."""
+        for entry in (*self.uncredited, *(debit for debit, _ in self.rejected.values())):
+            if isinstance(entry, Debit):
+                yield entry.content.currency, entry.content.amount_minor
+            else:
+                yield entry.transfers.currency, total_minor(entry.columns.amounts_minor[entry.rows])
+
+
+class Outboxes:
+    """The outboxes of all partitions. Methods that take an event raise ViolationError."""
+
+    def __init__(self) -> None:
+        self._outboxes: defaultdict[tuple[int, int], _Outbox] = defaultdict(_Outbox)
+        """By sender and receiver."""
+
+    def in_transit_minor(self) -> Counter[str]:
+        """Return, by currency, what was debited and neither credited nor refunded."""
+        sums = Counter[str]()
+        for outbox in self._outboxes.values():
+            for currency, amount_minor in outbox.unpaid():
+                sums[currency] += amount_minor
+        return sums
+
+    def next_offset(self, sender: int, receiver: int) -> int:
+        """Return the offset that the next debit must have."""
+        return self._outboxes[sender, receiver].sent
+
+    def send(self, sender: int, receiver: int, offset: int, entry: Debit | Debits) -> None:
+        """Append debits from an offset on."""
+        outbox = self._outboxes[sender, receiver]
+        if offset != outbox.sent:
+            raise ViolationError("outbox", f"a debit has offset {offset}, not {outbox.sent}")
+        outbox.uncredited.append(entry)
+        outbox.sent += 1 if isinstance(entry, Debit) else len(entry.rows)
+
+    def receive(self, receiver: int, credit: CreditApplied | CreditRejected) -> None:
+        """Match a credit with the next debit."""
+        outbox, content = self._outboxes[credit.sender, receiver], content_of(credit)
+        if credit.offset != outbox.received:
+            raise ViolationError(
+                "credit",
+                f"the credit of {describe(content)} has offset {credit.offset} of partition"
+                f" {credit.sender}'s outbox, but the next offset is {outbox.received}",
+            )
+        if not outbox.uncredited:
+            detail = f"the credit of {describe(content)} has no debit in partition {credit.sender}"
+            raise MissingCauseError(credit.sender, "credit", detail)
+        debit = outbox.uncredited.popleft()
+        if isinstance(debit, Debits):
+            debit, *others = debit.singly()
+            outbox.uncredited.extendleft(reversed(others))
+        if content != debit.content:
+            raise ViolationError(
+                "credit",
+                f"the credit of {describe(content)} differs from its debit at sequence"
+                f" {debit.sequence} of partition {credit.sender}, {describe(debit.content)}",
+            )
+        if isinstance(credit, CreditRejected):
+            outbox.rejected[credit.offset] = debit, credit.reason
+        outbox.received += 1
+
+    def receive_range(self, receiver: int, received: ReceivedRange, columns: Columns) -> bool:
+        """Match a range with the next debits. Return False and change nothing if they differ."""
+        outbox = self._outboxes[received.sender, receiver]
+        if not outbox.uncredited:
+            detail = f"the credits from here on have no debits in partition {received.sender}"
+            raise MissingCauseError(received.sender, "credit", detail)
+        debits = outbox.uncredited[0]
+        if not (
+            isinstance(debits, Debits)
+            and received.first_offset == outbox.received
+            and debits.equal(received.transfers, columns)
+        ):
+            return False
+        codes = np.frombuffer(received.outcomes.codes, np.uint8)
+        if len(failed := np.flatnonzero(codes)):
+            rejected = debits._replace(rows=debits.rows[failed]).singly()
+            for index, debit in zip(failed.tolist(), rejected, strict=True):
+                outbox.rejected[outbox.received + index] = debit, Rejection(codes[index])
+        outbox.uncredited.popleft()
+        outbox.received += len(debits.rows)
+        return True
+
+    def refund(self, sender: int, refund: TransferReturned) -> None:
+        """Match a refund with a rejected credit."""
+        outbox, content = self._outboxes[sender, refund.receiver], content_of(refund)
+        detail = f"the refund of {describe(content)} matches no rejected credit"
+        if refund.offset >= outbox.received:
+            raise MissingCauseError(refund.receiver, "refund", detail)
+        expected = Debit(content, refund.debit_sequence), refund.reason
+        if outbox.rejected.pop(refund.offset, None) != expected:
+            raise ViolationError("refund", detail)
+
+    def settle(self, sender: int, settled: OutboxSettled) -> None:
+        """Check that each transfer of a range was credited or refunded."""
+        outbox, end = self._outboxes[sender, settled.receiver], settled.end_offset
+        what = f"the transfers to partition {settled.receiver} are settled up to offset {end}"
+        if end > outbox.received:
+            detail = f"{what}, but only {outbox.received} arrived there"
+            raise MissingCauseError(settled.receiver, "outbox", detail)
+        if end <= outbox.settled or next(iter(outbox.rejected), end) < end:
+            raise ViolationError("outbox", f"{what} twice, or without a refund that is due")
+        outbox.settled = end

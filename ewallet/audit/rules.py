@@ -1,0 +1,287 @@
+"""The rules that every event must satisfy, given all events before it in causal order."""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import numpy as np
+
+from contracts.assets import ASSET_PARTITION
+from contracts.coordination import Step
+from contracts.messages import events
+from contracts.messages.batches import Numbers, ReceivedRange, SentRange, sent_ranges
+from contracts.messages.commands import AccountStatus
+from contracts.messages.frames import DecidedBatch
+from contracts.money import asset_currency, currency_code
+from contracts.partitions import COORDINATOR
+from contracts.postings import IN_TRANSIT, Postings
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from contracts.slot_map import SlotMap
+from ewallet.audit import batches
+from ewallet.audit.books import Books
+from ewallet.audit.content import content_of
+from ewallet.audit.context import Context, check_amount
+from ewallet.audit.findings import ViolationError
+from ewallet.audit.holds import Holds
+from ewallet.audit.legs import FIRST_DEBITS, Legs
+from ewallet.audit.outboxes import Debit, Debits, Outboxes
+from ewallet.audit.transactions import Transactions
+
+COORDINATOR_EVENTS: Final = frozenset(
+    {
+        events.EpochOpened,
+        events.CoordinationBegun,
+        events.StepResponseRecorded,
+        events.CoordinationTimedOut,
+    }
+)
+WITHOUT_EFFECT: Final = frozenset(
+    {
+        events.EpochOpened,
+        events.TimestampClosed,
+        events.AccountOpenDeduplicated,
+        events.AccountOpenRejected,
+        events.AccountChangeRejected,
+        events.AssetDefinitionDeduplicated,
+        events.AssetDefinitionRejected,
+        events.TransferForbidden,
+        events.TransferDeduplicated,
+        events.TransferDeferred,
+        events.TransferAwaited,
+        events.HoldDeduplicated,
+        events.HoldVoidRejected,
+    }
+)
+"""The events of account partitions that change nothing."""
+
+_FirstDebit = events.TransferCompleted | events.TransferSent | events.TransferStarted
+_DEBITS: Final = frozenset(
+    {
+        events.TransferCompleted,
+        events.TransferSent,
+        events.TransferStarted,
+        events.TransactionCompleted,
+        events.TransactionBegun,
+    }
+)
+
+
+class Rules:
+    """Checks and books events. Methods raise ViolationError, or MissingCauseError to wait."""
+
+    def __init__(self, slots: SlotMap) -> None:
+        self.debit_count = 0
+        """Transfers and transactions that passed their first payer's checks."""
+        self.anonymous_count = 0
+        """Those of them that name no caller, because the wallet ran without authentication."""
+        self._slots = slots
+        self._currencies: dict[str, str] = {}
+        """By code."""
+        self._assets: set[str] = set()
+        self._outboxes, self._legs, holds = Outboxes(), Legs(slots), Holds()
+        self._transactions = transactions = Transactions(slots, holds)
+        self.checks: Mapping[type, Callable[[Context, Any], None]] = {
+            events.AccountOpened: self._open,
+            events.AccountChanged: self._change,
+            events.AssetDefined: self._define,
+            events.TransferCompleted: self._begin_debit,
+            events.TransferRejected: self._reject,
+            events.TransferSent: self._send,
+            events.CreditApplied: self._receive,
+            events.CreditRejected: self._receive,
+            events.TransferReturned: lambda at, event: self._outboxes.refund(at.partition, event),
+            events.OutboxSettled: lambda at, event: self._outboxes.settle(at.partition, event),
+            events.TransferStarted: self._start,
+            events.StepTaken: self._step,
+            events.StepRejected: self._step,
+            events.TransferFinished: self._step,
+            events.TransactionCompleted: transactions.complete,
+            events.TransactionRejected: transactions.reject,
+            events.TransactionBegun: transactions.begin,
+            events.ShareReserved: transactions.reserve,
+            events.SharePosted: transactions.post,
+            events.ShareReleased: transactions.release,
+            events.TransactionFinished: transactions.finish,
+            events.HoldPlaced: holds.place,
+            events.HoldRejected: holds.reject,
+            events.HoldVoided: holds.void,
+            events.HoldExpired: holds.expire,
+        }
+        """What is checked before an event is booked."""
+
+    def in_transit_minor(self) -> Counter[str]:
+        """Return, by currency, the money in the transfers and transactions that are in flight."""
+        sums = Counter[str]()
+        for part in (self._outboxes, self._legs, self._transactions):
+            sums.update(part.in_transit_minor())
+        return sums
+
+    def take(self, at: Context, event: events.Event) -> None:
+        """Check and book a journal's next event."""
+        kind = type(event)
+        is_coordinator = at.books.partition == COORDINATOR
+        if kind in (COORDINATOR_EVENTS if is_coordinator else WITHOUT_EFFECT):
+            return
+        if is_coordinator or kind in COORDINATOR_EVENTS:
+            raise ViolationError("encoding", f"{kind.__name__} does not belong in this journal")
+        self.checks[kind](at, event)
+        _check_postings(at.books, at.books.apply(event))
+        if kind in _DEBITS:
+            self._count(at, 1)
+
+    def _count(self, at: Context, debit_count: int) -> None:
+        self.debit_count += debit_count
+        if at.caller is None:
+            self.anonymous_count += debit_count
+
+    # --- accounts and assets ---
+
+    def _open(self, at: Context, event: events.AccountOpened) -> None:
+        if self._slots.partition_of(event.account_id) != at.partition:
+            raise ViolationError("account", f"{event.account_id} belongs to another partition")
+        if event.overdraft_limit_minor < 0:
+            raise ViolationError("limit", f"{event.account_id} has a negative overdraft limit")
+        self._check_decimals(event.currency)
+
+    def _change(self, at: Context, event: events.AccountChanged) -> None:
+        at.check_owner(event.account_id, at.caller)
+        books = at.books
+        number = books.number_of(event.account_id)
+        posted_minor, held_minor = books.posted_minor[number], books.held_minor[number]
+        if event.status is AccountStatus.CLOSED and (posted_minor or held_minor):
+            raise ViolationError("account", f"{event.account_id} is closed with a balance")
+        _check_limit(books, event.account_id, number, event.overdraft_limit_minor)
+
+    def _define(self, at: Context, event: events.AssetDefined) -> None:
+        if at.partition != ASSET_PARTITION or event.code in self._assets:
+            raise ViolationError("currency", f"the asset {event.code} is defined a second time")
+        self._assets.add(event.code)
+        self._check_decimals(asset_currency(event.code, event.decimals))
+
+    def _check_decimals(self, currency: str) -> None:
+        known = self._currencies.setdefault(currency_code(currency), currency)
+        if known != currency:
+            raise ViolationError("currency", f"{currency} and {known} have different decimals")
+
+    # --- transfers ---
+
+    def _begin_debit(self, at: Context, event: _FirstDebit) -> None:
+        check_amount(event.amount_minor)
+        if event.from_account_id == event.to_account_id:
+            raise ViolationError("account", f"{event.from_account_id} pays itself")
+        at.check_payer(event.from_account_id, at.caller)
+        at.consume(event.from_account_id, event.transaction_id)
+
+    def _reject(self, at: Context, event: events.TransferRejected) -> None:
+        if event.reason is Rejection.INSUFFICIENT_FUNDS:
+            at.check_shortfall(event.from_account_id, event.amount_minor)
+        if event.reason not in KEY_NOT_CONSUMED:
+            at.consume(event.from_account_id, event.transaction_id)
+
+    def _send(self, at: Context, event: events.TransferSent) -> None:
+        self._begin_debit(at, event)
+        if not at.partition != event.receiver == self._slots.partition_of(event.to_account_id):
+            raise ViolationError(
+                "outbox", f"{event.to_account_id} is not in the outbox's partition"
+            )
+        debit = Debit(content_of(event), at.sequence)
+        self._outboxes.send(at.partition, event.receiver, event.offset, debit)
+
+    def _receive(self, at: Context, event: events.CreditApplied | events.CreditRejected) -> None:
+        self._outboxes.receive(at.partition, event)
+        if isinstance(event, events.CreditRejected):
+            _check_payee_reason(event.reason)
+
+    def _start(self, at: Context, event: events.TransferStarted) -> None:
+        self._begin_debit(at, event)
+        if self._slots.partition_of(event.to_account_id) == at.partition:
+            raise ViolationError("protocol", "a transfer within one partition takes steps")
+        self._legs.start(event)
+
+    def _step(
+        self, at: Context, event: events.StepTaken | events.StepRejected | events.TransferFinished
+    ) -> None:
+        transfer, books = self._legs.step(at.partition, event), at.books
+        payer, amount_minor = event.from_account_id, transfer.content.amount_minor
+        if isinstance(event, events.StepRejected):
+            _check_payee_reason(event.reason)
+        elif isinstance(event, events.TransferFinished):
+            if event.reason is Rejection.INSUFFICIENT_FUNDS:
+                at.check_shortfall(payer, amount_minor)
+            if Step.PREPARE_DEBIT in transfer.payer_steps[:-1]:
+                del books.prepared_minor[books.number_of(payer)]
+        elif event.step in FIRST_DEBITS:
+            at.check_payer(payer, None)  # its caller was checked at the start
+            if event.step is Step.PREPARE_DEBIT:
+                number = books.number_of(payer)
+                if number in books.prepared_minor:
+                    raise ViolationError("protocol", f"{payer} votes while it is locked")
+                books.prepared_minor[number] = amount_minor
+                _check_limit(books, payer, number, books.limit_minor[number])
+
+    # --- batches ---
+
+    def take_batch(self, at: Context, part: batches.Part, batch: batches.Batch) -> bool:
+        """Check and book a batch. Return False and change nothing if its events need a look."""
+        books = at.books
+        changes = batches.changes_of(books, batch)
+        if changes is None or not batches.may_receive(books, changes):
+            return False
+        if isinstance(part, ReceivedRange):
+            is_taken = (
+                Rejection.INSUFFICIENT_FUNDS not in part.outcomes.codes
+                and self._outboxes.receive_range(at.partition, part, batch.columns)
+            )
+        else:
+            is_taken = batches.may_pay(books, batch, changes) and self._decide(at, part, batch)
+        if is_taken:
+            batches.post(books, batch, changes)
+        return is_taken
+
+    def _decide(self, at: Context, decided: DecidedBatch, batch: batches.Batch) -> bool:
+        """Fill the outboxes and consume the keys, unless a transfer is in the wrong place."""
+        ids, payers, payees, _, transaction_ids = batch.columns
+        if ranges := sent_ranges(decided.outcomes):
+            homes = self._slots.partitions_of(ids)[payees]
+            if not all(self._continues_outbox(at.partition, each, homes) for each in ranges):
+                return False
+        for receiver, offset, rows in ranges:
+            debits = Debits(batch.transfers, batch.columns, rows, at.sequence)
+            self._outboxes.send(at.partition, receiver, offset, debits)
+        rows = np.flatnonzero(batch.consumes_key)
+        at.keys.add_columns(
+            at.partition, ids.take(payers[rows]), transaction_ids.take(rows), at.sequence + rows
+        )
+        self._count(at, int(np.count_nonzero(batch.debits.posted_minor)))
+        return True
+
+    def _continues_outbox(self, sender: int, sent: SentRange, homes: Numbers) -> bool:
+        return (
+            sent.receiver != sender
+            and bool((homes[sent.rows] == sent.receiver).all())
+            and sent.first_offset == self._outboxes.next_offset(sender, sent.receiver)
+        )
+
+
+def _check_postings(books: Books, postings: Postings) -> None:
+    """Check the accounts that an event has posted to."""
+    for posting in postings:
+        if (account_id := posting.account_id) is not IN_TRANSIT:
+            number = books.numbers[account_id]
+            if books.statuses[number] == AccountStatus.CLOSED:
+                raise ViolationError("account", f"{account_id} is used although it is closed")
+            if posting.posted_minor < posting.held_minor:
+                _check_limit(books, account_id, number, books.limit_minor[number])
+
+
+def _check_limit(books: Books, account_id: str, number: int, limit_minor: int) -> None:
+    set_aside_minor = books.held_minor[number] + books.prepared_minor.get(number, 0)
+    excess_minor = set_aside_minor - books.posted_minor[number] - limit_minor
+    if excess_minor > 0 or limit_minor < 0:
+        detail = f"{account_id} passes its overdraft limit by {excess_minor} minor units"
+        raise ViolationError("limit", detail)
+
+
+def _check_payee_reason(reason: Rejection) -> None:
+    if reason is Rejection.INSUFFICIENT_FUNDS:
+        raise ViolationError("rejection", "a credit is rejected for funds")

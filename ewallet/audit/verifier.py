@@ -1,0 +1,228 @@
+"""Verifies a history: runs the rules over all journals in causal order, and reports.
+
+Frames may arrive in any interleaving. An event whose cause is in another journal waits until that
+cause has been checked, and the frames behind it wait in a temporary file. An event that still waits
+at the end has no cause. This also exposes credits that fund each other's debits.
+"""
+
+from array import array
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager
+from itertools import chain, repeat
+from tempfile import TemporaryFile
+from typing import IO, NamedTuple, TypeVar
+
+from msgspec import Struct
+
+from contracts.chain import Tip, genesis
+from contracts.messages.commands import Caller
+from contracts.messages.events import Event
+from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, decode_events
+from contracts.partitions import COORDINATOR, all_partitions
+from contracts.slot_map import SlotMap
+from contracts.totals import Totals
+from ewallet.audit import batches
+from ewallet.audit.books import Books
+from ewallet.audit.checkpoint import Checkpoint, Extension
+from ewallet.audit.context import Context
+from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
+from ewallet.audit.keys import ConsumedKeys
+from ewallet.audit.replay import totals_of
+from ewallet.audit.rules import Rules
+from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
+
+_T = TypeVar("_T")
+
+
+class Verification(Struct):
+    """The result of verifying a history. Only `findings` is meaningful if there are any."""
+
+    findings: list[Finding]
+    tips: dict[int, Tip] = {}
+    books: list[Books] = []
+    totals: dict[str, Totals] = {}
+    debit_count: int = 0
+    anonymous_count: int = 0
+    """See `Rules`."""
+
+
+async def verify(
+    history: History, checkpoint: Checkpoint | None = None, progress: Progress = no_progress
+) -> Verification:
+    """Verify a history. Raise the errors of `History.frames` if it can't be read."""
+    with _opened(history.partition_count, checkpoint) as verifier:
+        try:
+            async for frame in history.frames(progress=progress):
+                verifier.add(frame)
+        except DamagedHistoryError as damage:
+            return Verification([finding_of(damage)])
+        return verifier.end()
+
+
+def verify_frames(
+    partition_count: int, frames: Iterable[Frame], checkpoint: Checkpoint | None = None
+) -> Verification:
+    """Verify the chained frames of a consistent cut, in any interleaving."""
+    with _opened(partition_count, checkpoint) as verifier:
+        for frame in frames:
+            verifier.add(frame)
+        return verifier.end()
+
+
+def finding_of(damage: DamagedHistoryError) -> Finding:
+    """Return the finding for a broken chain or a damaged file."""
+    return Finding(damage.partition, damage.sequence, "chain", damage.evidence)
+
+
+@contextmanager
+def _opened(partition_count: int, checkpoint: Checkpoint | None) -> Iterator["_Verifier"]:
+    with TemporaryFile() as keys, TemporaryFile() as backlog:
+        yield _Verifier(partition_count, checkpoint, ConsumedKeys(keys), _Backlog(backlog))
+
+
+class _Wait(NamedTuple):
+    """An event that lacks its cause."""
+
+    awaited: int
+    finding: Finding
+    """What to report if the cause never comes."""
+
+
+class _Backlog:
+    """A queue of frames for each partition, all in one file."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self._queues: defaultdict[int, array[int]] = defaultdict(lambda: array("q"))
+        """The offset and the length of each frame."""
+        self._size = 0
+
+    def push(self, partition: int, data: bytes) -> None:
+        self._file.seek(self._size)
+        self._file.write(data)
+        self._queues[partition].extend((self._size, len(data)))
+        self._size += len(data)
+
+    def drain(self, partition: int) -> Iterator[JournalFrame]:
+        """Yield a partition's frames, including those that are pushed meanwhile."""
+        numbers = iter(self._queues.get(partition, ()))
+        for offset, length in zip(numbers, numbers, strict=True):
+            self._file.seek(offset)
+            yield decode_events(self._file.read(length))
+        self._queues.pop(partition, None)
+        if not self._queues:
+            self._size = 0
+
+
+class _Verifier:
+    """Takes frames until the first finding, because the state after it has no meaning."""
+
+    def __init__(
+        self,
+        partition_count: int,
+        checkpoint: Checkpoint | None,
+        keys: ConsumedKeys,
+        backlog: _Backlog,
+    ) -> None:
+        self._tips = {each: genesis(each) for each in all_partitions(partition_count)}
+        self._books = {each: Books(each) for each in self._tips}
+        self._rules = Rules(SlotMap(partition_count))
+        self._keys, self._backlog = keys, backlog
+        self._extension = None if checkpoint is None else Extension(checkpoint)
+        self._waiting: dict[int, tuple[_Wait, Iterator[_Wait]]] = {}
+        """By partition, the event that waits, and the suspended check of its frames."""
+        self._findings: list[Finding] = []
+
+    def add(self, frame: Frame) -> None:
+        partition = frame.partition
+        self._tips[partition] = frame.tip
+        if self._extension is not None:
+            self._extension.advance(partition, frame.tip)
+        if self._findings:
+            return
+        if partition in self._waiting:
+            self._backlog.push(partition, frame.data)
+            return
+        frames = chain([frame.content], self._backlog.drain(partition))
+        try:
+            self._run(partition, (w for each in frames for w in self._check(partition, each)))
+        except FindingError as error:
+            self._findings.append(error.finding)
+
+    def _run(self, partition: int, check: Iterator[_Wait]) -> None:
+        """Check as far as possible, and then resume the partitions that wait for what moved."""
+        ready: list[tuple[int, _Wait | None, Iterator[_Wait]]] = [(partition, None, check)]
+        while ready:
+            partition, before, check = ready.pop()
+            wait = next(check, None)
+            if wait is None or before is None or wait.finding.sequence != before.finding.sequence:
+                woken = [each for each, (w, _) in self._waiting.items() if w.awaited == partition]
+                ready += [(each, *self._waiting.pop(each)) for each in woken]
+            if wait is not None:
+                self._waiting[partition] = wait, check
+
+    def _check(self, partition: int, frame: JournalFrame) -> Iterator[_Wait]:
+        """Check a frame, and yield whenever its next event has to wait. Raise FindingError."""
+        books = self._books[partition]
+        at = Context(books, self._keys, frame.first_sequence, frame.times[-1], None)
+        try:
+            if isinstance(frame, EventFrame):
+                yield from self._check_events(at, frame.events, frame.callers_of_events())
+                return
+            if partition == COORDINATOR:
+                raise ViolationError("encoding", "the coordinator's journal has a batch")  # noqa: TRY301
+            for at.sequence, part in batches.parts_of(frame):
+                at.caller = part.transfers.caller if isinstance(part, DecidedBatch) else None
+                batch = batches.read_batch(books, part)
+                if not (yield from _when_caused(self._rules.take_batch, at, part, batch)):
+                    yield from self._check_events(at, batches.events_in(part), repeat(at.caller))
+        except ViolationError as violation:
+            raise violation.at(partition, at.sequence) from None
+
+    def _check_events(
+        self, at: Context, events: Iterable[Event], callers: Iterable[Caller | None]
+    ) -> Iterator[_Wait]:
+        for event, caller in zip(events, callers, strict=False):
+            at.caller = caller
+            yield from _when_caused(self._rules.take, at, event)
+            at.sequence += 1
+
+    def end(self) -> Verification:
+        books = [each for each in self._books.values() if each.partition != COORDINATOR]
+        totals = totals_of(books)
+        findings = self._findings or self._without_cause() or self._unbalanced(totals)
+        reused = self._keys.reused()
+        if reused is not None and not any(each.rule == reused.rule for each in findings):
+            findings.append(reused)
+        if self._extension is not None:
+            findings += self._extension.findings(self._tips)
+        counts = self._rules.debit_count, self._rules.anonymous_count
+        return Verification(findings, self._tips, books, totals, *counts)
+
+    def _without_cause(self) -> list[Finding]:
+        """Return the events that still wait, except those that only wait for one of the others."""
+        waits = [wait for _, (wait, _) in sorted(self._waiting.items())]
+        first = [wait for wait in waits if wait.awaited not in self._waiting]
+        return [wait.finding for wait in first or waits]
+
+    def _unbalanced(self, totals: dict[str, Totals]) -> list[Finding]:
+        """Compare the balances with the transfers in flight, not with the clearing accounts."""
+        in_transit = self._rules.in_transit_minor()
+        return [
+            Finding(None, None, "zero-sum", f"{currency} sums to {sum_minor} minor units")
+            for currency, (positive, negative, _) in totals.items()
+            if (sum_minor := positive + negative + in_transit[currency])
+        ]
+
+
+def _when_caused(
+    take: Callable[..., _T], at: Context, *arguments: object
+) -> Generator[_Wait, None, _T]:
+    """Call `take` until it finds its causes, and return its result."""
+    while True:
+        try:
+            return take(at, *arguments)
+        except MissingCauseError as missing:
+            wait = _Wait(missing.awaited, missing.at(at.partition, at.sequence).finding)
+        yield wait

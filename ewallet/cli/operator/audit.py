@@ -1,0 +1,249 @@
+"""`ewallet verify`, `ewallet checkpoint` and `ewallet replay`: audits of a wallet or a backup."""
+
+import csv
+import heapq
+import os
+import signal
+import sys
+import traceback
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from msgspec import to_builtins
+
+from contracts.chain import genesis
+from contracts.money import currency_code, format_amount
+from contracts.partitions import all_partitions, partition_name
+from contracts.subjects import AUDIT_INBOX
+from contracts.totals import Totals
+from ewallet.audit import verifier
+from ewallet.audit.books import Books
+from ewallet.audit.checkpoint import (
+    Checkpoint,
+    InvalidCheckpointError,
+    format_checkpoint,
+    parse_checkpoint,
+)
+from ewallet.audit.findings import FindingError
+from ewallet.audit.readers import compare_with_readers
+from ewallet.audit.replay import Replay, totals_of
+from ewallet.backup.history import DamagedHistoryError
+from ewallet.cli.escaping import escape_line, json_line
+from ewallet.cli.operator.connection import connected, run_command
+from ewallet.cli.operator.history import (
+    TIMESTAMP,
+    history_options,
+    is_running,
+    opened_history,
+    shown_progress,
+)
+from ewallet.cli.tables import render_documents
+from infra.runtime.process import FatalError
+from proxy.requests.timestamps import format_timestamp
+
+_FINDING: Final = 1
+_BALANCE_FIELDS: Final = ("account_id", "currency", "balance", "held")
+_TOTAL_FIELDS: Final = ("currency", "positive", "negative", "in_transit", "sum")
+
+
+# --- verify ---
+
+
+@click.command()
+@click.option(
+    "--checkpoint",
+    "checkpoint_file",
+    type=click.Path(path_type=Path, exists=True, dir_okay=False),
+    help="Also prove that the history extends this output of `ewallet checkpoint`.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
+@history_options
+def verify(*, checkpoint_file: Path | None, as_json: bool, **source: Any) -> None:
+    """Check the hash chains, and replay every event against the money rules.
+
+    On a running wallet, also compare the result with what its readers serve. The exit status is 0
+    if the history is verified, 1 for a finding, and anything else if it could not be checked.
+    """
+    with _only_findings_exit_with_1():
+        committed = None if checkpoint_file is None else _read_checkpoint(checkpoint_file)
+        has_readers = is_running(source)
+        result, complete_ms = run_command(_verify(source, committed, has_readers=has_readers))
+        report = _report(result, complete_ms)
+        if not result.findings:
+            report["checkpoint_extended"] = committed is not None
+            report["readers_compared"] = has_readers
+        click.echo(json_line(report) if as_json else _report_text(result, report))
+    sys.exit(_FINDING if result.findings else 0)
+
+
+@contextmanager
+def _only_findings_exit_with_1() -> Iterator[None]:
+    """Give another status to all that Python, click and `run_command` would end with 1."""
+    try:
+        yield
+    except click.UsageError:
+        raise
+    except SystemExit as ended:
+        sys.exit(os.EX_UNAVAILABLE if ended.code == _FINDING else ended.code)
+    except KeyboardInterrupt:
+        sys.exit(128 + signal.SIGINT)
+    except OSError as error:
+        click.echo(f"ewallet: {error}", err=True)
+        sys.exit(os.EX_IOERR)
+    except Exception:  # noqa: BLE001  # a bug is not a finding
+        traceback.print_exc()
+        sys.exit(os.EX_SOFTWARE)
+
+
+def _read_checkpoint(path: Path) -> Checkpoint:
+    try:
+        return parse_checkpoint(path.read_text(encoding="utf-8-sig", errors="replace"))
+    except InvalidCheckpointError as error:
+        raise click.UsageError(f"{path} is not a checkpoint: {error}.") from error
+
+
+async def _verify(
+    source: Mapping[str, Any], committed: Checkpoint | None, *, has_readers: bool
+) -> tuple[verifier.Verification, int]:
+    """Return the result, and the time through which the history is complete."""
+    try:
+        async with opened_history("verify", source) as history:
+            with shown_progress("verifying") as progress:
+                result = await verifier.verify(history, committed, progress)
+    except DamagedHistoryError as damage:
+        return verifier.Verification([verifier.finding_of(damage)]), 0
+    if has_readers and not result.findings:
+        async with connected("verify", source, inbox=AUDIT_INBOX) as broker:
+            with shown_progress("comparing with the readers") as progress:
+                result.findings = await compare_with_readers(broker, result, progress)
+    return result, history.complete_ms
+
+
+def _report(result: verifier.Verification, complete_ms: int) -> dict[str, Any]:
+    if result.findings:
+        return {"verified": False, "findings": to_builtins(result.findings)}
+    journals = [
+        {"partition": partition_name(partition), "sequence": tip.sequence, "hash": tip.hash.hex()}
+        for partition, tip in result.tips.items()
+    ]
+    return {
+        "verified": True,
+        "findings": [],
+        "complete_through": format_timestamp(complete_ms),
+        "events": sum(tip.sequence for tip in result.tips.values()),
+        "accounts": sum(len(books.numbers) for books in result.books),
+        "debits": result.debit_count,
+        "debits_without_caller": result.anonymous_count,
+        "journals": journals,
+        "totals": _total_rows(result.totals),
+    }
+
+
+def _report_text(result: verifier.Verification, report: Mapping[str, Any]) -> str:
+    if result.findings:
+        return "\n".join(["NOT VERIFIED", *(escape_line(str(each)) for each in result.findings)])
+    lines = [
+        render_documents(("partition", "sequence", "hash"), report["journals"]),
+        "",
+        render_documents(_TOTAL_FIELDS, report["totals"]),
+        "",
+        (
+            f"VERIFIED: {report['events']:,} events, {report['accounts']:,} accounts and"
+            f" {report['debits']:,} debits, complete through {report['complete_through']}."
+        ),
+    ]
+    if result.anonymous_count:
+        lines.append(
+            f"{result.anonymous_count:,} debits name no caller, as when authentication is off, so"
+            " their authorisation can't be checked."
+        )
+    if report["readers_compared"]:
+        lines.append("The readers serve the same accounts.")
+    lines.append(
+        "The history extends the checkpoint."
+        if report["checkpoint_extended"]
+        else "Only --checkpoint can expose a history that was rewritten or cut short."
+    )
+    return "\n".join(lines)
+
+
+def _total_rows(totals: Mapping[str, Totals]) -> list[dict[str, str]]:
+    rows = []
+    for currency, parts in totals.items():
+        amounts = (format_amount(each, currency) for each in (*parts, sum(parts)))
+        rows.append(dict(zip(_TOTAL_FIELDS, (currency_code(currency), *amounts), strict=True)))
+    return rows
+
+
+# --- checkpoint ---
+
+
+@click.command()
+@history_options
+def checkpoint(**source: Any) -> None:
+    """Print a few lines that commit to the whole history so far.
+
+    Keep them where the wallet's operators can't change them, for `ewallet verify --checkpoint`.
+    """
+    click.echo(run_command(_checkpoint(source)))
+
+
+async def _checkpoint(source: Mapping[str, Any]) -> str:
+    async with opened_history("checkpoint", source) as history:
+        tips = {each: genesis(each) for each in all_partitions(history.partition_count)}
+        with shown_progress("hashing") as progress:
+            async for frame in history.frames(progress=progress):
+                tips[frame.partition] = frame.tip
+    return format_checkpoint(tips, f"complete through {format_timestamp(history.complete_ms)}")
+
+
+# --- replay ---
+
+
+@click.command()
+@click.option(
+    "--until",
+    "until_ms",
+    type=TIMESTAMP,
+    help="The point in time, such as 2026-01-31T12:00:00Z. By default, the end of the history.",
+)
+@click.option("--csv", "as_csv", is_flag=True, help="Print only the accounts, as CSV.")
+@history_options
+def replay(*, until_ms: int | None, as_csv: bool, **source: Any) -> None:
+    """Recompute all balances at a point in time from the journals."""
+    all_books = run_command(_replay(source, until_ms))
+    if as_csv:
+        rows = csv.DictWriter(sys.stdout, _BALANCE_FIELDS, lineterminator="\n")
+        rows.writeheader()
+        rows.writerows(_balance_rows(all_books))
+        return
+    click.echo(render_documents(_BALANCE_FIELDS, _balance_rows(all_books)))
+    click.echo()
+    click.echo(render_documents(_TOTAL_FIELDS, _total_rows(totals_of(all_books))))
+
+
+async def _replay(source: Mapping[str, Any], until_ms: int | None) -> list[Books]:
+    async with opened_history("replay", source) as history:
+        replayed = Replay(history.partition_count)
+        try:
+            with shown_progress("replaying") as progress:
+                async for frame in history.frames(until_ms, progress):
+                    replayed.add(frame.partition, frame.content)
+        except FindingError as error:
+            advice = "The history can't be replayed: run `ewallet verify`."
+            raise FatalError(f"{escape_line(str(error))}. {advice}") from error
+    return replayed.books
+
+
+def _balance_rows(all_books: Iterable[Books]) -> Iterator[dict[str, str]]:
+    for account in heapq.merge(*(books.accounts() for books in all_books)):
+        currency = account.currency
+        yield {
+            "account_id": escape_line(account.account_id),
+            "currency": escape_line(currency_code(currency)),
+            "balance": format_amount(account.posted_minor, currency),
+            "held": format_amount(account.held_minor, currency),
+        }

@@ -1,0 +1,105 @@
+"""Honest and forged histories, and what verifying them finds."""
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from click.testing import CliRunner, Result
+from msgspec.structs import replace
+
+from contracts.chain import Chained, advance_tip, genesis, verify_frame
+from contracts.messages.commands import Caller
+from contracts.messages.events import Event
+from contracts.messages.frames import (
+    DECIDED_BATCH,
+    EVENT_FRAME,
+    RECEIVED_BATCH,
+    DecidedBatch,
+    EventFrame,
+    JournalFrame,
+    ReceivedBatch,
+    Source,
+    decode_events,
+)
+from contracts.partitions import all_partitions
+from ewallet.audit.verifier import Verification, verify_frames
+from ewallet.backup.file import Header
+from ewallet.backup.history import Frame
+from ewallet.cli.main import main
+from tests.ewallet.backup.backup_world import Frames, sealed
+
+Contents = list[tuple[int, JournalFrame]]
+Place = tuple[int | None, int | None, str]
+"""The partition, the sequence and the rule of a finding."""
+
+_CODECS: dict[type, Any] = {
+    EventFrame: EVENT_FRAME,
+    DecidedBatch: DECIDED_BATCH,
+    ReceivedBatch: RECEIVED_BATCH,
+}
+
+
+def decoded(frames: Frames) -> Contents:
+    return [(partition, decode_events(data)) for partition, data in frames]
+
+
+def encoded(frame: JournalFrame) -> bytes:
+    data: bytes = _CODECS[type(frame)].encode(frame)
+    return data
+
+
+def rechained(contents: Iterable[tuple[int, JournalFrame]]) -> Frames:
+    """Return frames with valid hashes and sequences, as someone who controls the servers would."""
+    tips, frames = {}, []  # type: ignore[var-annotated]
+    for partition, content in contents:
+        tip = tips.get(partition) or genesis(partition)
+        frame = replace(content, prev_hash=tip.hash, first_sequence=tip.sequence + 1)
+        frames.append((partition, encoded(frame)))
+        tips[partition] = advance_tip(tip, frame, frames[-1][1])
+    return frames
+
+
+def frame_of(*events: Event, caller: Caller | None = None, at_ms: int = 1_000) -> EventFrame:
+    """Return a frame of a journal's first epoch, to be chained. Epoch 0 needs no opening."""
+    sources = [Source("forger", 1, at_ms, len(events))]
+    callers = ((caller,), (1,) * len(events)) if caller else ((), ())
+    return EventFrame(0, 0, b"", 0, sources, list(events), *callers)
+
+
+def linked(frames: Frames) -> Iterator[Frame]:
+    tips = {}  # type: ignore[var-annotated]
+    for partition, data in frames:
+        link = verify_frame(tips.get(partition) or genesis(partition), data)
+        assert isinstance(link, Chained), link
+        tips[partition] = link.tip
+        yield Frame(partition, link.tip, link.content, data)
+
+
+def verified(frames: Frames, partitions: int) -> Verification:
+    return verify_frames(partitions, linked(frames))
+
+
+def places(frames: Frames, partitions: int) -> list[Place]:
+    findings = verified(frames, partitions).findings
+    return [(each.partition, each.sequence, each.rule) for each in findings]
+
+
+def journal_by_journal(frames: Frames, partitions: int, *, reverse: bool = False) -> Frames:
+    """Return the interleaving in which effects come earliest."""
+    order = sorted(all_partitions(partitions), reverse=reverse)
+    return [frame for partition in order for frame in frames if frame[0] == partition]
+
+
+def header_of(partitions: int) -> Header:
+    return Header("2026-01-02T03:04:05+00:00", partitions)
+
+
+def saved(path: Path, frames: Frames, partitions: int) -> Path:
+    """Write a backup whose checksum and end record match its frames."""
+    path.write_bytes(sealed(frames, header=header_of(partitions)))
+    return path
+
+
+def run(*arguments: object) -> Result:
+    """Run a command in this process."""
+    return CliRunner().invoke(main, list(map(str, arguments)), catch_exceptions=False)

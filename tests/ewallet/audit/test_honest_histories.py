@@ -1,0 +1,111 @@
+"""Whatever the wallet writes is verified, in any interleaving, and replays to its balances."""
+
+from random import Random
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.messages.commands import AccountStatus, OpenAccount
+from contracts.messages.events import Event
+from contracts.slot_map import SlotMap
+from ewallet.audit.replay import Replay, totals_of
+from ewallet.audit.rules import COORDINATOR_EVENTS, WITHOUT_EFFECT, Rules
+from tests.ewallet.audit.forgery import decoded, journal_by_journal, places, verified
+from tests.ewallet.backup.backup_world import PARTITIONS, Frames, History, history
+from tests.journals.recorded import FOLDER, read
+from tests.writer.transactions.market import ANN, BOB, Market
+from tests.writer.transactions.test_transaction_properties import NAMES, random_request
+from tests.writer.world import World, changed, shake, transfer
+
+
+def balances(frames: Frames, partitions: int) -> dict[str, tuple[int, int]]:
+    """Return posted and held amounts, on which `verify` and `replay` must agree."""
+    result, replay = verified(frames, partitions), Replay(partitions)
+    assert result.findings == []
+    for partition, frame in decoded(frames):
+        replay.add(partition, frame)
+    accounts = [each for books in replay.books for each in books.accounts()]
+    assert accounts == [each for books in result.books for each in books.accounts()]
+    assert not any(map(sum, totals_of(replay.books).values()))
+    return {each.account_id: (each.posted_minor, each.held_minor) for each in accounts}
+
+
+def check(world: World) -> None:
+    count = world.partition_count
+    ids = [each for partition in world.partitions() for each in partition.accounts.account_ids]
+    expected = {each: world.columns(each)[:2] for each in ids}
+    written = [(partition, data) for partition, each in world.journals.items() for data in each]
+    if isinstance(world, History):
+        assert balances(world.written, count) == expected
+    for reverse in (False, True):
+        assert balances(journal_by_journal(written, count, reverse=reverse), count) == expected
+
+
+def test_every_kind_of_event_has_a_rule() -> None:
+    known = {*Rules(SlotMap(1)).checks, *WITHOUT_EFFECT, *COORDINATOR_EVENTS}
+    assert known == set(get_args(Event))
+
+
+@pytest.mark.parametrize("name", sorted(path.name for path in FOLDER.glob("format-*.jsonl")))
+def test_journals_of_every_format_are_verified(name: str) -> None:
+    recording = read(FOLDER / name)
+    frames = [(each.partition, each.data) for each in recording.stored]
+    found = balances(frames, 2)
+    for account in recording.accounts:
+        assert found[account.account_id] == (account.posted_minor, account.held_minor)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_all_protocols_are_verified_at_any_moment_despite_crashes(seed: int) -> None:
+    world = history(seed)
+    check(world)
+    for end in range(0, len(world.written), 7):
+        assert places(world.written[:end], PARTITIONS) == []
+    world.settle()
+    check(world)
+
+
+@pytest.mark.parametrize("scale", [1, 2**55], ids=["small amounts", "amounts that may overflow"])
+@pytest.mark.parametrize("seed", range(4))
+def test_batches_with_rejections_duplicates_and_refunds_are_verified(seed: int, scale: int) -> None:
+    rng, world = Random(seed), History(2)
+    ids = [[world.account(f"a{n}-", partition) for n in range(8)] for partition in (0, 1)]
+    for partition in (0, 1):
+        world.command(*(OpenAccount(each, "USD", 100 * scale) for each in ids[partition][1:]))
+    world.command(changed(world, ids[1][1], AccountStatus.CLOSED))
+    for _ in range(12):
+        payers, payees = rng.choice(ids), [*ids[0], *ids[1]]
+        world.transfer_batch(
+            *(
+                transfer(
+                    rng.choice(payers),
+                    rng.choice(payees),
+                    rng.randint(1, 30) * scale,
+                    f"t{rng.randrange(400)}",
+                    reference=rng.choice(["", "", "invoice"]),
+                )
+                for _ in range(rng.choice([3, 120]))
+            )
+        )
+        shake(world, rng, rng.randint(0, 12))
+    check(world)
+    world.settle()
+    check(world)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_transactions_and_holds_are_verified_among_conflicts_and_changes(seed: int) -> None:
+    rng, market = Random(seed), Market([1, 2, 4, 4][seed % 4])
+    for number in range(40):
+        request = random_request(market, rng, f"t{rng.randrange(50)}", expires=True)
+        market.command(replace(request, caller=rng.choice([None, None, None, ANN, BOB])))
+        if rng.random() < 0.15:
+            status = rng.choice([AccountStatus.OPEN, *AccountStatus])
+            owner = rng.choice(["ann", "bob"])
+            market.command(changed(market, market.ids[rng.choice(NAMES)], status, 0, owner))
+        shake(market, rng, rng.randrange(10))
+        if number == 20:
+            check(market)
+    market.settle()
+    check(market)

@@ -1,0 +1,78 @@
+"""A running wallet is verified under load, and its readers are compared with its journals."""
+
+import asyncio
+import csv
+import json
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from contracts.messages.commands import AccountStatus
+from contracts.messages.events import AccountChanged, AccountOpened
+from contracts.subjects import AUDIT_INBOX
+from ewallet.audit.readers import compare_with_readers
+from ewallet.audit.verifier import verify
+from ewallet.cli.operator.connection import connected
+from ewallet.cli.operator.history import opened_history
+from ewallet_client import AsyncWalletClient
+from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, STALL_S_MAX, Bank, open_accounts
+from tests.system.commands import ewallet
+from tests.system.embedded_stack import Stack
+
+pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
+
+
+async def test_verifying_under_load_causes_no_errors_and_no_findings(
+    wallet: Stack, tmp_path: Path
+) -> None:
+    bank, checkpoint = Bank(wallet.url, PROTOCOLS, prefix="audit"), tmp_path / "checkpoint.txt"
+    await open_accounts(wallet.url)
+    async with (
+        aiohttp.ClientSession() as session,
+        AsyncWalletClient(wallet.url, timeout_s=STALL_S_MAX) as client,
+    ):
+        clients = [asyncio.create_task(bank.run_client(session, n)) for n in range(CLIENTS // 3)]
+        await bank.reach(CLIENTS)
+        at = (await client.totals())["at"]
+        on_wallet = ("--data-dir", wallet.data)
+        checkpoint.write_text(await asyncio.to_thread(ewallet, "checkpoint", *on_wallet))
+        verified = await asyncio.to_thread(wallet.verify, "--json", "--checkpoint", checkpoint)
+        replayed = await asyncio.to_thread(ewallet, "replay", "--until", at, "--csv", *on_wallet)
+        bank.is_over = True
+        await asyncio.gather(*clients)
+        served = {each: (await client.account(each, at=at))["balance"] for each in ACCOUNTS}
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    report = json.loads(verified.stdout)
+    assert (report["readers_compared"], report["checkpoint_extended"]) == (True, True)
+    assert not bank.errors
+    balances = {row["account_id"]: row["balance"] for row in csv.DictReader(replayed.splitlines())}
+    assert served.items() <= balances.items()
+
+
+async def test_a_reader_that_serves_other_accounts_than_the_journal_is_a_finding(
+    wallet: Stack,
+) -> None:
+    """The readers are right and the books are changed, which looks the same as the reverse."""
+    await open_accounts(wallet.url)
+    source = {"data_dir": wallet.data, "nats_url": None}
+    async with opened_history("test", source) as history:
+        result = await verify(history)
+    await open_accounts(wallet.url, ["0-opened-after-the-cut"])
+    books = next(each for each in result.books if ACCOUNTS[0] in each.numbers)
+    place = f"Partition {books.partition}, sequence {result.tips[books.partition].sequence}"
+    async with connected("test", source, inbox=AUDIT_INBOX) as broker:
+
+        async def found() -> list[str]:
+            return [str(each) for each in await compare_with_readers(broker, result)]
+
+        assert await found() == []
+        books.apply(AccountChanged(ACCOUNTS[0], "", 2_001, AccountStatus.OPEN))
+        assert await found() == [
+            (
+                f"{place}: a reader serves {ACCOUNTS[0]} with overdraft_limit_minor 2000 instead of"
+                " 2001 [reader]"
+            )
+        ]
+        books.apply(AccountOpened("0-hidden", "USD", 0))
+        assert await found() == [f"{place}: a reader does not list 0-hidden [reader]"]
