@@ -1,4 +1,4 @@
-"""Generate errors.md and settings.md in docs/reference from the code: `make docs`.
+"""Generate the pages on errors, settings and journals in docs/reference from the code: `make docs`.
 
 A test checks that the committed pages are up to date.
 """
@@ -10,6 +10,7 @@ from typing import Final
 import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
+from docs.journal_format import journal_format_page
 from ewallet.cli.main import COMMANDS, main
 from infra.runtime.settings import JournalSettings, settings_of
 from proxy.config import ProxySettings, TokenSettings
@@ -96,7 +97,11 @@ def table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-PAGES: Final = {"errors.md": errors_page, "settings.md": settings_page}
+PAGES: Final = {
+    "errors.md": errors_page,
+    "journal-format.md": journal_format_page,
+    "settings.md": settings_page,
+}
 
 
 if __name__ == "__main__":

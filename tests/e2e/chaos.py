@@ -122,6 +122,7 @@ class Run:
         await asyncio.to_thread(self._cluster.read_journals_again, "reader-1")
         await check_order(self._session, self.books)
         assert self.books.history.statements == before, "the journals hold what was shown"
+        await asyncio.to_thread(self._cluster.verify)
 
 
 async def main(arguments: argparse.Namespace) -> int:

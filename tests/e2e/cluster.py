@@ -323,6 +323,10 @@ class Cluster:
         lines = self.logs_since(self._checked_unix_s).splitlines()
         self._quarantines |= {line: None for line in lines if QUARANTINED in line}
 
+    def verify(self) -> None:
+        """Run `ewallet verify` in a writer's container, and fail unless it exits with 0."""
+        self._compose("exec", "-T", "writer-1", "ewallet", "verify", timeout_s=START_S_MAX)
+
     def backup(self, file: Path) -> None:
         """Take a backup while it runs."""
         take = ("exec", "-T", "writer-1", "ewallet", "backup", "-")

@@ -1,5 +1,6 @@
 """The cluster of the end-to-end tests, and a table of what each fault cost its clients."""
 
+import asyncio
 import secrets
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
@@ -75,7 +76,7 @@ async def session(
 ) -> AsyncIterator[aiohttp.ClientSession]:
     """Open a session of clients whose accounts are open.
 
-    The logs of a failed test and of a long stall are kept.
+    The logs of a failed test and of a long stall are kept. A fault test ends with `ewallet verify`.
     """
     known, failures = len(books.costs), request.session.testsfailed
     async with connected() as session:
@@ -86,6 +87,8 @@ async def session(
     has_failed = request.session.testsfailed > failures
     if has_failed or any(is_unexplained(cost) for _, cost in costs):
         keep_logs(cluster, books, request.node.name, Path("e2e-report"))
+    if not has_failed and request.node.get_closest_marker("faults"):
+        await asyncio.to_thread(cluster.verify)
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:

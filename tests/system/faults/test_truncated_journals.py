@@ -58,6 +58,7 @@ async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
     away.rename(first)
     output = stack.configure(EWALLET_ARCHIVE="").refuses_to_start()
     assert re.search("Set EWALLET_ARCHIVE to|with EWALLET_ARCHIVE, set it", output), output
+    stack.configure(**archive)  # for the `ewallet verify` at the end
 
     ewallet("restore", file, "--data-dir", tmp_path / "restored", **archive)
     restored = Stack(tmp_path / "restored", **archive)
