@@ -14,6 +14,8 @@ All randomness derives from one seed, and the same seed produces byte-identical 
     processes       writers, readers and proxies
     workload        the commands that clients send
     clients         retry each command until it has an outcome
+    batches         a client that sends batches
+    watcher         a client that watches live balances
     audit/          a naive model that predicts every event, response and balance
     cases           hard cases that must be covered
     run             runs one seed

@@ -23,6 +23,7 @@ CREDIT_GAP: Final = "credit or range after a gap"
 COLUMNS_RECEIVED: Final = "credits received as columns"
 SHORT_WHILE_IN_TRANSIT: Final = "payer short while money could come back"
 BATCH_RETRIED: Final = "partly decided batch retried"
+RESUMED: Final = "watcher resumed from its cursors"
 STALE_FRAME: Final = "stored frame that does not chain"
 FORBIDDEN: Final = "debit by a non-owner rejected"
 FORMER_OWNER: Final = "retry by a former owner"
@@ -75,6 +76,7 @@ REQUIRED: Final = (
     COLUMNS_RECEIVED,
     SHORT_WHILE_IN_TRANSIT,
     BATCH_RETRIED,
+    RESUMED,
     STALE_FRAME,
     FORBIDDEN,
     FORMER_OWNER,

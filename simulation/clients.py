@@ -21,6 +21,7 @@ from simulation.audit.books import InvariantError, check
 from simulation.audit.queries import Queries
 from simulation.batches import BatchClient
 from simulation.processes import unless_gone
+from simulation.watcher import Watcher
 from simulation.workload import Workload
 from simulation.world import World
 
@@ -52,6 +53,8 @@ class Clients:
         self.on_response: Callable[[ClientResponse], None] = lambda _response: None
         self.waiting = 0
         """Commands whose clients have no outcome yet."""
+        self.watching: asyncio.Task[None] | None = None
+        """The watcher, which runs to the end."""
         self._not_rejected = Counter[Command]()
         """Per command, the number of requests that did not end in a provisional rejection."""
 
@@ -60,11 +63,12 @@ class Clients:
         """The commands that must have had no effect, because all their requests were rejected."""
         return [command for command, count in self._not_rejected.items() if not count]
 
-    async def run(self, count: int, batches: BatchClient) -> None:
+    async def run(self, count: int, batches: BatchClient, watcher: Watcher) -> None:
         """Open the accounts, then let clients work until all commands have outcomes."""
         async with asyncio.TaskGroup() as openings:
             for opening in (*self._workload.openings(), *batches.openings()):
                 openings.create_task(self._settle(opening))
+        self.watching = asyncio.create_task(watcher.run(self._workload.watched()))
         async with asyncio.TaskGroup() as clients:
             clients.create_task(batches.run())
             for _ in range(count):

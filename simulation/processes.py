@@ -23,6 +23,7 @@ from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from proxy.gateway.gateway import Gateway
+from proxy.live.watches import Watches
 from reader.bootstrap import serve_on
 from simulation.audit.books import check
 from writer.bootstrap import make_writers
@@ -209,12 +210,13 @@ class ProxyProcess(Process):
     role = "proxy"
     gateway: Gateway | None = None
     """None while the proxy waits for the slot map."""
+    watches: Watches | None = None
     proxy_id = ""
 
     def forget(self) -> None:
         """See Process."""
         super().forget()
-        self.gateway = None
+        self.gateway = self.watches = None
 
     async def serve(self, connection: MemoryBroker) -> None:
         """Run as proxy/bootstrap.py does."""
@@ -223,7 +225,9 @@ class ProxyProcess(Process):
             connection, partial(read_slot_map, connection), "the slot map"
         )
         self.gateway = Gateway(connection, self.proxy_id, slots)
-        await run_until(asyncio.Event(), until_closed(connection), self.gateway.run())
+        self.watches = Watches(connection, slots, self.gateway.query_partition)
+        works = until_closed(connection), self.gateway.run(), self.watches.run()
+        await run_until(asyncio.Event(), *works)
 
 
 async def unless_gone(waiter: asyncio.Future[_T], proxy: ProxyProcess) -> _T | None:

@@ -18,6 +18,7 @@ from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
+from simulation.audit.changes import Changes
 from simulation.audit.finish import FinalChecks
 from simulation.audit.queries import Queries
 from simulation.audit.responses import Responses
@@ -28,6 +29,7 @@ from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
 from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.trace import TraceHandler
 from simulation.verification import check_verified
+from simulation.watcher import Watcher
 from simulation.workload import Workload
 from simulation.world import Appended, World
 
@@ -131,7 +133,10 @@ class _Run:
     async def _play(self) -> None:
         self._world.start()
         batches = BatchClient(self._world, self._auditor.books, Random(f"{self._seed} batches"))
-        working = asyncio.create_task(self._clients.run(self._rng.choice((4, 12)), batches))
+        changes = Changes(self._auditor.books)
+        watcher = Watcher(self._world, changes, Random(f"{self._seed} watcher"))
+        count = self._rng.choice((4, 12))
+        working = asyncio.create_task(self._clients.run(count, batches, watcher))
         await self._fault_schedule.run(self._rng.choice((5.0, 15.0, 40.0)))
         try:
             async with asyncio.timeout(_SETTLING_S_MAX):
@@ -145,7 +150,7 @@ class _Run:
         finish = FinalChecks(
             self._world, self._auditor, self._queries, Random(f"{self._seed} finish")
         )
-        await finish.check()
+        await finish.check(changes)
         check_verified(self._world)
         self._responses.check_rejected(self._clients.only_rejected)
 

@@ -70,6 +70,11 @@ class Workload:
                 opened.append(OpenAccount(account_id, currency, limit, _OWNERS.get(kind, "")))
         return opened
 
+    def watched(self) -> list[str]:
+        """Return the busiest accounts of two partitions."""
+        partitions = self._rng.sample(self._partitions, 2)
+        return [self._ids[at, kind] for at in partitions for kind in ("issuer", "a", "b")]
+
     def add(self, transfers: int) -> None:
         """Extend the workload by `transfers` commands."""
         self._left += transfers

@@ -11,6 +11,7 @@ from infra.storage.partition_store import history_folder
 from proxy.gateway.gateway import Gateway
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import AccountSettings, InvariantError, check
+from simulation.audit.changes import Changes
 from simulation.audit.history import check_history
 from simulation.audit.queries import Queries
 from simulation.audit.states import state_of
@@ -38,7 +39,7 @@ class FinalChecks:
         self._rng = rng
         self._queries = queries
 
-    async def check(self) -> None:
+    async def check(self, changes: Changes) -> None:
         """Raise InvariantError on the first violation."""
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
         for transfer in self._books.transfers.values():
@@ -53,6 +54,7 @@ class FinalChecks:
                 check_history(folder, journal, partition, SLOTS)
         self._check_high_water_marks()
         await self._check_readers(self._gateway())
+        await self._until(changes.lagging, _READY_S_MAX)
         for reader in self._world.readers:
             self._world.crash(reader)
         await self._check_readers(self._gateway())

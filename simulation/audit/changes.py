@@ -1,0 +1,75 @@
+"""Checks live changes: a watcher sees each change of an account once, in the journal's order."""
+
+from dataclasses import dataclass
+
+from proxy.live.messages import ChangeMessage, StateMessage
+from simulation.audit.books import Account, Books, check
+
+
+@dataclass
+class _Seen:
+    """What a watcher knows about one account."""
+
+    sequence: int
+    line_count: int
+    held_minor: int
+
+
+class Changes:
+    """Compares each message to a watcher with the books."""
+
+    def __init__(self, books: Books) -> None:
+        self._books = books
+        self._seen: dict[str, _Seen] = {}
+
+    def take(self, message: ChangeMessage | StateMessage) -> None:
+        """Raise InvariantError if a message is wrong, or a change before it was skipped."""
+        account, sequence = self._books.accounts[message["account_id"]], message["sequence"]
+        posted_minor, held_minor = _minor(message["balance"]), _minor(message["held"])
+        line_count = sum(line.sequence <= sequence for line in account.lines)
+        seen = self._seen.setdefault(account.account_id, _Seen(sequence, line_count, held_minor))
+        context = f"a watcher that had {seen} received {message}"
+        check(sequence >= seen.sequence and not message["conflated"], context)
+        if sequence > seen.sequence:
+            check(_is_complete(account, seen, sequence - 1), f"{context}, and missed a change")
+        if message["type"] == "state":
+            check(_is_complete(account, seen, sequence), f"{context}, and missed a change")
+            expected = (account.posted_at(sequence), account.held_at(sequence))
+            check((posted_minor, held_minor) == expected, f"{context}, expected {expected}")
+        elif message["direction"] in ("debit", "credit"):
+            check(seen.line_count < line_count, f"{context}, which is not in the journal")
+            line = account.lines[seen.line_count]
+            amount_minor = _minor(message["amount"]) * (
+                -1 if message["direction"] == "debit" else 1
+            )
+            check(
+                (message["transaction_id"], message["reference"], amount_minor, posted_minor)
+                == (line.transaction_id, line.reference, line.amount_minor, line.balance_minor),
+                f"{context}, expected {line}",
+            )
+            seen.line_count += 1
+        else:
+            sign = 1 if message["direction"] == "hold" else -1
+            change_minor = sign * _minor(message["amount"])
+            check(change_minor and held_minor == seen.held_minor + change_minor, context)
+        seen.sequence, seen.held_minor = sequence, held_minor
+
+    def lagging(self) -> str | None:
+        """Describe an account whose latest change the watcher has not received, or return None."""
+        for account_id, seen in self._seen.items():
+            account = self._books.accounts[account_id]
+            if not _is_complete(account, seen, account.funds[-1].sequence):
+                return f"a watcher of {account_id} is still at {seen}"
+        return None
+
+
+def _is_complete(account: Account, seen: _Seen, sequence: int) -> bool:
+    """Return whether a watcher has all changes of an account up to a sequence."""
+    held = {held for at, held in account.holdings if seen.sequence < at <= sequence}
+    return seen.line_count >= sum(line.sequence <= sequence for line in account.lines) and held | {
+        account.held_at(seen.sequence)
+    } == {seen.held_minor}
+
+
+def _minor(amount: str) -> int:
+    return int(amount.replace(".", ""))

@@ -1,0 +1,64 @@
+"""A client that watches accounts, and resumes from its cursors whenever its connection ends."""
+
+import asyncio
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from contracts.cursors import EventCursor, parse_cursor
+from proxy.access.identity import UNRESTRICTED
+from proxy.access.quota import Limits, Quota
+from proxy.live.outbox import Update
+from simulation.audit.books import InvariantError
+from simulation.audit.changes import Changes
+from simulation.cases import RESUMED
+from simulation.processes import unless_gone
+from simulation.world import World
+
+_LEAVE_PROBABILITY: Final = 0.05
+"""After any message, even between two changes of one event."""
+
+
+class Watcher:
+    """Passes every message about its accounts to the auditor. It is the proxy's `Listener`."""
+
+    def __init__(self, world: World, changes: Changes, rng: Random) -> None:
+        self.identity = UNRESTRICTED
+        self.quota = Quota(None, Limits(), None)
+        self._world = world
+        self._changes = changes
+        self._rng = rng
+        self._cursors: dict[str, EventCursor | None] = {}
+        self._left = asyncio.Event()
+
+    async def run(self, account_ids: Sequence[str]) -> None:
+        """Watch accounts that exist, through any proxy, until cancelled."""
+        while True:
+            await asyncio.sleep(self._rng.random())
+            proxy = self._rng.choice(self._world.proxies)
+            if not proxy.is_alive or (watches := proxy.watches) is None:
+                continue
+            self._left = asyncio.Event()
+            self._world.cases[RESUMED] += bool(self._cursors)
+            for account_id in account_ids:
+                watches.watch(self, account_id, self._cursors.get(account_id))
+            await unless_gone(asyncio.ensure_future(self._left.wait()), proxy)
+            self._left.set()
+            for account_id in account_ids:
+                watches.unwatch(self, account_id)
+
+    def deliver(self, update: Update) -> None:
+        """See Listener."""
+        message = update.message
+        if self._left.is_set():
+            return
+        if message["type"] == "error":
+            self._world.on_violation(InvariantError(f"a subscription failed: {message}"))
+            return
+        try:
+            self._changes.take(message)
+        except InvariantError as violation:
+            self._world.on_violation(violation)
+        self._cursors[update.account_id] = parse_cursor(message["cursor"])
+        if self._rng.random() < _LEAVE_PROBABILITY:
+            self._left.set()
