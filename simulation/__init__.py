@@ -12,11 +12,9 @@ All randomness derives from one seed, and the same seed produces byte-identical 
     threads         background file work, with crash points
     world           the broker, the processes and their supervisor
     processes       writers, readers and proxies
-    workload        the commands that clients send
-    clients         retry each command until it has an outcome
-    batches         a client that sends batches
-    watcher         a client that watches live balances
-    audit/          a naive model that predicts every event, response and balance
+    clients/        send transfers, batches, transactions and holds, and watch live balances
+    audit/          a naive model that checks every event, and keeps its own books
+    checks/         compare responses, queries, live changes and processes with those books
     cases           hard cases that must be covered
     run             runs one seed
     trace           the log that a failed run prints
@@ -24,7 +22,7 @@ All randomness derives from one seed, and the same seed produces byte-identical 
     __main__        runs many seeds
 
 The auditor sees every message as soon as it is durable, before any process does. It knows the
-contracts and the specification of the four commit protocols, but none of the writer's code. A
+contracts and the specification of the commit protocols, but none of the writer's code. A
 failed check ends the run and prints the seed with the end of its trace.
 
 Some runs use one writer process for all partitions, as a small deployment does. Others use several,

@@ -5,6 +5,7 @@ from typing import Final
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.protocols import PROTOCOLS
+from contracts.rejections import Rejection
 from simulation.processes import WriterProcess
 from writer.core.idempotency import IdempotencyStore
 from writer.core.protocols.coordinator import Coordinator
@@ -36,6 +37,26 @@ COMPACTED: Final = "sorted runs compacted"
 ARCHIVED: Final = "part of a journal archived"
 OLD_ID: Final = "transaction id found in a file"
 ARCHIVE_READ: Final = "journal read from the archive"
+
+UNDECIDED_TAKEOVER: Final = "new driver of an undecided transaction"
+DECIDED_TAKEOVER: Final = "new driver of a decided transaction"
+SHARE_TAKEOVER: Final = "new leader with a reserved share"
+RESERVATION_RELEASED: Final = "reserved debits released"
+RESERVED_AFTER_ABORT: Final = "share reserved after the abort"
+COMMITTED_WHILE_FROZEN: Final = "payer frozen between reservation and commit"
+REORDERED_RETRY: Final = "retry through another payer rejected"
+KEY_OF_TRANSACTION: Final = "transfer with a transaction's key rejected"
+CAPTURE_ABORTED: Final = "claimed hold left open"
+HOLD_REPEATED: Final = "closed hold placed again"
+PAGE_WITHIN_EVENT: Final = "page of a statement ends within an event"
+RESUMED_WITHIN_EVENT: Final = "watcher left within an event"
+
+HOLD_CLOSED: Final = (Rejection.HOLD_CAPTURED, Rejection.HOLD_VOIDED, Rejection.HOLD_EXPIRED)
+
+
+def lost_race(loser: str, reason: Rejection) -> str:
+    """Return the name of the case in which a "capture" or a "void" comes too late for a hold."""
+    return f"{loser} rejected: {reason.name.lower()}"
 
 
 def death(protocol: Coordination, stage: str) -> str:
@@ -84,6 +105,21 @@ REQUIRED: Final = (
     TIMED_OUT,
     RECOVERED,
     WHOLE_JOURNAL,
+    UNDECIDED_TAKEOVER,
+    DECIDED_TAKEOVER,
+    SHARE_TAKEOVER,
+    RESERVATION_RELEASED,
+    RESERVED_AFTER_ABORT,
+    COMMITTED_WHILE_FROZEN,
+    REORDERED_RETRY,
+    KEY_OF_TRANSACTION,
+    CAPTURE_ABORTED,
+    HOLD_REPEATED,
+    PAGE_WITHIN_EVENT,
+    RESUMED_WITHIN_EVENT,
+    *(lost_race("capture", reason) for reason in HOLD_CLOSED),
+    lost_race("void", Rejection.HOLD_CAPTURED),
+    lost_race("void", Rejection.HOLD_EXPIRED),
     *(death(protocol, stage) for protocol, table in PROTOCOLS.items() for stage in table.stages),
 )
 """Cases that a long series of runs must reach."""

@@ -18,19 +18,19 @@ from contracts.subjects import journal_stream
 from infra.broker.port import BrokerError
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
-from simulation.audit.changes import Changes
-from simulation.audit.finish import FinalChecks
-from simulation.audit.queries import Queries
-from simulation.audit.responses import Responses
-from simulation.batches import BatchClient
-from simulation.clients import Clients
+from simulation.checks.changes import Changes
+from simulation.checks.finish import FinalChecks
+from simulation.checks.queries import Queries
+from simulation.checks.responses import Responses
+from simulation.clients.batches import BatchClient
+from simulation.clients.commands import Clients
+from simulation.clients.watcher import Watcher
+from simulation.clients.workload import Workload
 from simulation.fault_schedule import FaultSchedule
 from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
 from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.trace import TraceHandler
 from simulation.verification import check_verified
-from simulation.watcher import Watcher
-from simulation.workload import Workload
 from simulation.world import Appended, World
 
 _TIME_MAX_S: Final = 600.0
@@ -100,10 +100,8 @@ class _Run:
         self._seed = seed
         self._loop = loop
         self._world = world = World(seed, folder, loop)
-        rng = self._rng = Random(f"{seed} run")
-        self._workload = workload = Workload(
-            Random(f"{seed} workload"), SLOTS, transfers=rng.choice((40, 80, 160))
-        )
+        self._rng = Random(f"{seed} run")
+        self._workload = workload = Workload(Random(f"{seed} workload"), SLOTS, world.now_ms)
         self._fault_schedule = FaultSchedule(world, Random(f"{seed} trouble"))
         self._auditor = Auditor(SLOTS, world.cases, world.outbox_capacity)
         self._responses = Responses(self._auditor)

@@ -27,8 +27,8 @@ from infra.broker.memory.jetstream import Stream
 from infra.broker.port import BrokerError, StoredMessage
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
-from simulation.audit.history import damage
 from simulation.cases import ARCHIVE_READ, REQUIRED_PER_RUN, note_death, note_old_ids
+from simulation.checks.history import damage
 from simulation.loop import VirtualLoop
 from simulation.network_model import SeededNetworkModel
 from simulation.processes import (

@@ -7,8 +7,9 @@ step. It knows the contracts but none of the writer's code.
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
+from contracts.assets import Asset
 from contracts.coordination import Coordination
 from contracts.messages.batches import TransferBatch, transfers_of
 from contracts.messages.commands import (
@@ -17,7 +18,11 @@ from contracts.messages.commands import (
     ClientCommand,
     CloseTimestamp,
     Command,
+    DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
+    VoidHold,
 )
 from contracts.messages.commands import Transfer as TransferCommand
 from contracts.messages.events import (
@@ -26,17 +31,27 @@ from contracts.messages.events import (
     AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
+    AssetDefined,
+    AssetDefinitionDeduplicated,
+    AssetDefinitionRejected,
     CoordinationBegun,
     CoordinationTimedOut,
     CreditApplied,
     CreditRejected,
     EpochOpened,
     Event,
+    HoldExpired,
+    HoldPlaced,
+    HoldVoided,
     OutboxSettled,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
     StepRejected,
     StepResponseRecorded,
     StepTaken,
     TimestampClosed,
+    TransactionFinished,
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
@@ -60,31 +75,37 @@ from contracts.partitions import all_partitions
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream, queue_stream, step_subject
-from simulation.audit.books import (
-    Account,
-    AccountSettings,
-    Books,
-    Content,
-    InvariantError,
-    check,
-)
+from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.coordinator import Coordinations
+from simulation.audit.holds import Holds
 from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
-from simulation.audit.phantoms import Phantoms
+from simulation.audit.phantoms import Phantoms, hold_name
+from simulation.audit.records import Account, AccountSettings, Content
+from simulation.audit.transactions import Transactions
 from simulation.cases import (
     COLUMNS_RECEIVED,
     DUPLICATE_CONFIRM,
     FORBIDDEN,
     FORMER_OWNER,
+    KEY_OF_TRANSACTION,
     ROW_DEFERRED,
     SETTINGS_CHANGED,
     STALE_FRAME,
     SUSPENDED_TRY,
 )
 from simulation.world import Appended
+
+_EFFECTS: Final = (
+    TransferCompleted,
+    TransferSent,
+    TransferStarted,
+    AccountChanged,
+    HoldPlaced,
+    HoldVoided,
+)
 
 
 class Auditor:
@@ -111,26 +132,30 @@ class Auditor:
         self._commands: dict[tuple[str, int], Command] = {}
         self._by_stream = {journal_stream(partition): partition for partition in self.journals}
         self._by_queue = {queue_stream(partition): partition for partition in self.journals}
+        self._holds = Holds(self.books, self.phantoms, cases)
+        self._transactions = Transactions(self.books, self.phantoms, slots, cases)
+        self._deciders: dict[type, Callable[[Any, Event, Position], None]] = {
+            DefineAsset: self._definition,
+            OpenAccount: self._opening,
+            ChangeAccount: self._change,
+            TransferCommand: self._transfer,
+            Transaction: self._transactions.requested,
+            PlaceHold: self._holds.place,
+            VoidHold: self._holds.void,
+            CloseTimestamp: lambda _command, event, _position: compare(event, TimestampClosed()),
+        }
+        """By the type of a command, the check of the event that it causes."""
         self._appliers: dict[type, Callable[[Any, Position], None]] = {
             EpochOpened: self._epoch_opened,
-            AccountOpened: self._opening,
-            AccountOpenDeduplicated: self._opening,
-            AccountOpenRejected: self._opening,
-            AccountChanged: self._change,
-            AccountChangeRejected: self._change,
-            TransferCompleted: self._transfer,
-            TransferRejected: self._transfer,
-            TransferForbidden: self._transfer,
-            TransferDeduplicated: self._transfer,
-            TransferStarted: self._transfer,
-            TransferAwaited: self._transfer,
-            TransferSent: self._transfer,
-            TransferDeferred: self._deferred,
+            ShareReserved: self._transactions.reserved,
+            SharePosted: self._transactions.posted,
+            ShareReleased: self._transactions.released,
+            TransactionFinished: self._transactions.finished,
+            HoldExpired: self._holds.expired,
             CreditApplied: self._outboxes.received,
             CreditRejected: self._outboxes.received,
             TransferReturned: self._outboxes.returned,
             OutboxSettled: self._outboxes.settled,
-            TimestampClosed: self._timestamp_closed,
             TransferFinished: self._legs.finished,
             StepTaken: self._legs.taken,
             StepRejected: self._legs.rejected,
@@ -138,6 +163,7 @@ class Auditor:
             StepResponseRecorded: coordinations.responded,
             CoordinationTimedOut: coordinations.timed_out,
         }
+        """The checks of events that no command causes."""
 
     # --- what is stored ---
 
@@ -156,8 +182,16 @@ class Auditor:
             commands = transfers_of(frame) if isinstance(frame, TransferBatch) else frame.commands
             for number, command in enumerate(commands, frame.first_number):
                 self._commands[frame.sender_id, number] = command
-                if isinstance(command, TransferCommand):
-                    self.phantoms.requested((command.from_account_id, command.transaction_id))
+                self._note_debits(command)
+
+    def _note_debits(self, command: Command) -> None:
+        if isinstance(command, TransferCommand):
+            self.phantoms.requested(command.from_account_id, command.transaction_id)
+        elif isinstance(command, Transaction):
+            for transfer in command.transfers:
+                self.phantoms.requested(transfer.from_account_id, command.transaction_id)
+        elif isinstance(command, PlaceHold):
+            self.phantoms.requested(command.account_id, hold_name(command.hold_id))
 
     def _note_step(self, partition: int, step: object) -> None:
         """Count late and duplicate steps as hard cases."""
@@ -195,8 +229,8 @@ class Auditor:
 
     def _take_event(self, event: Event, caller: Caller | None, position: Position) -> None:
         try:
-            self._check_caller(caller, position)
-            self._appliers[type(event)](event, position)
+            self._check_caller(event, caller, position)
+            self._appliers.get(type(event), self._decided)(event, position)
             self.books.check_conservation()
         except InvariantError as violation:
             location = f"partition {position.partition}, sequence {position.sequence}, {event}"
@@ -205,26 +239,29 @@ class Auditor:
             self.events.setdefault((position.sender_id, position.number), []).append(
                 (position, event)
             )
-            if isinstance(
-                event, TransferCompleted | TransferSent | TransferStarted | AccountChanged
-            ):
+            if isinstance(event, _EFFECTS):
                 self.effective.add(self._commands[position.sender_id, position.number])
 
     # --- commands ---
 
-    def _check_caller(self, caller: Caller | None, position: Position) -> None:
+    def _check_caller(self, event: Event, caller: Caller | None, position: Position) -> None:
         """Check that the journal attributes an event to the caller who requested it."""
         command = self._commands.get((position.sender_id, position.number))
+        if isinstance(event, ShareReserved) or (
+            caller and isinstance(event, ShareReleased | SharePosted)
+        ):
+            transaction = self.books.transactions.get((event.from_account_id, event.transaction_id))
+            command = None if transaction is None else transaction.command
         requester = command.caller if isinstance(command, ClientCommand) else None
         check(caller == requester, f"requested by {requester}, but attributed to {caller}")
 
-    def _command(self, position: Position) -> Command:
+    def _decided(self, event: Event, position: Position) -> None:
         command = self._commands.get((position.sender_id, position.number))
         if command is None:
             raise InvariantError("no command caused this event")
         owner = self._slots.partition_of(command.routing_account_id)
         check(owner == position.partition, "the command was decided by another partition")
-        return command
+        self._deciders[type(command)](command, event, position)
 
     def _epoch_opened(self, event: EpochOpened, position: Position) -> None:
         journal = self.journals[position.partition]
@@ -233,14 +270,20 @@ class Auditor:
         check(known in (None, event.fingerprint_key), "the fingerprint key changed")
         journal.fingerprint_key = event.fingerprint_key
         self._outboxes.epoch_opened(position.partition)
+        self._transactions.epoch_opened(position.partition)
 
-    def _timestamp_closed(self, _event: Event, position: Position) -> None:
-        command = self._command(position)
-        check(isinstance(command, CloseTimestamp), "nobody requested a closed timestamp")
+    def _definition(self, command: DefineAsset, event: Event, position: Position) -> None:
+        known = self.books.assets.get(command.code)
+        if known is None:
+            compare(event, AssetDefined(command.code, command.decimals))
+            asset = Asset(command.decimals, position.sequence, position.at_ms)
+            self.books.assets[command.code] = asset
+        elif known.decimals == command.decimals:
+            compare(event, AssetDefinitionDeduplicated(command.code, known.sequence))
+        else:
+            compare(event, AssetDefinitionRejected(command.code, Rejection.ASSET_EXISTS))
 
-    def _opening(self, event: Event, position: Position) -> None:
-        command = self._command(position)
-        assert isinstance(command, OpenAccount)
+    def _opening(self, command: OpenAccount, event: Event, position: Position) -> None:
         known = self.books.accounts.get(command.account_id)
         limit_minor, owner = command.overdraft_limit_minor, command.owner
         opened = AccountOpened(command.account_id, command.currency, limit_minor, owner)
@@ -254,32 +297,31 @@ class Auditor:
             expected = AccountOpenDeduplicated(command.account_id, known.history[0].sequence)
         else:
             expected = AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
-        _compare(event, expected)
+        compare(event, expected)
 
-    def _change(self, event: Event, position: Position) -> None:
-        command = self._command(position)
-        assert isinstance(command, ChangeAccount)
+    def _change(self, command: ChangeAccount, event: Event, position: Position) -> None:
         reason = self.books.rejection_to_change(command)
         if reason is not Rejection.ACCOUNT_NOT_OWNED:  # non-owners are rejected without the lock
             self._check_unlocked(command.account_id)
         if reason is not None:
-            _compare(event, AccountChangeRejected(command.account_id, reason))
+            compare(event, AccountChangeRejected(command.account_id, reason))
             return
         account = self.books.accounts[command.account_id]
         known = account.settings
         owner, limit_minor, status = command.applied_to(
             known.owner, known.limit_minor, known.status
         )
-        _compare(event, AccountChanged(command.account_id, owner, limit_minor, status))
+        compare(event, AccountChanged(command.account_id, owner, limit_minor, status))
         account.history.append(AccountSettings(position.sequence, owner, limit_minor, status))
         account.note_funds(position.sequence)
         self.cases[SETTINGS_CHANGED] += 1
 
-    def _transfer(self, event: Event, position: Position) -> None:
-        command = self._command(position)
-        assert isinstance(command, TransferCommand)
+    def _transfer(self, command: TransferCommand, event: Event, position: Position) -> None:
+        if isinstance(event, TransferDeferred):
+            self.cases[ROW_DEFERRED] += 1
+            return
         expected, content = self._expected(command), content_of(command)
-        _compare(event, expected)
+        compare(event, expected)
         if isinstance(expected, TransferCompleted):
             self._legs.complete(content, position)
         elif isinstance(expected, TransferSent):
@@ -289,21 +331,17 @@ class Auditor:
         elif isinstance(expected, TransferRejected) and expected.reason not in KEY_NOT_CONSUMED:
             self._legs.reject(content, expected.reason, position)
 
-    def _deferred(self, _event: TransferDeferred, position: Position) -> None:
-        check(isinstance(self._command(position), TransferCommand), "only transfers are deferred")
-        self.cases[ROW_DEFERRED] += 1
-
     def _expected(self, command: TransferCommand) -> Event:
         """Return the event that a transfer must cause, according to the books."""
         content = content_of(command)
-        transfer = self.books.transfers.get((content[0], content[4]))
-        if not self.books.may_debit(command.caller, command.from_account_id):
-            assert command.caller is not None
-            if transfer is None or self.books.owner_at_start(transfer) != command.caller.name:
-                self.cases[FORBIDDEN] += 1
-                return TransferForbidden()
-            self.cases[FORMER_OWNER] += 1
-        if transfer is not None and transfer.content != content:
+        key = content[0], content[4]
+        transfer = self.books.transfers.get(key)
+        if self.books.is_forbidden(command.caller, key):
+            self.cases[FORBIDDEN] += 1
+            return TransferForbidden()
+        self.cases[FORMER_OWNER] += not self.books.may_debit(command.caller, key[0])
+        self.cases[KEY_OF_TRANSACTION] += key in self.books.claims
+        if key in self.books.claims or (transfer is not None and transfer.content != content):
             return _rejected(content, Rejection.IDEMPOTENCY_CONFLICT)
         if transfer is not None and transfer.ending is not None:
             return TransferDeduplicated(content[0], content[4], transfer.ending.decided_sequence)
@@ -342,7 +380,3 @@ class Auditor:
 
 def _rejected(content: Content, reason: Rejection) -> TransferRejected:
     return TransferRejected(*content[:5], reason, content[5])
-
-
-def _compare(event: Event, expected: Event) -> None:
-    check(event == expected, f"expected {expected}")

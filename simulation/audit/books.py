@@ -5,19 +5,25 @@ events that must not happen. It shares no code with the writer.
 """
 
 from collections import Counter, defaultdict
-from dataclasses import dataclass, field
+from typing import Final
 
-from contracts.coordination import Coordination, Step
+from contracts.assets import Asset
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
-from contracts.messages.events import AccountOpened
+from contracts.messages.events import Event
+from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
-from simulation.audit.lifecycles import ENDED, MAY_COME_BACK, MONEY_HAS_LEFT, Effect
-
-Content = tuple[str, str, int, str, str, str]
-"""Payer, payee, amount in minor units, currency, transaction id, reference."""
+from simulation.audit.lifecycles import MAY_COME_BACK, Effect
+from simulation.audit.records import (
+    Account,
+    Claim,
+    Content,
+    Hold,
+    Line,
+    Transaction,
+    Transfer,
+)
 
 
 class InvariantError(Exception):
@@ -30,178 +36,34 @@ def check(holds: object, what: str) -> None:
         raise InvariantError(what)
 
 
-@dataclass
-class Line:
-    """The change that one event made to an account's posted balance."""
-
-    sequence: int
-    at_ms: int
-    transaction_id: str
-    counterparty_id: str
-    reference: str
-    amount_minor: int = 0
-    balance_minor: int = 0
-    kind: Kind = Kind.TRANSFER
+def compare(event: Event, expected: Event) -> None:
+    """Raise InvariantError unless an event is the expected one."""
+    if event != expected:
+        raise InvariantError(f"expected {expected}")
 
 
-@dataclass(frozen=True)
-class AccountSettings:
-    """An account's settings, effective from `sequence`."""
-
-    sequence: int
-    owner: str
-    limit_minor: int
-    status: AccountStatus = AccountStatus.OPEN
-
-
-@dataclass(frozen=True)
-class Funds:
-    """What an account can pay, from `sequence` on."""
-
-    sequence: int
-    available_minor: int
-    undecided: tuple["Transfer", ...]
-    """Its debits and holds that may still be undone."""
-
-
-@dataclass
-class Account:
-    """One account."""
-
-    opened: AccountOpened
-    opened_at_ms: int
-    history: list[AccountSettings]
-    """Every version of the account's settings, starting with those it was opened with."""
-    posted_minor: int = 0
-    held_minor: int = 0
-    incoming_minor: int = 0
-    locked_by: IdempotencyKey | None = None
-    lines: list[Line] = field(default_factory=list)
-    holdings: list[tuple[int, int]] = field(default_factory=list)
-    """Pairs of a sequence and the held amount from there on."""
-    funds: list[Funds] = field(default_factory=list)
-    """Every version of the account's funds."""
-    undecided: dict[IdempotencyKey, "Transfer"] = field(default_factory=dict)
-
-    @property
-    def account_id(self) -> str:
-        """Return the account's id."""
-        return self.opened.account_id
-
-    @property
-    def settings(self) -> AccountSettings:
-        """Return the current settings."""
-        return self.history[-1]
-
-    def note_funds(self, sequence: int) -> None:
-        """Add the current funds to their history."""
-        self.funds.append(Funds(sequence, self.available_minor, (*self.undecided.values(),)))
-
-    def settings_at(self, sequence: int) -> AccountSettings:
-        """Return the settings as of a sequence in the account's partition."""
-        return next(
-            settings for settings in reversed(self.history) if settings.sequence <= sequence
-        )
-
-    def posted_at(self, sequence: int) -> int:
-        """Return the posted balance as of a sequence in the account's partition."""
-        return sum(line.amount_minor for line in self.lines if line.sequence <= sequence)
-
-    def held_at(self, sequence: int) -> int:
-        """Return the held amount as of a sequence in the account's partition."""
-        return next((held for at, held in reversed(self.holdings) if at <= sequence), 0)
-
-    @property
-    def available_minor(self) -> int:
-        """Return the largest amount that the account can pay."""
-        return self.posted_minor - self.held_minor + self.settings.limit_minor
-
-    @property
-    def headroom_minor(self) -> int:
-        """Return the largest amount that the account can receive."""
-        return AMOUNT_MINOR_MAX - self.posted_minor - self.incoming_minor
-
-
-@dataclass
-class Ending:
-    """The final outcome of a transfer."""
-
-    sequence: int
-    """The sequence that responses state. For a settled transfer, it is that of the debit."""
-    at_ms: int
-    reason: Rejection | None
-    balance_minor: int
-    coordination: Coordination
-    decided_sequence: int
-    """The sequence of the event that decided the outcome."""
-    to_sequence: int = 0
-    """The receiver's sequence in the settlement that completed the transfer."""
-
-
-@dataclass
-class AuditedStep:
-    """A step that one leg took or rejected."""
-
-    step: Step | None
-    partition: int
-    sequence: int
-    at_ms: int
-    reason: Rejection | None
-
-
-@dataclass
-class Transfer:
-    """One transfer, with the states of both legs."""
-
-    content: Content
-    coordination: Coordination = Coordination.NONE
-    payer: str = ""
-    payee: str = "absent"
-    started_sequence: int = 0
-    started_at_ms: int = 0
-    held_at_ms: int = 0
-    posted_at_ms: int = 0
-    """The time at which either leg last changed a posted balance."""
-    payee_reason: Rejection | None = None
-    """Why the payee's leg rejected its first step."""
-    ending: Ending | None = None
-    payer_steps: list[AuditedStep] = field(default_factory=list)
-    payee_steps: list[AuditedStep] = field(default_factory=list)
-    responses: dict[Step, Rejection | None] = field(default_factory=dict)
-    """Step responses that the coordinator has recorded."""
-    begun_at_ms: int | None = None
-    """The time at which the coordinator began."""
-    is_timed_out: bool = False
-
-    @property
-    def key(self) -> IdempotencyKey:
-        """Return the idempotency key: payer and transaction id."""
-        return self.content[0], self.content[4]
-
-    @property
-    def in_transit_minor(self) -> int:
-        """Return the amount in transit; negative if the payee was credited before the debit."""
-        left = self.payer in MONEY_HAS_LEFT
-        return self.content[2] * (left - (self.payee == "credited"))
-
-    @property
-    def is_open(self) -> bool:
-        """Return whether either leg is still in progress."""
-        payee_open = self.payee not in ENDED and self.payee != "absent"
-        return (self.payer != "" and self.payer not in ENDED) or payee_open
-
-    @property
-    def legs_disagree(self) -> bool:
-        """Return whether the two legs ended with different outcomes."""
-        return (self.payer == "paid") != (self.payee == "credited")
+_WHY_CLOSED: Final = {
+    HoldStatus.OPEN: None,
+    HoldStatus.CAPTURED: Rejection.HOLD_CAPTURED,
+    HoldStatus.VOIDED: Rejection.HOLD_VOIDED,
+    HoldStatus.EXPIRED: Rejection.HOLD_EXPIRED,
+    HoldStatus.REJECTED: Rejection.HOLD_NOT_FOUND,
+}
 
 
 class Books:
-    """All accounts and transfers between and within partitions."""
+    """All accounts, transfers, transactions and holds."""
 
     def __init__(self) -> None:
         self.accounts: dict[str, Account] = {}
         self.transfers: dict[IdempotencyKey, Transfer] = {}
+        self.transactions: dict[IdempotencyKey, Transaction] = {}
+        """By the key of the first payer."""
+        self.claims: dict[IdempotencyKey, Claim] = {}
+        """By the key of every payer. No key is also that of a transfer."""
+        self.holds: dict[tuple[str, str], Hold] = {}
+        """By account and hold id."""
+        self.assets: dict[str, Asset] = {}
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)
         self.outcomes = Counter[str]()
@@ -229,6 +91,38 @@ class Books:
         account.note_funds(line.sequence)
         self.check_limits(account)
 
+    def post(self, account_id: str, line: Line) -> None:
+        """Post one of a transaction's transfers to an account, against the money in transit."""
+        account = self.accounts[account_id]
+        account.posted_minor += line.amount_minor
+        self.posted_minor[account.opened.currency] += line.amount_minor
+        self.in_transit_minor[account.opened.currency] -= line.amount_minor
+        line.balance_minor = account.posted_minor
+        account.lines.append(line)
+        self.check_limits(account)
+
+    def set_aside(
+        self, account_id: str, sequence: int, held_minor: int, incoming_minor: int = 0
+    ) -> None:
+        """Add to an account's held and incoming amounts, or release them if negative."""
+        account = self.accounts[account_id]
+        account.held_minor += held_minor
+        account.incoming_minor += incoming_minor
+        account.holdings.append((sequence, account.held_minor))
+        account.note_funds(sequence)
+        self.check_limits(account)
+
+    def close_hold(self, hold: Hold, status: HoldStatus, sequence: int, at_ms: int) -> None:
+        """Release a hold's whole amount, which must happen only once."""
+        check(hold.status is HoldStatus.OPEN, f"the hold is {hold.status.name.lower()}")
+        hold.status, hold.closed_sequence, hold.closed_at_ms = status, sequence, at_ms
+        self.set_aside(hold.command.account_id, sequence, -hold.command.amount_minor)
+        self.outcomes[f"hold: {status.name.lower()}"] += 1
+
+    def why_closed(self, key: tuple[str, str]) -> Rejection | None:
+        """Return why a hold can't be captured or voided, or None if it is open."""
+        return _WHY_CLOSED[self.holds[key].status if key in self.holds else HoldStatus.REJECTED]
+
     def lock(self, account_id: str, transfer: Transfer) -> None:
         """Lock an account for a transfer."""
         account = self.accounts[account_id]
@@ -250,12 +144,19 @@ class Books:
             f"{account.account_id} is {-account.available_minor} beyond its limit",
         )
         check(account.headroom_minor >= 0, f"{account.account_id} exceeds the largest balance")
+        is_closed = account.settings.status is AccountStatus.CLOSED
+        check(not is_closed or not account.posted_minor, f"{account.account_id} is closed")
 
     def check_unlocked(self, account_id: str, what: str) -> None:
         """Check that no other transfer reads or changes a locked account."""
         account = self.accounts.get(account_id)
         if account is not None and account.locked_by is not None:
             raise InvariantError(f"{what} while {account_id} is locked by {account.locked_by}")
+
+    def check_no_debit_vote(self, account_id: str) -> None:
+        """Check that no 2PC vote relies on an account's funds. A payee's relies on its headroom."""
+        key = self.accounts[account_id].locked_by
+        check(key is None or key[0] != account_id, f"{account_id} has promised funds to {key}")
 
     def check_conservation(self) -> None:
         """Check that posted balances and money in transit sum to zero in each currency."""
@@ -270,12 +171,27 @@ class Books:
         account = self.accounts.get(account_id)
         return account is not None and account.settings.owner == caller.name
 
-    def owner_at_start(self, transfer: Transfer) -> str | None:
-        """Return the payer's owner when the transfer began, or at opening if that was later."""
-        account = self.accounts.get(transfer.content[0])
+    def is_used(self, key: IdempotencyKey) -> bool:
+        """Return whether a transfer or a transaction has consumed a key."""
+        return key in self.transfers or key in self.claims
+
+    def is_forbidden(self, caller: Caller | None, key: IdempotencyKey) -> bool:
+        """Return whether a caller may not use a key. A former owner may retry with its own keys."""
+        if caller is None or self.may_debit(caller, key[0]):
+            return False
+        if key in self.claims:
+            return self.owner_at(key[0], self.claims[key].sequence) != caller.name
+        transfer = self.transfers.get(key)
+        if transfer is None:
+            return True
+        sequence = transfer.started_sequence or (transfer.ending.sequence if transfer.ending else 0)
+        return self.owner_at(key[0], sequence) != caller.name
+
+    def owner_at(self, account_id: str, sequence: int) -> str | None:
+        """Return an account's owner at a sequence, or at its opening if that was later."""
+        account = self.accounts.get(account_id)
         if account is None:
             return None
-        sequence = transfer.started_sequence or (transfer.ending.sequence if transfer.ending else 0)
         return account.settings_at(max(sequence, account.history[0].sequence)).owner
 
     def rejection_to_change(self, command: ChangeAccount) -> Rejection | None:
@@ -313,10 +229,10 @@ class Books:
             reasons[Rejection.TO_ACCOUNT_CLOSED] = account.settings.status == AccountStatus.CLOSED
             mismatch = reasons.get(Rejection.CURRENCY_MISMATCH, False)
             reasons[Rejection.CURRENCY_MISMATCH] = mismatch or account.opened.currency != currency
-            reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > self._unpromised_headroom(account)
+            reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > self.unpromised_headroom(account)
         return min((reason for reason, holds in reasons.items() if holds), default=None)
 
-    def _unpromised_headroom(self, account: Account) -> int:
+    def unpromised_headroom(self, account: Account) -> int:
         """Return an account's headroom, less what its 2PC vote as a payee has promised."""
         voter = None if account.locked_by is None else self.transfers[account.locked_by]
         is_payee = voter is not None and voter.content[1] == account.account_id

@@ -16,9 +16,10 @@ from contracts.messages.events import (
     TransferFinished,
 )
 from contracts.rejections import Rejection
-from simulation.audit.books import Books, InvariantError, Transfer, check
+from simulation.audit.books import Books, InvariantError, check
 from simulation.audit.journals import Position
 from simulation.audit.lifecycles import CANCELS
+from simulation.audit.records import Transfer
 from simulation.cases import TIMED_OUT
 
 _TRIES: Final = {

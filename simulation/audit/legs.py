@@ -12,16 +12,7 @@ from contracts.coordination import COORDINATION_NAMES, CREDIT_STEPS, Coordinatio
 from contracts.messages.events import StepRejected, StepTaken, TransferFinished
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from simulation.audit.books import (
-    AuditedStep,
-    Books,
-    Content,
-    Ending,
-    InvariantError,
-    Line,
-    Transfer,
-    check,
-)
+from simulation.audit.books import Books, InvariantError, check
 from simulation.audit.coordinator import Coordinations
 from simulation.audit.journals import Position
 from simulation.audit.lifecycles import (
@@ -34,6 +25,7 @@ from simulation.audit.lifecycles import (
     PROTOCOLS_OF_STEP,
     Effect,
 )
+from simulation.audit.records import AuditedStep, Content, Ending, Line, Transfer
 from simulation.cases import EMPTY_CANCEL, HOLD_EXPIRED
 
 _PAID = Effect("paid", posted=-1)
@@ -76,7 +68,7 @@ class Legs:
         return transfer
 
     def _known(self, transfer: Transfer) -> Transfer:
-        check(transfer.key not in self._books.transfers, f"{transfer.key} begins twice")
+        check(not self._books.is_used(transfer.key), f"{transfer.key} begins twice")
         self._books.transfers[transfer.key] = transfer
         return transfer
 

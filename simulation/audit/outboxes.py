@@ -17,9 +17,10 @@ from contracts.messages.events import (
     TransferSent,
 )
 from contracts.slot_map import SlotMap
-from simulation.audit.books import AuditedStep, Books, Content, Transfer, check
+from simulation.audit.books import Books, check
 from simulation.audit.journals import Journal, Position
 from simulation.audit.legs import Legs, content_of
+from simulation.audit.records import AuditedStep, Content, Transfer
 from simulation.cases import (
     CREDIT_GAP,
     CREDIT_RETURNED,

@@ -24,7 +24,7 @@ from infra.broker.verifier import BrokenChainError
 from infra.runtime.journal_check import JournalMismatchError
 from infra.storage import partition_store
 from infra.storage.partition_store import PartitionStore
-from simulation.audit.states import state_of
+from simulation.checks.states import state_of
 from tests.infra.broker.test_verifier import with_forged_epoch
 from tests.writer.one_partition import DEADLINE_S, OPENINGS, LoneLeadership, World, transfer
 from writer.core.machine import Machine

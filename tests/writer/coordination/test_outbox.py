@@ -28,7 +28,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import CommandFrame, ReceivedBatch, StepFrame, decode_events
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, StepMessage
 from contracts.rejections import Rejection
-from simulation.audit.states import state_of
+from simulation.checks.states import state_of
 from tests.strategies import examples
 from tests.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome

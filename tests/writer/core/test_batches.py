@@ -32,7 +32,7 @@ from contracts.messages.frames import (
 )
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
-from simulation.audit.states import state_of
+from simulation.checks.states import state_of
 from tests.strategies import combinations_of, examples
 from tests.transfer_batches import batch_frame_of, outcomes_of, queued
 from tests.writer.stories import outcome

@@ -17,7 +17,7 @@ from contracts.partitions import COORDINATOR
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from infra.storage.sorted_runs import by_fingerprint
-from simulation.audit.states import state_of
+from simulation.checks.states import state_of
 from tests.strategies import examples
 from tests.writer.world import World, changed, opened, shake, transfer
 from writer.core.machine import Machine

@@ -1,20 +1,22 @@
 """The final checks of a run, after the faults have ended and every command has an outcome."""
 
 import asyncio
+from collections import Counter
 from random import Random
 from typing import Any, Final
 
-from contracts.messages.queries import AccountQuery
+from contracts.messages.queries import AccountQuery, HoldStatus
 from contracts.subjects import journal_stream
 from infra.broker.high_water_mark import high_water_mark_path, read_high_water_mark
 from infra.storage.partition_store import history_folder
 from proxy.gateway.gateway import Gateway
 from simulation.audit.auditor import Auditor
-from simulation.audit.books import AccountSettings, InvariantError, check
-from simulation.audit.changes import Changes
-from simulation.audit.history import check_history
-from simulation.audit.queries import Queries
-from simulation.audit.states import state_of
+from simulation.audit.books import InvariantError, check
+from simulation.audit.records import AccountSettings
+from simulation.checks.changes import Changes
+from simulation.checks.history import check_history
+from simulation.checks.queries import Queries
+from simulation.checks.states import state_of
 from simulation.processes import SLOTS
 from simulation.world import World
 from writer.core.machine import Machine
@@ -24,6 +26,8 @@ from writer.service.leader import Leader
 _UNFINISHED_S_MAX: Final = 60.0
 _READY_S_MAX: Final = 60.0
 _POLL_S: Final = 0.5
+_EXPIRING_MS: Final = 10_000
+"""Holds that expire this soon are awaited, so they must expire while the wallet is idle."""
 _SAMPLE: Final = 12
 _CUTS: Final = 5
 """Number of past timestamps at which the totals are checked."""
@@ -44,6 +48,7 @@ class FinalChecks:
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
         for transfer in self._books.transfers.values():
             check(not transfer.legs_disagree, f"{transfer.key}: the legs disagree")
+        check(not any(self._books.in_transit_minor.values()), "money is still in transit")
         self._auditor.phantoms.check()
         await self._until(self._not_ready, _READY_S_MAX)
         self._check_replay()
@@ -68,12 +73,22 @@ class FinalChecks:
             await asyncio.sleep(_POLL_S)
 
     def _in_progress(self) -> str | None:
-        """Describe a transfer, hold or lock that is still open. All must resolve unaided."""
+        """Describe what is unfinished, reserved, locked or about to expire. All resolve unaided."""
         for transfer in self._books.transfers.values():
             if transfer.is_open or transfer.ending is None:
                 return f"{transfer.key} is unfinished ({transfer.payer}, {transfer.payee})"
+        for transaction in self._books.transactions.values():
+            if transaction.ending is None:
+                return f"{transaction} is unfinished"
+        held = Counter[str]()
+        for (account_id, _), hold in self._books.holds.items():
+            if hold.status is HoldStatus.OPEN:
+                held[account_id] += hold.command.amount_minor
+                if hold.claimant or hold.is_due(self._world.now_ms() + _EXPIRING_MS):
+                    return f"{hold} is stuck"
         for account in self._books.accounts.values():
-            if account.held_minor or account.incoming_minor or account.locked_by:
+            is_reserved = account.held_minor != held[account.account_id] or account.incoming_minor
+            if is_reserved or account.locked_by:
                 return f"{account.account_id} is held or locked"
         return None
 
@@ -137,15 +152,16 @@ class FinalChecks:
                 self._check_accounts(partition, machine.rules)
 
     def _check_accounts(self, partition: int, rules: Partition) -> None:
-        """Check that the writer's accounts match the books and that nothing is held."""
+        """Check that the writer's accounts match the books."""
         accounts = rules.accounts
         of = self._auditor.partition_of
         known = {account_id for account_id in self._books.accounts if of(account_id) == partition}
         check(known == set(accounts.numbers), f"partition {partition} has other accounts")
         for account_id, number in accounts.numbers.items():
-            posted = self._books.accounts[account_id].posted_minor
+            account = self._books.accounts[account_id]
+            books = (account.posted_minor, account.held_minor)
             has = (accounts.posted_minor[number], accounts.held_minor[number])
-            check(has == (posted, 0), f"{account_id}: the writer has {has}, the books {posted}")
+            check(has == books, f"{account_id}: the writer has {has}, the books {books}")
             check(accounts.incoming_minor[number] == 0, f"{account_id}: headroom is still reserved")
             settings = accounts.settings(number)
             known_settings = self._books.accounts[account_id].settings
@@ -184,6 +200,13 @@ class FinalChecks:
             await self._queries.statement(gateway, account)
         for transfer in rng.sample(transfers, min(_SAMPLE, len(transfers))):
             await self._queries.transfer(gateway, transfer)
+        transactions, holds = list(books.transactions.values()), list(books.holds.values())
+        for transaction in rng.sample(transactions, min(_SAMPLE, len(transactions))):
+            await self._queries.transaction(gateway, transaction)
+        for hold in rng.sample(holds, min(_SAMPLE, len(holds))):
+            await self._queries.hold(gateway, hold)
+            if hold.command.account_id in books.accounts:
+                await self._queries.open_holds(gateway, hold.command.account_id)
         await self._queries.nothing_unfinished(gateway)
         times = [line.at_ms for account in accounts for line in account.lines]
         for at_ms in (None, *self._rng.sample(times, min(len(times), _CUTS))):

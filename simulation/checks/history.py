@@ -10,7 +10,7 @@ from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.books import check
-from simulation.audit.states import state_of
+from simulation.checks.states import state_of
 from writer.core.machine import Machine
 from writer.core.snapshot import load_state
 

@@ -6,6 +6,8 @@ therefore exactly one correct response, or several if the request's frame was du
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
+
 from contracts.messages.commands import Command
 from contracts.messages.events import (
     AccountChanged,
@@ -13,7 +15,18 @@ from contracts.messages.events import (
     AccountOpenDeduplicated,
     AccountOpened,
     AccountOpenRejected,
+    AssetDefined,
+    AssetDefinitionDeduplicated,
+    AssetDefinitionRejected,
     Event,
+    HoldDeduplicated,
+    HoldPlaced,
+    HoldRejected,
+    HoldVoided,
+    HoldVoidRejected,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionRejected,
     TransferAwaited,
     TransferCompleted,
     TransferDeduplicated,
@@ -27,7 +40,7 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.audit.journals import Position
-from simulation.clients import ClientResponse
+from simulation.clients.commands import ClientResponse
 
 _TRANSFERS = (
     TransferAwaited,
@@ -36,6 +49,9 @@ _TRANSFERS = (
     TransferDeduplicated,
     TransferSent,
     TransferStarted,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionRejected,
 )
 
 
@@ -58,8 +74,12 @@ class Responses:
 
     def check_rejected(self, commands: Iterable[Command]) -> None:
         """Raise InvariantError if a command took effect although all its requests were rejected."""
+        transactions = self._auditor.books.transactions.values()
+        effective = self._auditor.effective | {
+            each.command for each in transactions if each.is_committed
+        }
         for command in commands:
-            check(command not in self._auditor.effective, f"{command} was rejected and took effect")
+            check(command not in effective, f"{command} was rejected and took effect")
 
     def _partition(self, response: ClientResponse, caused: list[tuple[Position, Event]]) -> int:
         if not caused:
@@ -68,19 +88,40 @@ class Responses:
 
     def _results(self, number: int, position: Position, event: Event) -> Iterator[Result]:
         """Yield the correct results for an event; none while its transfer has no outcome."""
-        if isinstance(event, AccountOpened | AccountOpenDeduplicated):
-            account = self._auditor.books.accounts[event.account_id]
-            duplicate = isinstance(event, AccountOpenDeduplicated)
-            opened_sequence = account.history[0].sequence
-            yield Result(number, None, 0, opened_sequence, account.opened_at_ms, duplicate)
-        elif isinstance(event, AccountChanged):
-            yield self._at(number, None, event.account_id, position)
-        elif isinstance(event, AccountOpenRejected | AccountChangeRejected):
-            yield self._at(number, event.reason, event.account_id, position)
-        elif isinstance(event, TransferForbidden):
+        match event:
+            case AssetDefined() | AssetDefinitionDeduplicated():
+                asset = self._auditor.books.assets[event.code]
+                duplicate = isinstance(event, AssetDefinitionDeduplicated)
+                yield Result(number, None, 0, asset.sequence, asset.at_ms, duplicate)
+            case AccountOpened() | AccountOpenDeduplicated():
+                account = self._auditor.books.accounts[event.account_id]
+                duplicate = isinstance(event, AccountOpenDeduplicated)
+                opened_sequence = account.history[0].sequence
+                yield Result(number, None, 0, opened_sequence, account.opened_at_ms, duplicate)
+            case HoldDeduplicated():
+                yield Result(number, event.reason, 0, event.first_sequence, 0, duplicate=True)
+            case AccountChanged() | HoldPlaced() | HoldVoided():
+                yield self._at(number, None, event.account_id, position)
+            case (
+                AccountOpenRejected()
+                | AccountChangeRejected()
+                | HoldRejected()
+                | HoldVoidRejected()
+            ):
+                yield self._at(number, event.reason, event.account_id, position)
+            case AssetDefinitionRejected():
+                yield self._at(number, event.reason, "", position)
+            case _:
+                yield from self._payment(number, position, event)
+
+    def _payment(self, number: int, position: Position, event: Event) -> Iterator[Result]:
+        if isinstance(event, TransferForbidden):
             yield self._at(number, Rejection.ACCOUNT_NOT_OWNED, "", position)  # without a balance
         elif isinstance(event, TransferRejected) and event.reason in KEY_NOT_CONSUMED:
             yield self._at(number, event.reason, event.from_account_id, position)
+        elif isinstance(event, TransactionRejected) and not event.payer_ids:
+            result = self._at(number, event.reason, event.from_account_id, position)
+            yield replace(result, transfer_index=event.transfer_index)
         elif isinstance(event, _TRANSFERS):
             duplicate = isinstance(event, TransferDeduplicated | TransferAwaited)
             yield from self._outcome(
@@ -90,7 +131,9 @@ class Responses:
     def _outcome(
         self, number: int, payer_id: str, transaction_id: str, *, duplicate: bool
     ) -> Iterator[Result]:
-        ending = self._auditor.books.transfers[payer_id, transaction_id].ending
+        books, key = self._auditor.books, (payer_id, transaction_id)
+        transaction = books.transactions.get(key)
+        ending = (transaction or books.transfers[key]).ending
         if ending is not None:
             yield Result(
                 number,
@@ -101,6 +144,8 @@ class Responses:
                 duplicate,
                 ending.coordination,
                 ending.to_sequence,
+                transaction.fault[1] if transaction and transaction.fault else None,
+                ending.sequences,
             )
 
     def _at(

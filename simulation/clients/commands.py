@@ -18,14 +18,16 @@ from proxy.problems import Problem
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
 from simulation.audit.books import InvariantError, check
-from simulation.audit.queries import Queries
-from simulation.batches import BatchClient
+from simulation.checks.queries import Queries
+from simulation.clients.batches import BatchClient
+from simulation.clients.watcher import Watcher
+from simulation.clients.workload import Workload
 from simulation.processes import unless_gone
-from simulation.watcher import Watcher
-from simulation.workload import Workload
 from simulation.world import World
 
 _WAITS_MS: Final = (1_500, 4_000, 10_000)
+_SEQUEL_DELAYS_S: Final = (0.0, 0.0, 0.3, 1.0)
+"""Long enough for some captures and voids to meet the expiry of their hold."""
 
 
 class ClientResponse:
@@ -76,28 +78,26 @@ class Clients:
 
     async def work(self) -> None:
         """Send commands one at a time until the workload is exhausted."""
-        for taken in self._workload.take():
-            command = taken
-            if isinstance(command, ChangeAccount):
-                command = replace(
-                    command, known_sequence=await self._settings_sequence(command.account_id)
-                )
-            await asyncio.gather(self._settle(command), self._hand_over(command))
+        for command in self._workload.take():
+            together = [command, *self._workload.rivals(command)]
+            await asyncio.gather(*map(self._send, together))
+            if sequels := self._workload.sequels(together):
+                await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
+                await asyncio.gather(*map(self._send, sequels))
             if self._rng.random() < 0.1:  # the same command again, from another client
-                await self._settle(command)
-            if self._rng.random() < 0.1:  # read the new balance
+                await self._send(command)
+            if self._rng.random() < 0.1 and command.routing_account_id:  # read the new balance
                 await self._read_balance(command.routing_account_id)
             if self._rng.random() < 0.03:
                 await self._read_totals()
             await asyncio.sleep(self._rng.random() * 2 * self._think_s)
 
-    async def _hand_over(self, command: Command) -> None:
-        """Sometimes change the owner of the payer's account while a transfer is in progress."""
-        change = self._workload.handover(command)
-        if change is not None:
-            await self._settle(
-                replace(change, known_sequence=await self._settings_sequence(change.account_id))
-            )
+    async def _send(self, command: Command) -> None:
+        """Settle a command. A change of an account first reads the settings that it replaces."""
+        if isinstance(command, ChangeAccount):
+            sequence = await self._settings_sequence(command.account_id)
+            command = replace(command, known_sequence=sequence)
+        await self._settle(command)
 
     async def _settings_sequence(self, account_id: str) -> int:
         """Query the sequence of an account's latest settings. Return 0 if it is unavailable."""

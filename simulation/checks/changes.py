@@ -2,8 +2,10 @@
 
 from dataclasses import dataclass
 
+from contracts.messages.changes import Kind
 from proxy.live.messages import ChangeMessage, StateMessage
-from simulation.audit.books import Account, Books, check
+from simulation.audit.books import Books, check
+from simulation.audit.records import Account, Line
 
 
 @dataclass
@@ -42,11 +44,17 @@ class Changes:
             amount_minor = _minor(message["amount"]) * (
                 -1 if message["direction"] == "debit" else 1
             )
-            check(
-                (message["transaction_id"], message["reference"], amount_minor, posted_minor)
-                == (line.transaction_id, line.reference, line.amount_minor, line.balance_minor),
-                f"{context}, expected {line}",
+            received = Line(
+                sequence,
+                line.at_ms,
+                message["transaction_id"],
+                message["counterparty_id"],
+                message["reference"],
+                amount_minor,
+                posted_minor,
+                Kind[message["kind"].upper()],
             )
+            check(received == line, f"{context}, expected {line}")
             seen.line_count += 1
         else:
             sign = 1 if message["direction"] == "hold" else -1
@@ -65,7 +73,7 @@ class Changes:
 
 def _is_complete(account: Account, seen: _Seen, sequence: int) -> bool:
     """Return whether a watcher has all changes of an account up to a sequence."""
-    held = {held for at, held in account.holdings if seen.sequence < at <= sequence}
+    held = {account.held_at(at) for at, _ in account.holdings if seen.sequence < at <= sequence}
     return seen.line_count >= sum(line.sequence <= sequence for line in account.lines) and held | {
         account.held_at(seen.sequence)
     } == {seen.held_minor}

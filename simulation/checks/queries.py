@@ -7,9 +7,10 @@ reflects every event that was in the journal when the query was sent.
 
 import asyncio
 from contextlib import suppress
+from math import inf
 from typing import Final
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from contracts.coordination import Coordination
 from contracts.limits import PAGE_ENTRIES_MAX
@@ -22,12 +23,19 @@ from contracts.messages.queries import (
     EntriesQuery,
     EntriesResponse,
     Entry,
+    HoldQuery,
+    HoldResponse,
+    HoldsQuery,
+    HoldsResponse,
+    HoldStatus,
     Missing,
     NotFound,
     Rank,
     Response,
     StepRecord,
+    TransactionRecord,
     TransferQuery,
+    TransferRecord,
     TransferResponse,
     UnfinishedQuery,
     UnfinishedResponse,
@@ -36,16 +44,19 @@ from contracts.totals import Totals
 from proxy.gateway.gateway import Gateway, OneAccountQuery
 from proxy.problems import Problem
 from simulation.audit.auditor import Auditor
-from simulation.audit.books import (
+from simulation.audit.books import InvariantError, check
+from simulation.audit.records import (
     Account,
     AccountSettings,
     AuditedStep,
-    InvariantError,
+    Hold,
+    Transaction,
     Transfer,
-    check,
 )
+from simulation.cases import PAGE_WITHIN_EVENT
 
 _PAGE: Final = 7
+_HOLDS_PAGE: Final = 2
 _TRIES_MAX: Final = 10
 _PAUSE_S: Final = 2.0
 
@@ -182,6 +193,7 @@ class Queries:
             check(len(response.entries) <= _PAGE, context)
             entries += response.entries
             before, remaining = response.next_before_sequence, response.next_remaining
+            self._auditor.cases[PAGE_WITHIN_EVENT] += remaining > 0
             if before is None:
                 break
         expected = [
@@ -228,6 +240,81 @@ class Queries:
         check(response == expected, f"{transfer.key} returned {response}, not {expected}")
         if transfer.payer_steps:
             await self._credit_steps(gateway, transfer)
+
+    async def transaction(self, gateway: Gateway, transaction: Transaction) -> None:
+        """Check the record of one finished transaction."""
+        command, ending = transaction.command, transaction.ending
+        assert ending is not None
+        first = command.transfers[0]
+        expected = TransferResponse(
+            partition=transaction.driver,
+            sequence=ending.sequence,
+            at_ms=ending.at_ms,
+            to_account_id=first.to_account_id,
+            amount_minor=first.amount_minor,
+            currency=first.currency,
+            rejection=ending.reason,
+            balance_minor=ending.balance_minor,
+            coordination=ending.coordination,
+            is_finished=True,
+            steps=[],
+            reference=first.reference,
+            from_account_id=first.from_account_id,
+            transaction_id=command.transaction_id,
+            sequences=ending.sequences,
+            transaction=TransactionRecord(
+                [TransferRecord(*astuple(transfer)) for transfer in command.transfers],
+                command.hold_id,
+                None if transaction.fault is None else transaction.fault[1],
+            ),
+        )
+        response = await self._query(gateway, TransferQuery(*transaction.key))
+        check(response == expected, f"{transaction.key} returned {response}, not {expected}")
+
+    async def hold(self, gateway: Gateway, hold: Hold) -> None:
+        """Check one hold. It may be closed while the query is in progress."""
+        command = hold.command
+        if command.account_id in self._books.accounts:
+            before = self._shown(hold)
+            response = await self._query(gateway, HoldQuery(command.account_id, command.hold_id))
+            check(response in (before, self._shown(hold)), f"{before} returned {response}")
+
+    async def open_holds(self, gateway: Gateway, account_id: str) -> None:
+        """Check that each page of an account's open holds is right at its sequence."""
+        after: str | None = ""
+        while after is not None:
+            response = await self._query(gateway, HoldsQuery(account_id, _HOLDS_PAGE, after))
+            assert isinstance(response, HoldsResponse), response
+            expected = sorted(
+                hold_id
+                for (holder_id, hold_id), hold in self._books.holds.items()
+                if holder_id == account_id and hold_id > after and hold.reason is None
+                if hold.sequence <= response.sequence < (hold.closed_sequence or inf)
+            )
+            listed, after = [each.hold_id for each in response.holds], response.next_after_hold_id
+            is_right = listed == (expected if after is None else expected[:_HOLDS_PAGE])
+            check(is_right, f"the open holds of {account_id} are {expected}, not {response}")
+
+    def _shown(self, hold: Hold) -> HoldResponse:
+        command = hold.command
+        captor = hold.claimant if hold.status is HoldStatus.CAPTURED else None
+        return HoldResponse(
+            partition=self._auditor.partition_of(command.account_id),
+            sequence=hold.sequence,
+            at_ms=hold.at_ms,
+            account_id=command.account_id,
+            hold_id=command.hold_id,
+            amount_minor=command.amount_minor,
+            currency=self._books.accounts[command.account_id].opened.currency,
+            expires_at_ms=command.expires_at_ms or None,
+            reference=command.reference,
+            status=hold.status,
+            rejection=hold.reason,
+            closed_sequence=hold.closed_sequence,
+            closed_at_ms=hold.closed_at_ms,
+            captured_minor=hold.captured_minor,
+            transaction_id="" if captor is None else captor.command.transaction_id,
+        )
 
     async def _credit_steps(self, gateway: Gateway, transfer: Transfer) -> None:
         payer_id, payee_id, _, _, transaction_id, _ = transfer.content

@@ -10,8 +10,8 @@ from proxy.access.identity import UNRESTRICTED
 from proxy.access.quota import Limits, Quota
 from proxy.live.outbox import Update
 from simulation.audit.books import InvariantError
-from simulation.audit.changes import Changes
-from simulation.cases import RESUMED
+from simulation.cases import RESUMED, RESUMED_WITHIN_EVENT
+from simulation.checks.changes import Changes
 from simulation.processes import unless_gone
 from simulation.world import World
 
@@ -59,6 +59,8 @@ class Watcher:
             self._changes.take(message)
         except InvariantError as violation:
             self._world.on_violation(violation)
-        self._cursors[update.account_id] = parse_cursor(message["cursor"])
+        cursor = self._cursors[update.account_id] = parse_cursor(message["cursor"])
+        assert cursor is not None
         if self._rng.random() < _LEAVE_PROBABILITY:
+            self._world.cases[RESUMED_WITHIN_EVENT] += cursor.remaining > 0
             self._left.set()

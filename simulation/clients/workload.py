@@ -5,10 +5,11 @@ Transaction ids are reused with the same and with different content. Some accoun
 hold another currency, some amounts are at the limits, and all four commit protocols are used.
 
 In most runs clients are authenticated: some accounts have an owner, and other callers try to debit
-them. Occasionally an account's owner, limit or status changes.
+them. Occasionally an account's owner, limit or status changes. `marketplace` adds transactions
+and holds on the same accounts.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random
 from typing import Final
@@ -22,11 +23,14 @@ from contracts.messages.commands import (
     Caller,
     ChangeAccount,
     ClientCommand,
-    Command,
+    DefineAsset,
     OpenAccount,
+    PlaceHold,
+    Transaction,
     Transfer,
 )
 from contracts.slot_map import SlotMap
+from simulation.clients.marketplace import POINTS, Marketplace
 
 _PROTOCOLS: Final = tuple(
     protocol for protocol in Coordination if protocol is not Coordination.NONE
@@ -44,10 +48,11 @@ _OPEN, _FROZEN, _CLOSED = AccountStatus
 class Workload:
     """The commands of one run, in the order in which clients take them."""
 
-    def __init__(self, rng: Random, slots: SlotMap, *, transfers: int) -> None:
+    def __init__(self, rng: Random, slots: SlotMap, now_ms: Callable[[], int]) -> None:
         self._rng = rng
         self._is_authenticated = rng.random() < 0.7
-        self._left = transfers
+        self._left = rng.choice((40, 80, 160))
+        self._marketplace_left = rng.choice((10, 25, 50))
         self._numbers = count(1)
         self._ids = dict[tuple[int, str], str]()
         for partition in range(slots.partition_count):
@@ -59,14 +64,15 @@ class Workload:
             (_PROTOCOLS, _PROTOCOLS, _CREDITS_AND_LOCKS, *((protocol,) for protocol in _PROTOCOLS))
         )
         self._sent: list[Transfer] = []
+        self._marketplace = Marketplace(rng, self._ids, now_ms, self._sent)
 
-    def openings(self) -> list[OpenAccount]:
-        """Return the commands that open accounts. Some payers and payees are left out."""
-        opened = []
+    def openings(self) -> list[ClientCommand]:
+        """Return the commands that define an asset and open accounts, except some that are used."""
+        opened: list[ClientCommand] = [DefineAsset("PTS", 0)]
         for (_, kind), account_id in self._ids.items():
             if kind != "nobody":
-                currency = "KRW" if kind == "other" else "USD"
-                limit = {"issuer": 10_000, "full": AMOUNT_MINOR_MAX}.get(kind, 0)
+                currency = POINTS if kind == "other" else "USD"
+                limit = {"issuer": 10_000, "other": 100, "full": AMOUNT_MINOR_MAX}.get(kind, 0)
                 opened.append(OpenAccount(account_id, currency, limit, _OWNERS.get(kind, "")))
         return opened
 
@@ -81,21 +87,43 @@ class Workload:
 
     def take(self) -> Iterator[ClientCommand]:
         """Yield commands for one client. All clients draw from the same budget."""
-        while self._left > 0:
-            self._left -= 1
-            command = self._next()
-            if self._is_authenticated:
-                command = replace(command, caller=self._rng.choice(_CALLERS))
-            yield command
+        while (total := self._left + self._marketplace_left) > 0:
+            if self._rng.randrange(total) < self._left:
+                self._left -= 1
+                yield self._signed(self._next())
+            else:
+                self._marketplace_left -= 1
+                yield self._signed(self._marketplace.next())
 
-    def handover(self, command: Command) -> ChangeAccount | None:
-        """Return an ownership change, to or from the caller, that races with a transfer."""
-        if not isinstance(command, Transfer) or not command.caller or command.caller.may_debit_any:
-            return None
-        owner = self._rng.choice((None, *_OWNERS.values()))
-        return (
-            None if owner is None else ChangeAccount(command.from_account_id, 0, owner, None, None)
-        )
+    def rivals(self, command: ClientCommand) -> list[ClientCommand]:
+        """Return commands that race with one: for its keys, or to change a payer's account."""
+        rng, rivals = self._rng, [*map(self._signed, self._marketplace.rivals(command))]
+        if not isinstance(command, Transfer | Transaction | PlaceHold):
+            return rivals
+        payer = command.routing_account_id
+        if isinstance(command, Transaction):
+            payer = rng.choice(command.transfers).from_account_id
+            if rng.random() < 0.15:
+                return [*rivals, ChangeAccount(payer, 0, None, None, _FROZEN)]
+        if command.caller and not command.caller.may_debit_any:
+            owner = rng.choice((None, *_OWNERS.values()))
+            rivals += [ChangeAccount(payer, 0, owner, None, None)] if owner else []
+        return rivals
+
+    def sequels(self, commands: list[ClientCommand]) -> list[ClientCommand]:
+        """Return commands to send together after these: they close holds and thaw accounts."""
+        sequels: list[ClientCommand] = []
+        for command in commands:
+            if isinstance(command, PlaceHold):
+                sequels += map(self._signed, self._marketplace.closers(command))
+            elif isinstance(command, ChangeAccount) and command.owner is None:
+                sequels.append(replace(command, status=_OPEN))
+        return sequels
+
+    def _signed(self, command: ClientCommand) -> ClientCommand:
+        if self._is_authenticated:
+            return replace(command, caller=self._rng.choice(_CALLERS))
+        return command
 
     def _next(self) -> ClientCommand:
         rng = self._rng
@@ -104,7 +132,7 @@ class Workload:
         if self._sent and rng.random() < 0.05:
             return self._conflicting(rng.choice(self._sent[-20:]))
         if rng.random() < 0.03:
-            return rng.choice(self.openings())
+            return rng.choice((*self.openings(), DefineAsset("PTS", 2)))
         if rng.random() < 0.03:
             return self._change()
         transfer = self._transfer()

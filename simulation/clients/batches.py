@@ -19,8 +19,8 @@ from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
 from simulation.audit.books import Books, InvariantError, check
 from simulation.cases import BATCH_RETRIED
+from simulation.clients.workload import id_in
 from simulation.processes import PARTITION_COUNT, SLOTS, unless_gone
-from simulation.workload import id_in
 from simulation.world import World
 
 _WAITS_MS: Final = (300, 1_500, 10_000)

@@ -1,0 +1,300 @@
+"""What the books record: accounts, transfers, transactions and holds."""
+
+from dataclasses import dataclass, field
+
+from contracts.coordination import Coordination, Sides, Step
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages import commands
+from contracts.messages.changes import Kind
+from contracts.messages.commands import AccountStatus
+from contracts.messages.events import AccountOpened
+from contracts.messages.queries import HoldStatus
+from contracts.rejections import Rejection
+from simulation.audit.lifecycles import ENDED, MONEY_HAS_LEFT
+
+Content = tuple[str, str, int, str, str, str]
+"""Payer, payee, amount in minor units, currency, transaction id, reference."""
+
+
+@dataclass
+class Line:
+    """The change that one transfer made to an account's posted balance."""
+
+    sequence: int
+    at_ms: int
+    transaction_id: str
+    counterparty_id: str
+    reference: str
+    amount_minor: int = 0
+    balance_minor: int = 0
+    kind: Kind = Kind.TRANSFER
+
+
+@dataclass(frozen=True)
+class AccountSettings:
+    """An account's settings, effective from `sequence`."""
+
+    sequence: int
+    owner: str
+    limit_minor: int
+    status: AccountStatus = AccountStatus.OPEN
+
+
+@dataclass(frozen=True)
+class Funds:
+    """What an account can pay, from `sequence` on."""
+
+    sequence: int
+    available_minor: int
+    undecided: tuple["Transfer | ReservedDebit", ...]
+    """Its debits and reservations that may still be undone. Clients' holds count as spent."""
+
+
+@dataclass
+class Account:
+    """One account."""
+
+    opened: AccountOpened
+    opened_at_ms: int
+    history: list[AccountSettings]
+    """Every version of the account's settings, starting with those it was opened with."""
+    posted_minor: int = 0
+    held_minor: int = 0
+    incoming_minor: int = 0
+    locked_by: IdempotencyKey | None = None
+    lines: list[Line] = field(default_factory=list)
+    holdings: list[tuple[int, int]] = field(default_factory=list)
+    """Pairs of a sequence and the held amount from there on."""
+    funds: list[Funds] = field(default_factory=list)
+    """Every version of the account's funds."""
+    undecided: dict[IdempotencyKey, "Transfer | ReservedDebit"] = field(default_factory=dict)
+
+    @property
+    def account_id(self) -> str:
+        """Return the account's id."""
+        return self.opened.account_id
+
+    @property
+    def settings(self) -> AccountSettings:
+        """Return the current settings."""
+        return self.history[-1]
+
+    def note_funds(self, sequence: int) -> None:
+        """Add the current funds to their history. They replace those of the same event."""
+        if self.funds and self.funds[-1].sequence == sequence:
+            self.funds.pop()
+        self.funds.append(Funds(sequence, self.available_minor, (*self.undecided.values(),)))
+
+    def settings_at(self, sequence: int) -> AccountSettings:
+        """Return the settings as of a sequence in the account's partition."""
+        return next(
+            settings for settings in reversed(self.history) if settings.sequence <= sequence
+        )
+
+    def posted_at(self, sequence: int) -> int:
+        """Return the posted balance as of a sequence in the account's partition."""
+        return sum(line.amount_minor for line in self.lines if line.sequence <= sequence)
+
+    def held_at(self, sequence: int) -> int:
+        """Return the held amount as of a sequence in the account's partition."""
+        return next((held for at, held in reversed(self.holdings) if at <= sequence), 0)
+
+    @property
+    def available_minor(self) -> int:
+        """Return the largest amount that the account can pay."""
+        return self.posted_minor - self.held_minor + self.settings.limit_minor
+
+    @property
+    def headroom_minor(self) -> int:
+        """Return the largest amount that the account can receive."""
+        return AMOUNT_MINOR_MAX - self.posted_minor - self.incoming_minor
+
+
+@dataclass
+class Ending:
+    """The final outcome of a transfer."""
+
+    sequence: int
+    """The sequence that responses state. For a settled transfer, it is that of the debit."""
+    at_ms: int
+    reason: Rejection | None
+    balance_minor: int
+    coordination: Coordination
+    decided_sequence: int
+    """The sequence of the event that decided the outcome."""
+    to_sequence: int = 0
+    """The receiver's sequence in the settlement that completed the transfer."""
+    sequences: tuple[tuple[int, int], ...] = ()
+    """For a completed transaction, each other partition and the sequence of its share."""
+
+
+@dataclass
+class AuditedStep:
+    """A step that one leg took or rejected."""
+
+    step: Step | None
+    partition: int
+    sequence: int
+    at_ms: int
+    reason: Rejection | None
+
+
+@dataclass
+class Transfer:
+    """One transfer, with the states of both legs."""
+
+    content: Content
+    coordination: Coordination = Coordination.NONE
+    payer: str = ""
+    payee: str = "absent"
+    started_sequence: int = 0
+    started_at_ms: int = 0
+    held_at_ms: int = 0
+    posted_at_ms: int = 0
+    """The time at which either leg last changed a posted balance."""
+    payee_reason: Rejection | None = None
+    """Why the payee's leg rejected its first step."""
+    ending: Ending | None = None
+    payer_steps: list[AuditedStep] = field(default_factory=list)
+    payee_steps: list[AuditedStep] = field(default_factory=list)
+    responses: dict[Step, Rejection | None] = field(default_factory=dict)
+    """Step responses that the coordinator has recorded."""
+    begun_at_ms: int | None = None
+    """The time at which the coordinator began."""
+    is_timed_out: bool = False
+
+    @property
+    def key(self) -> IdempotencyKey:
+        """Return the idempotency key: payer and transaction id."""
+        return self.content[0], self.content[4]
+
+    @property
+    def amount_minor(self) -> int:
+        """Return the amount."""
+        return self.content[2]
+
+    @property
+    def has_failed(self) -> bool:
+        """Return whether the payer has kept or got back the amount, for good."""
+        return self.payer == "kept"
+
+    @property
+    def in_transit_minor(self) -> int:
+        """Return the amount in transit; negative if the payee was credited before the debit."""
+        left = self.payer in MONEY_HAS_LEFT
+        return self.content[2] * (left - (self.payee == "credited"))
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether either leg is still in progress."""
+        payee_open = self.payee not in ENDED and self.payee != "absent"
+        return (self.payer != "" and self.payer not in ENDED) or payee_open
+
+    @property
+    def legs_disagree(self) -> bool:
+        """Return whether the two legs ended with different outcomes."""
+        return (self.payer == "paid") != (self.payee == "credited")
+
+
+@dataclass
+class Share:
+    """What a transaction has done in one partition."""
+
+    account_ids: set[str] = field(default_factory=set)
+    sides: int = Sides.NONE
+    """The sides that were reserved."""
+    end_sequence: int = 0
+    fault: tuple[Rejection, int] | None = None
+    """The reason and the transfer's index with which it was released."""
+
+
+@dataclass(eq=False)
+class Transaction:
+    """One transaction, with the state of every share."""
+
+    command: commands.Transaction
+    driver: int
+    shares: dict[int, Share] = field(default_factory=dict)
+    is_committed: bool | None = None
+    """The driver's decision; None before it."""
+    committed_at_ms: int = 0
+    at_ms: int = 0
+    """The latest time of its events."""
+    fault: tuple[Rejection, int] | None = None
+    ending: Ending | None = None
+
+    @property
+    def key(self) -> IdempotencyKey:
+        """Return the idempotency key of its first payer."""
+        return self.command.from_account_id, self.command.transaction_id
+
+    @property
+    def payer_ids(self) -> list[str]:
+        """Return the payer of each transfer."""
+        return [transfer.from_account_id for transfer in self.command.transfers]
+
+    def credits_minor(self, account_id: str) -> int:
+        """Return the sum of what an account receives."""
+        transfers = self.command.transfers
+        return sum(each.amount_minor for each in transfers if each.to_account_id == account_id)
+
+    def net_debit_minor(self, account_id: str) -> int:
+        """Return how much more an account pays than it receives, or 0."""
+        transfers = self.command.transfers
+        paid = sum(each.amount_minor for each in transfers if each.from_account_id == account_id)
+        return max(0, paid - self.credits_minor(account_id))
+
+    def reserved_debit_minor(self, account_id: str) -> int:
+        """Return an account's net debit, or 0 if a hold covers it."""
+        is_held = self.command.hold_id and account_id == self.command.from_account_id
+        return 0 if is_held else self.net_debit_minor(account_id)
+
+    def unreserved(self, partition: int) -> int:
+        """Return the sides of a share that have accounts, and were not reserved."""
+        share, sides = self.shares[partition], 0
+        for transfer in self.command.transfers:
+            sides |= Sides.DEBITS * (transfer.from_account_id in share.account_ids)
+            sides |= Sides.CREDITS * (transfer.to_account_id in share.account_ids)
+        return sides & ~share.sides
+
+
+@dataclass(frozen=True)
+class ReservedDebit:
+    """An account's net debit in an undecided transaction."""
+
+    transaction: Transaction
+    amount_minor: int
+
+    @property
+    def has_failed(self) -> bool:
+        """Return whether the transaction was aborted."""
+        return self.transaction.is_committed is False
+
+
+@dataclass(frozen=True)
+class Claim:
+    """The use of a payer's idempotency key by a transaction."""
+
+    transaction: Transaction
+    sequence: int
+
+
+@dataclass
+class Hold:
+    """A client's hold, even a rejected one."""
+
+    command: commands.PlaceHold
+    sequence: int
+    at_ms: int
+    status: HoldStatus = HoldStatus.OPEN
+    reason: Rejection | None = None
+    claimant: Transaction | None = None
+    """The transaction that has captured it, or may still do so."""
+    closed_sequence: int | None = None
+    closed_at_ms: int | None = None
+    captured_minor: int = 0
+
+    def is_due(self, at_ms: int) -> bool:
+        """Return whether its expiry time has come."""
+        return 0 < self.command.expires_at_ms <= at_ms

@@ -1,0 +1,396 @@
+"""Audits transactions: all shares are posted or none is, and each payer's key is used once.
+
+Amounts come from the client's command alone. Those in an event are compared with them, but never
+applied to the books.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from contracts.coordination import Coordination, Sides
+from contracts.messages.changes import Kind
+from contracts.messages.commands import Transaction as Command
+from contracts.messages.events import (
+    Capture,
+    Event,
+    Reservation,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionFinished,
+    TransactionRejected,
+    TransferAwaited,
+    TransferDeduplicated,
+    TransferForbidden,
+)
+from contracts.messages.queries import HoldStatus
+from contracts.rejections import Rejection
+from contracts.slot_map import SlotMap
+from simulation import cases
+from simulation.audit.books import Books, InvariantError, check, compare
+from simulation.audit.faults import Fault, payee_faults, payer_faults
+from simulation.audit.journals import Position
+from simulation.audit.phantoms import Phantoms
+from simulation.audit.records import Claim, Ending, Line, ReservedDebit, Share, Transaction
+
+
+class Transactions:
+    """Tracks every partition's share of every transaction."""
+
+    def __init__(
+        self, books: Books, phantoms: Phantoms, slots: SlotMap, reached: Counter[str]
+    ) -> None:
+        self._books = books
+        self._phantoms = phantoms
+        self._slots = slots
+        self._cases = reached
+
+    # --- the request ---
+
+    def requested(self, command: Command, event: Event, position: Position) -> None:
+        """Check the event that a request caused in the driver's journal, and record it."""
+        key = command.from_account_id, command.transaction_id
+        if self._books.is_forbidden(command.caller, key):
+            compare(event, TransferForbidden())
+            return
+        if self._books.is_used(key):
+            compare(event, self._expected_retry(command))
+            return
+        transaction = self._books.transactions[key] = Transaction(command, position.partition)
+        for transfer in command.transfers:
+            for account_id in (transfer.from_account_id, transfer.to_account_id):
+                partition = self._slots.partition_of(account_id)
+                transaction.shares.setdefault(partition, Share()).account_ids.add(account_id)
+        self._books.claims[key] = Claim(transaction, position.sequence)
+        match event:
+            case TransactionCompleted():
+                self._completed(transaction, event, position)
+            case TransactionRejected():
+                self._rejected(transaction, event, position)
+            case TransactionBegun():
+                self._begun(transaction, event, position)
+            case _:
+                raise InvariantError("a new transaction was not decided")
+
+    def _expected_retry(self, command: Command) -> Event:
+        key = command.from_account_id, command.transaction_id
+        known = self._books.transactions.get(key)
+        content = command.transfers, command.hold_id
+        if known is None or (known.command.transfers, known.command.hold_id) != content:
+            self._cases[cases.REORDERED_RETRY] += known is None and key in self._books.claims
+            return TransactionRejected(key[1], *content, Rejection.IDEMPOTENCY_CONFLICT, 0, ())
+        if known.ending is None:
+            return TransferAwaited(*key)
+        return TransferDeduplicated(*key, known.ending.sequence)
+
+    def _completed(
+        self, transaction: Transaction, event: TransactionCompleted, position: Position
+    ) -> None:
+        check(len(transaction.shares) == 1, "it has accounts in other partitions")
+        self._accept(transaction, Sides.BOTH, position)
+        self._consume(transaction, transaction.payer_ids, position)
+        self._post(transaction, event, position)
+        self._end(transaction, Coordination.NONE, position)
+
+    def _rejected(
+        self, transaction: Transaction, event: TransactionRejected, position: Position
+    ) -> None:
+        _check_content(transaction, event)
+        check(event.hold_id == transaction.command.hold_id, "the request named another hold")
+        check(event.payer_ids[:1] == (event.from_account_id,), "its own key stays free")
+        self._justify(transaction, (event.reason, event.transfer_index), position)
+        check(
+            set(transaction.payer_ids) <= transaction.shares[position.partition].account_ids,
+            "the keys of payers in other partitions stay free",
+        )
+        self._consume(transaction, event.payer_ids, position)
+        transaction.is_committed, transaction.fault = False, (event.reason, event.transfer_index)
+        self._end(transaction, Coordination.NONE, position)
+
+    def _begun(self, transaction: Transaction, event: TransactionBegun, position: Position) -> None:
+        _check_content(transaction, event)
+        command = transaction.command
+        check((event.hold_id, event.caller) == (command.hold_id, command.caller), f"not {command}")
+        check(len(transaction.shares) > 1, "all of its accounts are in one partition")
+        self._reserve(transaction, event, position)
+
+    # --- shares ---
+
+    def reserved(self, event: ShareReserved, position: Position) -> None:
+        """Check that a share may be reserved, and record it."""
+        transaction = self._running(event, position)
+        check(event.sides, "nothing was reserved")
+        self._cases[cases.RESERVED_AFTER_ABORT] += transaction.is_committed is False
+        self._reserve(transaction, event, position)
+
+    def posted(self, event: SharePosted, position: Position) -> None:
+        """Check that the driver commits only what all have reserved, and that others follow it."""
+        transaction = self._running(event, position)
+        _check_content(transaction, event)
+        if position.partition == transaction.driver:
+            for partition, share in transaction.shares.items():
+                is_ready = not transaction.unreserved(partition) and not share.end_sequence
+                check(is_ready, f"committed, but partition {partition} has {share}")
+            self._cases[cases.COMMITTED_WHILE_FROZEN] += any(
+                self._books.accounts[payer_id].settings.status for payer_id in transaction.payer_ids
+            )
+        else:
+            check(transaction.is_committed, "posted, but the driver has not committed")
+        self._release(transaction, event.reservations, position)
+        named = sorted(each.account_id for each in event.reservations)
+        here = sorted(transaction.shares[position.partition].account_ids)
+        check(named == here, f"the accounts of this share are {here}")
+        self._post(transaction, event, position)
+
+    def released(self, event: ShareReleased, position: Position) -> None:
+        """Check that a share follows an abort or has a fault of its own, and record it."""
+        transaction, fault = self._running(event, position), (event.reason, event.transfer_index)
+        _check_content(transaction, event)
+        check(not transaction.is_committed, "released, but the driver has committed")
+        if position.partition == transaction.driver:
+            if all(share.fault != fault for share in transaction.shares.values()):
+                self._justify(transaction, fault, position)
+            transaction.is_committed, transaction.fault = False, fault
+            self._unclaim_hold(transaction)
+        elif fault != transaction.fault:
+            self._justify(transaction, fault, position)
+        share = transaction.shares[position.partition]
+        share.fault = fault
+        if share.sides & Sides.DEBITS:
+            check(not event.payer_ids, "its keys were consumed already")
+            self._cases[cases.RESERVATION_RELEASED] += 1
+        else:
+            self._consume(transaction, event.payer_ids, position)
+        self._release(transaction, event.reservations, position)
+
+    def finished(self, event: TransactionFinished, position: Position) -> None:
+        """Check that the outcome is the decision, and that no share is left."""
+        key = event.from_account_id, event.transaction_id
+        transaction = self._books.transactions.get(key)
+        if transaction is None or transaction.ending is not None:
+            raise InvariantError("the transaction is not running")
+        shares = sorted(transaction.shares.items())
+        check(position.partition == transaction.driver, "finished outside of its driver")
+        check(all(share.end_sequence for _, share in shares), f"finished with {shares}")
+        check(position.at_ms >= transaction.at_ms, "an effect is dated before its cause")
+        others = tuple((at, share.end_sequence) for at, share in shares if at != transaction.driver)
+        reason, index = transaction.fault or (None, None)
+        compare(event, TransactionFinished(*key, reason, index, others))
+        ending = self._end(transaction, Coordination.TCC, position)
+        ending.sequences = others if reason is None else ()
+
+    def epoch_opened(self, partition: int) -> None:
+        """Count a change of leader as a hard case for each role that it has in a transaction."""
+        for transaction in self._books.transactions.values():
+            share = transaction.shares.get(partition)
+            if transaction.ending is not None or share is None:
+                continue
+            if partition != transaction.driver:
+                self._cases[cases.SHARE_TAKEOVER] += bool(share.sides and not share.end_sequence)
+            elif transaction.is_committed is None:
+                self._cases[cases.UNDECIDED_TAKEOVER] += 1
+            else:
+                self._cases[cases.DECIDED_TAKEOVER] += 1
+
+    def _running(
+        self, event: ShareReserved | SharePosted | ShareReleased, position: Position
+    ) -> Transaction:
+        """Return the transaction of an event, whose share in this partition has not ended."""
+        transaction = self._books.transactions.get((event.from_account_id, event.transaction_id))
+        if transaction is None or transaction.ending is not None:
+            raise InvariantError("the transaction is not running")
+        share = transaction.shares.get(position.partition)
+        check(share is not None and not share.end_sequence, "this partition has no open share")
+        return transaction
+
+    # --- checks ---
+
+    def _faults(self, transaction: Transaction, sides: int, position: Position) -> set[Fault]:
+        here = transaction.shares[position.partition].account_ids
+        faults: set[Fault] = set()
+        if sides & Sides.DEBITS:
+            faults |= payer_faults(self._books, transaction, here, position.at_ms)
+        if sides & Sides.CREDITS:
+            faults |= payee_faults(self._books, transaction, here)
+        return faults
+
+    def _justify(self, transaction: Transaction, fault: Fault, position: Position) -> None:
+        """Check a rejection. Sides that were reserved can no longer cause one."""
+        faults = self._faults(transaction, transaction.unreserved(position.partition), position)
+        check(fault in faults, f"the books justify only {faults}")
+        reason, index = fault
+        if reason is Rejection.INSUFFICIENT_FUNDS:
+            command = transaction.command
+            payer_id = command.transfers[index].from_account_id
+            debit_minor = transaction.net_debit_minor(payer_id)
+            self._phantoms.rejected(payer_id, command.transaction_id, debit_minor)
+        elif reason in cases.HOLD_CLOSED:
+            self._cases[cases.lost_race("capture", reason)] += 1
+
+    def _accept(self, transaction: Transaction, sides: int, position: Position) -> None:
+        """Check that sides of a share have no fault, and let the first payer claim its hold."""
+        faults = self._faults(transaction, sides, position)
+        check(not faults, f"expected a rejection for {faults}")
+        if not sides & Sides.DEBITS:
+            return
+        for account_id in sorted(transaction.shares[position.partition].account_ids):
+            if transaction.reserved_debit_minor(account_id):
+                self._books.check_no_debit_vote(account_id)
+        command = transaction.command
+        if command.hold_id and position.partition == transaction.driver:
+            hold = self._books.holds[command.from_account_id, command.hold_id]
+            check(hold.claimant is None, "two transactions claim one hold")
+            hold.claimant = transaction
+
+    def _consume(
+        self, transaction: Transaction, payer_ids: Iterable[str], position: Position
+    ) -> None:
+        """Check that exactly the free keys of this partition's permitted payers are consumed."""
+        command, here = transaction.command, transaction.shares[position.partition].account_ids
+        expected = {
+            payer_id
+            for payer_id in here.intersection(transaction.payer_ids)
+            if self._books.may_debit(command.caller, payer_id)
+            and not self._books.is_used((payer_id, command.transaction_id))
+        }
+        named = set(payer_ids) - {command.from_account_id}
+        check(named == expected, f"expected it to consume the keys of {sorted(expected)}")
+        for payer_id in sorted(expected):
+            claim = Claim(transaction, position.sequence)
+            self._books.claims[payer_id, command.transaction_id] = claim
+
+    # --- money ---
+
+    def _reserve(
+        self, transaction: Transaction, event: TransactionBegun | ShareReserved, position: Position
+    ) -> None:
+        share, sides = transaction.shares[position.partition], event.sides
+        check(not share.sides & sides, "a side is reserved twice")
+        self._accept(transaction, sides, position)
+        if sides & Sides.DEBITS:
+            self._consume(transaction, event.payer_ids, position)
+            earlier = (at for at in transaction.shares if at < position.partition)
+            is_next = not any(transaction.unreserved(at) & Sides.DEBITS for at in earlier)
+            check(is_next, "debits are reserved out of order, which can deadlock")
+        share.sides |= sides
+        expected = _amounts(transaction, share, sides)
+        self._check_reservations(event.reservations, expected)
+        for account_id, (held_minor, incoming_minor) in expected.items():
+            if held_minor:
+                debit = ReservedDebit(transaction, held_minor)
+                self._books.accounts[account_id].undecided[transaction.key] = debit
+            self._books.set_aside(account_id, position.sequence, held_minor, incoming_minor)
+        transaction.at_ms = max(transaction.at_ms, position.at_ms)
+
+    def _release(
+        self, transaction: Transaction, named: Iterable[Reservation], position: Position
+    ) -> None:
+        """End a share, and release exactly what it has reserved."""
+        share = transaction.shares[position.partition]
+        expected = _amounts(transaction, share, share.sides)
+        self._check_reservations(named, expected)
+        for account_id, (held_minor, incoming_minor) in expected.items():
+            self._books.accounts[account_id].undecided.pop(transaction.key, None)
+            self._books.set_aside(account_id, position.sequence, -held_minor, -incoming_minor)
+        share.end_sequence = position.sequence
+        transaction.at_ms = max(transaction.at_ms, position.at_ms)
+
+    def _check_reservations(
+        self, named: Iterable[Reservation], expected: dict[str, tuple[int, int]]
+    ) -> None:
+        found = [
+            (each.account_id, each.currency, each.held_minor, each.incoming_minor)
+            for each in named
+            if each.held_minor or each.incoming_minor
+        ]
+        accounts = self._books.accounts
+        wanted = [(name, accounts[name].opened.currency, *two) for name, two in expected.items()]
+        check(sorted(found) == wanted, f"expected the reservations {wanted}")
+
+    def _post(
+        self,
+        transaction: Transaction,
+        event: TransactionCompleted | SharePosted,
+        position: Position,
+    ) -> None:
+        """Post a share: all credits, then all debits."""
+        _check_content(transaction, event)
+        command, here = transaction.command, transaction.shares[position.partition].account_ids
+        capture = None
+        if position.partition == transaction.driver:
+            check(position.at_ms >= transaction.at_ms, "committed before a reservation's time")
+            transaction.is_committed, transaction.committed_at_ms = True, position.at_ms
+            capture = self._capture(transaction, position) if command.hold_id else None
+        check(event.capture == capture, f"expected {capture}")
+        check(position.at_ms >= transaction.committed_at_ms, "posted before its commit's time")
+        kind = Kind.TRANSACTION if len(command.transfers) > 1 else Kind.TRANSFER
+        for sign in (1, -1):
+            for transfer in command.transfers:
+                account_id, other_id = (transfer.to_account_id, transfer.from_account_id)[::sign]
+                if account_id not in here:
+                    continue
+                is_capture = capture and sign < 0 and account_id == command.from_account_id
+                line = Line(
+                    position.sequence,
+                    position.at_ms,
+                    command.transaction_id,
+                    other_id,
+                    transfer.reference,
+                    sign * transfer.amount_minor,
+                    kind=Kind.CAPTURE if is_capture else kind,
+                )
+                self._books.post(account_id, line)
+        for account_id in sorted(here):
+            self._books.accounts[account_id].note_funds(position.sequence)
+
+    def _capture(self, transaction: Transaction, position: Position) -> Capture:
+        command = transaction.command
+        hold = self._books.holds[command.from_account_id, command.hold_id]
+        check(hold.claimant is transaction, "it captures a hold that it has not claimed")
+        self._books.close_hold(hold, HoldStatus.CAPTURED, position.sequence, position.at_ms)
+        hold.captured_minor = transaction.net_debit_minor(command.from_account_id)
+        return Capture(command.hold_id, hold.command.amount_minor, hold.captured_minor)
+
+    def _unclaim_hold(self, transaction: Transaction) -> None:
+        command = transaction.command
+        hold = self._books.holds.get((command.from_account_id, command.hold_id))
+        if hold is not None and hold.claimant is transaction:
+            hold.claimant = None
+            self._cases[cases.CAPTURE_ABORTED] += 1
+
+    def _end(self, transaction: Transaction, protocol: Coordination, position: Position) -> Ending:
+        reason = None if transaction.fault is None else transaction.fault[0]
+        balance = self._books.balance_minor(transaction.command.from_account_id)
+        sequence = position.sequence
+        transaction.ending = Ending(sequence, position.at_ms, reason, balance, protocol, sequence)
+        where = "one partition" if len(transaction.shares) == 1 else "several partitions"
+        what = "completed" if reason is None else reason.name.lower()
+        self._books.outcomes[f"transaction in {where}: {what}"] += 1
+        return transaction.ending
+
+
+def _amounts(transaction: Transaction, share: Share, sides: int) -> dict[str, tuple[int, int]]:
+    """Return what sides of a share set aside, as (held, incoming) by account in order."""
+    amounts = {
+        account_id: (
+            transaction.reserved_debit_minor(account_id) if sides & Sides.DEBITS else 0,
+            transaction.credits_minor(account_id) if sides & Sides.CREDITS else 0,
+        )
+        for account_id in sorted(share.account_ids)
+    }
+    return {account_id: pair for account_id, pair in amounts.items() if any(pair)}
+
+
+def _check_content(
+    transaction: Transaction,
+    event: TransactionCompleted
+    | TransactionRejected
+    | TransactionBegun
+    | SharePosted
+    | ShareReleased,
+) -> None:
+    command = transaction.command
+    content = event.transaction_id, event.transfers
+    check(content == (command.transaction_id, command.transfers), f"the request was {command}")

@@ -1,0 +1,1 @@
+"""The simulated clients, and the commands that they send."""

@@ -1,0 +1,207 @@
+"""The workload's transactions and holds. They contend with each other and with its transfers.
+
+Transactions have fees, chains and cycles over a few accounts with tight funds, in one partition or
+in many, and some have a transfer that must fail. Their ids are reused: by retries, by retries in
+another order, and by plain transfers. Several captures, a void and the expiry race for each hold.
+"""
+
+from collections.abc import Callable, Mapping
+from itertools import count, pairwise
+from random import Random
+from typing import Final
+
+from msgspec.structs import replace
+
+from contracts.limits import AMOUNT_MINOR_MAX, TRANSACTION_TRANSFERS_MAX
+from contracts.messages.commands import (
+    ClientCommand,
+    LinkedTransfer,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
+
+POINTS: Final = "PTS/0"
+"""The custom asset of the accounts of the kind "other"."""
+
+_AMOUNTS: Final = (1, 7, 10, 40, 100)
+_BUSY: Final = ("issuer", "a", "a", "b", "c")
+_LIFETIMES_MS: Final = (None, None, -100, 300, 1_000, 2_000, 2_500, 6_000)
+"""Writers' clocks are up to 1.8 s ahead, so the short ones may have passed on arrival."""
+_REFERENCES: Final = ("", "", "order 7", "Gebühr")
+
+
+class Marketplace:
+    """Generates transactions and holds, without callers."""
+
+    def __init__(
+        self,
+        rng: Random,
+        ids: Mapping[tuple[int, str], str],
+        now_ms: Callable[[], int],
+        transfers: list[Transfer],
+    ) -> None:
+        """`ids` are by partition and kind. `transfers` is the growing list of plain transfers."""
+        self._rng = rng
+        self._ids = ids
+        self._now_ms = now_ms
+        self._transfers = transfers
+        self._partitions = sorted({partition for partition, _ in ids})
+        self._numbers = count(1)
+        self._sent: list[Transaction | PlaceHold | VoidHold] = []
+
+    def next(self) -> ClientCommand:
+        """Return a new transaction or hold, or a variant of a recent one."""
+        rng = self._rng
+        if self._sent and rng.random() < 0.25:
+            earlier = rng.choice(self._sent[-12:])
+            return rng.choice((earlier, self._variant(earlier)))
+        command = self._hold() if rng.random() < 0.3 else self._transaction()
+        self._sent.append(command)
+        return command
+
+    def rivals(self, command: ClientCommand) -> list[ClientCommand]:
+        """Return commands to send at the same time as one: they want its keys."""
+        if isinstance(command, Transaction) and self._rng.random() < 0.15:
+            return [self._variant(command)]
+        return []
+
+    def closers(self, hold: PlaceHold) -> list[ClientCommand]:
+        """Return commands to send at the same time, after a hold was placed: they all want it."""
+        rng = self._rng
+        commands: list[Transaction | VoidHold] = [
+            self._capture(hold) if rng.random() < 0.7 else VoidHold(hold.account_id, hold.hold_id)
+            for _ in range(rng.choice((0, 1, 2, 2, 3)))
+        ]
+        self._sent += commands
+        return [*commands]
+
+    def _variant(self, first: Transaction | PlaceHold | VoidHold) -> ClientCommand:
+        """Return another command with the same id."""
+        rng = self._rng
+        if isinstance(first, VoidHold):
+            return replace(first, hold_id="unknown")
+        if isinstance(first, PlaceHold):
+            void = VoidHold(first.account_id, first.hold_id)
+            return rng.choice((replace(first, amount_minor=3), replace(first, reference="!"), void))
+        transfers, one = first.transfers, rng.choice(first.transfers)
+        reordered = replace(first, transfers=tuple(rng.sample(transfers, len(transfers))))
+        plain = Transfer(
+            one.from_account_id,
+            one.to_account_id,
+            one.amount_minor,
+            one.currency,
+            first.transaction_id,
+            reference=one.reference,
+        )
+        other_hold = replace(first, hold_id="" if first.hold_id else "unknown")
+        return rng.choice((reordered, reordered, plain, plain, other_hold))
+
+    # --- holds ---
+
+    def _hold(self) -> PlaceHold:
+        rng = self._rng
+        kind = rng.choice(
+            ("issuer", "issuer", "a", "a", "b", "nobody" if rng.random() < 0.2 else "a")
+        )
+        lifetime_ms = rng.choice(_LIFETIMES_MS)
+        return PlaceHold(
+            self._ids[rng.choice(self._partitions), kind],
+            f"{rng.choice('ht')}{next(self._numbers)}",  # transfers have ids like t1 too
+            rng.choice(_AMOUNTS),
+            0 if lifetime_ms is None else self._now_ms() + lifetime_ms,
+            rng.choice(_REFERENCES),
+        )
+
+    def _capture(self, hold: PlaceHold) -> Transaction:
+        """Return a capture of a part, all or too much: one transfer, or one with further ones."""
+        rng, partitions = self._rng, self._some_partitions()
+        amount = rng.choice((1, hold.amount_minor, hold.amount_minor, hold.amount_minor + 1))
+        payee = self._account(partitions)
+        transfers = [self._transfer(hold.account_id, payee, amount)]
+        if rng.random() < 0.5:
+            fee_payee = rng.choice((self._account(partitions), hold.account_id))
+            transfers.append(self._transfer(payee, fee_payee, rng.choice((1, amount))))
+        if rng.random() < 0.25:
+            transfers.append(self._failing(partitions))
+        return Transaction(f"x{next(self._numbers)}", tuple(transfers), hold.hold_id)
+
+    # --- transactions ---
+
+    def _transaction(self) -> Transaction:
+        rng, partitions = self._rng, self._some_partitions()
+        shape = rng.choice((self._purchase, self._chain, self._chain, self._exchange, self._mesh))
+        transfers = shape(partitions)
+        if rng.random() < 0.25:
+            transfers[rng.randrange(len(transfers))] = self._failing(partitions)
+        transaction_id = f"x{next(self._numbers)}"
+        if self._transfers and rng.random() < 0.1:  # one payer's key belongs to a transfer
+            plain = rng.choice(self._transfers[-5:])
+            transaction_id = plain.transaction_id
+            transfers[-1] = self._transfer(plain.from_account_id, plain.to_account_id, 1)
+        if rng.random() < 0.3:
+            rng.shuffle(transfers)
+        return Transaction(transaction_id, tuple(transfers))
+
+    def _purchase(self, partitions: list[int]) -> list[LinkedTransfer]:
+        """One payer pays a price and a fee."""
+        buyer, *payees = self._accounts(partitions, 3)
+        return [self._transfer(buyer, payee, self._rng.choice(_AMOUNTS)) for payee in payees]
+
+    def _chain(self, partitions: list[int]) -> list[LinkedTransfer]:
+        """Accounts pass on what they receive, so they need no funds. It may close to a cycle."""
+        rng = self._rng
+        accounts = self._accounts(partitions, rng.choice((3, 4)))
+        accounts += accounts[: rng.randrange(2)]
+        amount = rng.choice((*_AMOUNTS, 1_000_000))
+        return [self._transfer(payer, payee, amount) for payer, payee in pairwise(accounts)]
+
+    def _exchange(self, partitions: list[int]) -> list[LinkedTransfer]:
+        """Dollars go one way and points the other."""
+        rng = self._rng
+        payer, payee = self._accounts(partitions, 2)
+        seller, buyer = (self._ids[at, "other"] for at in rng.sample(self._partitions, 2))
+        points = LinkedTransfer(seller, buyer, rng.choice(_AMOUNTS), POINTS)
+        return [self._transfer(payer, payee, rng.choice(_AMOUNTS)), points]
+
+    def _mesh(self, partitions: list[int]) -> list[LinkedTransfer]:
+        """Many small transfers among a few accounts, so that each has several entries."""
+        rng, accounts = self._rng, self._accounts(partitions, 4)
+        pairs = (rng.sample(accounts, 2) for _ in range(rng.choice((5, TRANSACTION_TRANSFERS_MAX))))
+        return [self._transfer(payer, payee, rng.choice((1, 7))) for payer, payee in pairs]
+
+    def _failing(self, partitions: list[int]) -> LinkedTransfer:
+        """Return a transfer that is likely to be rejected, mostly by its payee's partition."""
+        rng = self._rng
+        payer, payee, amount = rng.choice(
+            (
+                ("issuer", "nobody", 1),
+                ("issuer", "nobody", 1),
+                ("issuer", "other", 1),
+                ("nobody", "a", 1),
+                ("c", "a", 100_000),
+                ("issuer", "issuer", 1),
+                ("full", "rich", AMOUNT_MINOR_MAX // 2),
+                ("full", "rich", AMOUNT_MINOR_MAX),
+            )
+        )
+        payer_at, payee_at = rng.choice(partitions), rng.choice(partitions)
+        return self._transfer(self._ids[payer_at, payer], self._ids[payee_at, payee], amount)
+
+    def _transfer(self, payer: str, payee: str, amount_minor: int) -> LinkedTransfer:
+        return LinkedTransfer(payer, payee, amount_minor, "USD", self._rng.choice(_REFERENCES))
+
+    def _some_partitions(self) -> list[int]:
+        return self._rng.sample(self._partitions, self._rng.choice((1, 2, 2, 4)))
+
+    def _account(self, partitions: list[int]) -> str:
+        return self._ids[self._rng.choice(partitions), self._rng.choice(_BUSY)]
+
+    def _accounts(self, partitions: list[int], number: int) -> list[str]:
+        """Return different accounts. The first one often has funds."""
+        found = [self._ids[partitions[0], "issuer"]] if self._rng.random() < 0.5 else []
+        while len(found) < number:
+            if (account_id := self._account(partitions)) not in found:
+                found.append(account_id)
+        return found

@@ -1,0 +1,195 @@
+"""The auditor can fail: it objects when one event of a clean run is replaced by a wrong one."""
+
+from collections import Counter
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.limits import OUTBOX_TRANSFERS_MAX
+from contracts.messages.events import (
+    Event,
+    HoldDeduplicated,
+    HoldExpired,
+    HoldPlaced,
+    HoldRejected,
+    HoldVoided,
+    HoldVoidRejected,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionFinished,
+    TransactionRejected,
+)
+from contracts.messages.frames import EVENT_FRAME, EventFrame, decode_events
+from contracts.partitions import all_partitions
+from contracts.rejections import Rejection
+from contracts.subjects import journal_stream
+from simulation.audit.auditor import Auditor
+from simulation.audit.books import InvariantError
+from simulation.processes import PARTITION_COUNT, SLOTS
+from simulation.run import run_seed
+from simulation.world import Appended
+
+pytestmark = pytest.mark.simulation
+
+JOURNALS: Final = {journal_stream(each): each for each in all_partitions(PARTITION_COUNT)}
+SEEDS: Final = range(1, 20)
+"""Each test uses the first that has its event, so few are ever run."""
+SHORT: Final = Rejection.INSUFFICIENT_FUNDS
+
+Forger = Callable[[Event, int], Event | None]
+"""Given an event and its partition, returns a wrong one or None."""
+
+
+def released_after_the_commit(event: Event, partition: int) -> Event | None:
+    if isinstance(event, SharePosted) and partition != driver(event):
+        return ShareReleased(*head(event), SHORT, 0, (), event.reservations)
+    return None
+
+
+def posted_after_the_abort(event: Event, partition: int) -> Event | None:
+    if isinstance(event, ShareReleased) and partition != driver(event):
+        return SharePosted(*head(event), event.reservations)
+    return None
+
+
+def committed_despite_a_rejected_share(event: Event, partition: int) -> Event | None:
+    if isinstance(event, ShareReleased) and partition == driver(event):
+        return SharePosted(*head(event), event.reservations)
+    return None
+
+
+def aborted_without_a_reason(event: Event, partition: int) -> Event | None:
+    if isinstance(event, SharePosted) and partition == driver(event):
+        return ShareReleased(*head(event), SHORT, 0, (), event.reservations)
+    return None
+
+
+def one_transfer_left_out(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, SharePosted) and len(event.transfers) > 1:
+        return replace(event, transfers=event.transfers[:-1])
+    return None
+
+
+def reservation_not_released(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, ShareReleased) and any(each.held_minor for each in event.reservations):
+        return replace(event, reservations=())
+    return None
+
+
+def key_not_consumed(event: Event, partition: int) -> Event | None:
+    if isinstance(event, ShareReserved) and event.payer_ids and partition != driver(event):
+        return replace(event, payer_ids=())
+    return None
+
+
+def key_used_again(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransactionRejected) and not event.payer_ids:
+        return TransactionBegun(*head(event), event.hold_id, None)
+    return None
+
+
+def rejection_ignored(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransactionRejected) and event.payer_ids:
+        return TransactionCompleted(*head(event))
+    return None
+
+
+def abort_reported_as_completed(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransactionFinished) and event.reason:
+        return replace(event, reason=None, transfer_index=None)
+    return None
+
+
+def hold_open_after_its_capture(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, SharePosted | TransactionCompleted) and event.capture:
+        return replace(event, capture=None)
+    return None
+
+
+def hold_placed_again(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, HoldDeduplicated):
+        return HoldPlaced(event.account_id, event.hold_id, 1, "USD", 0)
+    return None
+
+
+def hold_rejected_despite_funds(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, HoldPlaced):
+        terms = event.amount_minor, event.expires_at_ms
+        return HoldRejected(event.account_id, event.hold_id, *terms, SHORT, event.reference)
+    return None
+
+
+def closed_hold_voided(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, HoldVoidRejected):
+        return HoldVoided(event.account_id, event.hold_id, 1, "USD")
+    return None
+
+
+def hold_expired_early(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, HoldVoided):
+        return HoldExpired(event.account_id, event.hold_id, event.amount_minor, event.currency)
+    return None
+
+
+@pytest.mark.parametrize(
+    ("forger", "objection"),
+    [
+        (released_after_the_commit, "the driver has committed"),
+        (posted_after_the_abort, "the driver has not committed"),
+        (committed_despite_a_rejected_share, "committed, but partition"),
+        (aborted_without_a_reason, "the books justify only"),
+        (one_transfer_left_out, "the request was"),
+        (reservation_not_released, "expected the reservations"),
+        (key_not_consumed, "to consume the keys"),
+        (key_used_again, "IDEMPOTENCY_CONFLICT"),
+        (rejection_ignored, "expected a rejection|accounts in other partitions"),
+        (abort_reported_as_completed, "expected TransactionFinished"),
+        (hold_open_after_its_capture, "expected Capture"),
+        (hold_placed_again, "expected HoldDeduplicated"),
+        (hold_rejected_despite_funds, "the books justify only"),
+        (closed_hold_voided, "expected HoldVoidRejected"),
+        (hold_expired_early, "expired early"),
+    ],
+)
+def test_the_auditor_objects_to_a_wrong_event(forger: Forger, objection: str) -> None:
+    auditor, forged = next(filter(None, (audited_until_forged(seed, forger) for seed in SEEDS)))
+    with pytest.raises(InvariantError, match=objection):
+        auditor.take(forged)
+
+
+def head(event: TransactionRejected | SharePosted | ShareReleased) -> tuple[str, Any]:
+    return event.transaction_id, event.transfers
+
+
+def driver(event: ShareReserved | SharePosted | ShareReleased) -> int:
+    return SLOTS.partition_of(event.from_account_id)
+
+
+@cache
+def stored(seed: int) -> list[Appended]:
+    messages: list[Appended] = []
+    assert run_seed(seed, messages.append).failure is None
+    return messages
+
+
+def audited_until_forged(seed: int, forger: Forger) -> tuple[Auditor, Appended] | None:
+    """Audit a run up to the first frame that can be forged, and return its forgery."""
+    auditor = Auditor(SLOTS, Counter(), OUTBOX_TRANSFERS_MAX)
+    for appended in stored(seed):
+        partition = JOURNALS.get(appended.stream)
+        if partition is not None:
+            frame = decode_events(appended.message.data)
+            if isinstance(frame, EventFrame) and auditor.journals[partition].accepts(frame):
+                events = [forger(event, partition) or event for event in frame.events]
+                if events != frame.events:
+                    data = EVENT_FRAME.encode(replace(frame, events=events))
+                    message = replace(appended.message, data=data)
+                    return auditor, Appended(appended.stream, message, appended.at_s)
+        auditor.take(appended)
+    return None
