@@ -42,7 +42,7 @@ async def check_load(session: aiohttp.ClientSession, bank: PacedBank) -> None:
 
 
 async def check_order(session: aiohttp.ClientSession, bank: PacedBank) -> None:
-    """Check that all responses fit one order in real time, and that no money was lost."""
+    """Check that all responses fit one order in real time, and that no money is lost or held."""
     for account in ACCOUNTS:
         bank.history.statements[account] = await whole_statement(session, bank, account)
     found = violations(bank.history)
@@ -53,6 +53,7 @@ async def check_order(session: aiohttp.ClientSession, bank: PacedBank) -> None:
         assert shown == (each.lines[-1].balance_minor if each.lines else 0)
         total += shown
     assert total == 0
+    await bank.market.check(session)
 
 
 async def find_out(session: aiohttp.ClientSession, bank: PacedBank, transfer: Transfer) -> None:

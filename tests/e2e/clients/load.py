@@ -13,9 +13,11 @@ import aiohttp
 from tests.e2e.clients.costs import Cost, IdempotencyKey
 from tests.e2e.clients.history import History, Interval, Outcome, Read, Transfer
 from tests.system.bank import ACCOUNTS, RETRY_S, Bank, minor
+from tests.system.market import Market
 
 CLIENTS: Final = 8
 READING_CLIENTS: Final = 2
+TRADING_CLIENTS: Final = 2
 PAUSE_S: Final = 0.1
 """Pause between a client's transfers. The load should expose faults, not saturate the machine."""
 PROTOCOLS: Final = ("choreography", "orchestration", "tcc", "2pc")
@@ -83,6 +85,10 @@ class PacedBank(Bank):
     """The partition of each account that was ever read."""
     known: dict[int, int] = field(default_factory=dict)
     """The highest sequence that any client has seen, per partition."""
+
+    def __post_init__(self) -> None:
+        self.market = Market(self.url)
+        """Further clients, whose transactions and holds count towards no cost."""
 
     def begin(self, fault: str = "nothing") -> None:
         """Begin another load, and count what its first fault costs."""
@@ -276,13 +282,14 @@ async def loaded(
     works = [
         *(bank.run_client(session, number) for number in range(CLIENTS)),
         *(bank.run_reader(session, CLIENTS + number) for number in range(READING_CLIENTS)),
+        bank.market.run(session, TRADING_CLIENTS),
     ]
     clients = [asyncio.create_task(work) for work in works]
     try:
         load = Load(bank)
         await load.settle()
         yield load
-        bank.is_over = True
+        bank.is_over = bank.market.is_over = True
         await asyncio.gather(*clients)
     finally:
         for client in clients:

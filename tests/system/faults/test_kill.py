@@ -1,4 +1,4 @@
-"""Each process is killed in turn, while clients use every commit protocol and others watch."""
+"""Each process is killed in turn, while clients pay in every way, place holds, and watch."""
 
 import asyncio
 import signal
@@ -24,6 +24,7 @@ from tests.system.bank import (
 )
 from tests.system.embedded_stack import STOP_S_MAX, Stack
 from tests.system.journaled import Journaled, check_legs, check_reported, check_watched
+from tests.system.market import Market
 from tests.system.second_reader import second_reader
 from tests.system.watcher import Watcher
 
@@ -32,6 +33,7 @@ pytestmark = [pytest.mark.server, pytest.mark.faults]
 PARTITIONS: Final = 4
 OUTCOMES: Final = 4 * CLIENTS
 """Outcomes required between two faults."""
+TRADING_CLIENTS: Final = 8
 
 
 async def test_whichever_process_dies_nothing_is_lost_duplicated_or_unreported(
@@ -46,15 +48,19 @@ async def test_whichever_process_dies_nothing_is_lost_duplicated_or_unreported(
     ).start()
     bank, other = Bank(stack.url, PROTOCOLS), stack.data.parent / "other"
     watchers = [Watcher(stack.url) for _ in range(3)]
+    market = Market(stack.url)
     await open_accounts(stack.url)
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
         watching = [asyncio.create_task(each.run()) for each in watchers]
         await _await_watchers(watchers, dict.fromkeys(ACCOUNTS, 1))
         clients = [asyncio.create_task(bank.run_client(session, n)) for n in range(CLIENTS)]
+        clients.append(asyncio.create_task(market.run(session, TRADING_CLIENTS)))
         await _kill_each_in_turn(session, stack, other, bank, watchers)
         with second_reader(stack, other, partitions=PARTITIONS) as second:
-            bank.is_over = True
+            bank.is_over = market.is_over = True
             await asyncio.gather(*clients)
+            assert market.completed
+            await market.check(session)
             await _await_watchers(watchers, await _newest_entries(session, stack.url))
             shown = await read_model(session, stack.url, bank)
             second.send_signal(signal.SIGTERM)
@@ -88,7 +94,7 @@ async def _kill_each_in_turn(
 ) -> None:
     """Kill each process, and all of a kind where there are two. Only dead proxies cause errors."""
     harm = partial(_kill, bank, watchers)
-    left: list[asyncio.Task[int]] = []
+    left: list[asyncio.Task[list[str]]] = []
 
     def kill_writers() -> None:
         stack.kill_all("writer")
@@ -96,8 +102,10 @@ async def _kill_each_in_turn(
 
     await harm(lambda: stack.kill("writer"))
     await harm(lambda: stack.kill("nats-server"))
-    while not left or not await left[-1]:  # until transfers outlive the writers
+    outlived: set[bool] = set()
+    while len(outlived) < 2:  # until both transfers and transactions have outlived the writers
         await harm(kill_writers)
+        outlived |= {name.startswith(f"{bank.prefix}-") for name in await left[-1]}
     await harm(lambda: stack.kill("reader"))
     with second_reader(stack, other, partitions=PARTITIONS) as second:
         await harm(lambda: stack.kill("reader", signal.SIGSTOP))  # it is not started again
@@ -133,10 +141,10 @@ async def _await_watchers(watchers: list[Watcher], sequences: dict[str, int]) ->
             await watcher.reach(sequences)
 
 
-async def _unfinished(session: aiohttp.ClientSession, url: str) -> int:
-    """Return the number of transfers in progress."""
+async def _unfinished(session: aiohttp.ClientSession, url: str) -> list[str]:
+    """Return the ids of the transfers and transactions in progress."""
     async with session.get(f"{url}/wallet/transfers/unfinished") as response:
-        return int((await response.json())["count"])
+        return [each["transaction_id"] for each in (await response.json())["transfers"]]
 
 
 async def _newest_entries(session: aiohttp.ClientSession, url: str) -> dict[str, int]:
