@@ -22,6 +22,7 @@ from simulation.checks.changes import Changes
 from simulation.checks.finish import FinalChecks
 from simulation.checks.queries import Queries
 from simulation.checks.responses import Responses
+from simulation.checks.verification import check_verified
 from simulation.clients.batches import BatchClient
 from simulation.clients.commands import Clients
 from simulation.clients.watcher import Watcher
@@ -30,7 +31,6 @@ from simulation.fault_schedule import FaultSchedule
 from simulation.loop import DeadlockError, TimeLimitError, VirtualLoop
 from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.trace import TraceHandler
-from simulation.verification import check_verified
 from simulation.world import Appended, World
 
 _TIME_MAX_S: Final = 600.0
