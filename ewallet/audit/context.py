@@ -28,9 +28,9 @@ class Context(Struct, gc=False):
 
     def check_owner(self, account_id: str, caller: Caller | None) -> None:
         """Check that a caller may debit and change an account."""
-        if caller is not None and not self.books.may_debit(
-            caller, self.books.number_of(account_id)
-        ):
+        if caller is None or caller.may_debit_any:
+            return  # it may even begin a transaction whose first payer has no account
+        if not self.books.may_debit(caller, self.books.number_of(account_id)):
             raise ViolationError("authorisation", f"{caller.name} does not own {account_id}")
 
     def check_payer(self, account_id: str, caller: Caller | None) -> None:

@@ -6,7 +6,13 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
-from contracts.messages.commands import AccountStatus, OpenAccount
+from contracts.messages.commands import (
+    AccountStatus,
+    Caller,
+    LinkedTransfer,
+    OpenAccount,
+    Transaction,
+)
 from contracts.messages.events import Event
 from contracts.slot_map import SlotMap
 from ewallet.audit.replay import Replay, totals_of
@@ -109,3 +115,13 @@ def test_transactions_and_holds_are_verified_among_conflicts_and_changes(seed: i
             check(market)
     market.settle()
     check(market)
+
+
+def test_a_transaction_whose_first_payer_has_no_account_is_verified() -> None:
+    world = World(2)
+    nobody, bob = world.account("nobody", 0), world.account("bob", 1)
+    world.command(OpenAccount(bob, "USD", 0))
+    transfers = LinkedTransfer(nobody, bob, 1, "USD"), LinkedTransfer(bob, nobody, 1, "USD")
+    world.command(Transaction("t", transfers, caller=Caller("bank", may_debit_any=True)))
+    world.settle()
+    check(world)
