@@ -6,7 +6,6 @@ from random import Random
 
 from hypothesis import given
 from hypothesis import strategies as st
-from simulation.audit.states import state_of
 
 from contracts.coordination import Coordination
 from contracts.messages.commands import PlaceHold, Transaction, Transfer, VoidHold
@@ -20,6 +19,7 @@ from contracts.messages.events import (
 )
 from contracts.postings import transaction_entries
 from contracts.rejections import Rejection
+from simulation.checks.states import state_of
 from tests.strategies import examples
 from tests.writer.core.test_snapshot import frozen, replayed, restored
 from tests.writer.transactions.market import Market
