@@ -1,13 +1,13 @@
 """Postings: what each event does to account balances, stated once for every consumer.
 
-    event or batch ──▶ postings (account, Δposted, Δheld, Δincoming) ──▶ `Accounts`, feed, SQL
+    event or batch ──▶ postings (account, Δposted, Δheld, Δincoming) ──▶ `Accounts`, SQL, audit
 
 The books are double-entry: the posted amounts of one event sum to zero. A cross-partition transfer
 has a leg in each partition, so each leg balances against that partition's clearing account,
 IN_TRANSIT. The tables in `contracts.protocols` say what each step of a leg posts.
 
 Single events yield rows (`Posting`), and batches yield columns (`PostingColumn`). Amounts are minor
-units. Only the simulation's auditor has rules of its own, so that it can check these.
+units. Only the simulation's auditor has postings of its own, so that it can check these.
 """
 
 from collections.abc import Iterable
@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from contracts.coordination import CREDIT_STEPS, Step
 from contracts.messages.batches import Numbers
+from contracts.messages.changes import Kind
 from contracts.messages.events import (
     CreditApplied,
     HoldEvent,
@@ -230,6 +231,13 @@ def transaction_entries(event: TransactionCompleted | SharePosted) -> list[Trans
         if here is None or payer in here:
             debits.append(TransactionEntry(payer, payee, TO_PAYER * amount_minor, *details))
     return credits_ + debits
+
+
+def entry_kind(event: TransactionCompleted | SharePosted, entry: TransactionEntry) -> Kind:
+    """Return the kind that statements and SQL show for one of an event's `transaction_entries`."""
+    if event.capture and entry.amount_minor < 0 and entry.account_id == event.from_account_id:
+        return Kind.CAPTURE
+    return Kind.TRANSACTION if len(event.transfers) > 1 else Kind.TRANSFER
 
 
 def transaction_postings(event: TransactionEvent | HoldEvent) -> Postings:

@@ -197,7 +197,7 @@ class Transaction(OfTransaction, frozen=True, tag=10):
 
 
 class PlaceHold(_OfAccount, frozen=True, tag=11):
-    """Reserve funds. (account_id, hold_id) is a permanent idempotency key, apart from transfers."""
+    """Reserve funds. (account_id, hold_id) is a permanent idempotency key in its own namespace."""
 
     hold_id: Id
     amount_minor: Amount

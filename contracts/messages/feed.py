@@ -1,4 +1,4 @@
-"""The event feed's queries to a reader, and their responses (ADR 0040)."""
+"""The event feed's queries to a reader, and their responses (ADR 40)."""
 
 from typing import Final
 

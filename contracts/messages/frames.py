@@ -7,7 +7,7 @@ MessagePack array. Only this module encodes and decodes frames.
 from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import blake2b
-from itertools import repeat
+from itertools import chain, repeat
 from typing import Annotated, Final, Generic, TypeVar
 
 import msgspec
@@ -105,6 +105,10 @@ class EventFrame(StrictStruct, frozen=True):
             return repeat(None, len(self.events))
         known = (None, *self.callers)
         return (known[index] for index in self.caller_indexes)
+
+    def times_of_events(self) -> Iterator[int]:
+        """Yield the time of each event in order, Unix ms."""
+        return chain.from_iterable(repeat(source.at_ms, source.count) for source in self.sources)
 
     @property
     def count(self) -> int:

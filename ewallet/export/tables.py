@@ -4,7 +4,7 @@ A transfer's row is written once its outcome is known, so rows never have to be 
 """
 
 from collections.abc import Callable, Mapping
-from itertools import chain, count, repeat
+from itertools import count
 from typing import Any, Final
 
 import numpy as np
@@ -89,7 +89,7 @@ def add_frame(
 
 
 def _add_events(state: State, partition: int, frame: EventFrame) -> None:
-    times = chain.from_iterable(repeat(source.at_ms, source.count) for source in frame.sources)
+    times = frame.times_of_events()
     for sequence, at_ms, event, caller in zip(
         count(frame.first_sequence), times, frame.events, frame.callers_of_events(), strict=False
     ):
@@ -288,18 +288,20 @@ def _post(
 
 def _transaction_completed(state: State, event: events.TransactionCompleted, at: _Context) -> None:
     hold_id = event.capture.hold_id if event.capture else ""
-    state.transfers.rows += _legs(state, event, hold_id, _LOCAL, at)
+    state.transfers.rows += _transaction_rows(state, event, hold_id, _LOCAL, at)
     _share_posted(state, event, at)
 
 
 def _transaction_rejected(state: State, event: events.TransactionRejected, at: _Context) -> None:
     if event.payer_ids:  # otherwise it consumed no key
-        _end_transaction(state, _legs(state, event, event.hold_id, _LOCAL, at), event, at)
+        _end_transaction(
+            state, _transaction_rows(state, event, event.hold_id, _LOCAL, at), event, at
+        )
 
 
 def _transaction_begun(state: State, event: events.TransactionBegun, at: _Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
-    state.started[key] = _legs(state, event, event.hold_id, Coordination.TCC, at)
+    state.started[key] = _transaction_rows(state, event, event.hold_id, Coordination.TCC, at)
     _hold_funds(state, event, at)
 
 
@@ -319,7 +321,7 @@ def _end_transaction(
     _end(state, rows, outcome.reason, at)
 
 
-def _legs(
+def _transaction_rows(
     state: State, event: OfTransaction, hold_id: str, coordination: int, at: _Context
 ) -> list[TransferRow]:
     """Return a transaction's rows if it completes. One of a single transfer is a plain capture."""
@@ -351,9 +353,6 @@ def _share_posted(
     _hold_funds(state, event, at)
     is_single = len(event.transfers) == 1
     for entry in postings.transaction_entries(event):
-        kind = Kind.TRANSFER if is_single else Kind.TRANSACTION
-        if event.capture and entry.account_id == event.from_account_id and entry.amount_minor < 0:
-            kind = Kind.CAPTURE
         row = EntryRow(
             entry.account_id,
             entry.amount_minor,
@@ -365,7 +364,7 @@ def _share_posted(
             at.at_ms,
             at.partition,
             at.sequence,
-            kind,
+            postings.entry_kind(event, entry),
             None if is_single else entry.transfer_index,
         )
         state.entries.rows.append(row)

@@ -116,11 +116,11 @@ class EventFeed:
         """Return the held query for a sequence. It outlives the requests that wait for it."""
         key = (partition, after_sequence)
         if key not in self._tips:
-            self._tips[key] = asyncio.create_task(self._hold(*key))
+            self._tips[key] = asyncio.create_task(self._await_tip(*key))
             self._tips[key].add_done_callback(lambda _: self._tips.pop(key))
         return self._tips[key]
 
-    async def _hold(self, partition: int, after_sequence: int) -> int | None:
+    async def _await_tip(self, partition: int, after_sequence: int) -> int | None:
         """Return a partition's newest sequence once it is higher or time is up; None on failure."""
         with suppress(Problem):
             query = TipQuery(after_sequence)

@@ -160,7 +160,7 @@ class AccountState(TypedDict):
     account_id: AccountId
     currency: Currency
     balance: Annotated[Text, Meta(description="Posted balance.")]
-    held: Annotated[Text, Meta(description="Sum of all holds.")]
+    held: Annotated[Text, Meta(description="Reserved by holds and by unfinished payments.")]
     available: Annotated[Text, Meta(description="`balance` - `held` + `overdraft_limit`.")]
     overdraft_limit: Text
     owner: Owner

@@ -6,7 +6,7 @@ be undone. A consumer may start anywhere in a journal, so no report depends on a
 """
 
 from collections.abc import Callable, Iterator
-from itertools import chain, count, repeat
+from itertools import count
 from typing import Protocol
 
 from msgspec import Struct
@@ -51,7 +51,7 @@ class Publisher(Struct, frozen=True):
         if not isinstance(frame, EventFrame):
             frame = frame.expanded(rows)
             rows = range(len(rows))
-        times = chain.from_iterable(repeat(each.at_ms, each.count) for each in frame.sources)
+        times = frame.times_of_events()
         facts = zip(count(frame.first_sequence), times, frame.events, frame.callers_of_events())
         for sequence, at_ms, event, caller in list(facts)[rows.start : rows.stop]:
             if (public := self.public(event)) is None:
@@ -69,7 +69,7 @@ class Publisher(Struct, frozen=True):
                 currency,
             )
 
-    def public(self, event: events.Event) -> PublicEvent | None:  # a table
+    def public(self, event: events.Event) -> PublicEvent | None:
         """Return what the feed reports for an event, or None if it is internal."""
         match event:
             case events.CreditApplied():

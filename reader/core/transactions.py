@@ -35,7 +35,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.queries import HoldStatus
 from contracts.messages.results import Result
-from contracts.postings import Postings, transaction_entries, transaction_postings
+from contracts.postings import Postings, entry_kind, transaction_entries, transaction_postings
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from reader.core.changes import line_changes
 from reader.core.context import Applier, Context, WaitingRequests
@@ -289,17 +289,14 @@ class Transactions:
                 status=HoldStatus.CAPTURED,
                 captured_minor=event.capture.captured_minor,
             )
-        kind = _TRANSACTION if len(event.transfers) > 1 else Kind.TRANSFER
         lines = []
         for account, entry in zip(numbers, entries, strict=True):
             balances[account] += entry.amount_minor
-            is_debit = entry.amount_minor < 0
-            is_captured = is_debit and hold is not None and entry.account_id == hold.account_id
             lines.append(
                 Line(
                     account,
-                    _DEBIT if is_debit else _CREDIT,
-                    Kind.CAPTURE if is_captured else kind,
+                    _DEBIT if entry.amount_minor < 0 else _CREDIT,
+                    entry_kind(event, entry),
                     abs(entry.amount_minor),
                     balances[account],
                     accounts.held_minor[account],
@@ -333,8 +330,8 @@ def _key_of(transaction: TransactionState) -> IdempotencyKey:
 
 
 def _requested(event: HoldPlaced | HoldRejected, sequence: int, at_ms: int) -> Hold:
-    terms = (event.amount_minor, event.expires_at_ms, event.reference)
-    return Hold(event.account_id, event.hold_id, sequence, at_ms, *terms)
+    content = (event.amount_minor, event.expires_at_ms, event.reference)
+    return Hold(event.account_id, event.hold_id, sequence, at_ms, *content)
 
 
 def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number: int) -> Result:

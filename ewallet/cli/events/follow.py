@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from ewallet.cli.escaping import json_line
-from ewallet.cli.events.checkpoint import CURSOR_FILE_TYPE, FROM_START, open_checkpoint
+from ewallet.cli.events.cursor import CURSOR_FILE_TYPE, FROM_START, open_cursor
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError
 from ewallet_client.types import Event
@@ -35,18 +35,18 @@ def follow(wallet: Wallet, *, from_start: bool, cursor_file: Path | None, until_
 
     async def print_pages(client: AsyncWalletClient) -> None:
         try:
-            async for page in client.follow(checkpoint.cursor):
+            async for page in client.follow(stored.cursor):
                 _print(page["events"], is_durable=cursor_file is not None)
-                checkpoint.advance(page["cursor"])
+                stored.advance(page["cursor"])
                 if until_now and not page["has_more"]:
                     return
         except RejectedError as error:
-            checkpoint.check(error)
+            stored.check(error)
             raise
 
     with (
         suppress(KeyboardInterrupt),
-        open_checkpoint(cursor_file, from_start=from_start) as checkpoint,
+        open_cursor(cursor_file, from_start=from_start) as stored,
     ):
         wallet.request(print_pages)
 

@@ -13,12 +13,12 @@ from urllib.parse import urlsplit
 import aiohttp
 import click
 
-from ewallet.cli.events.checkpoint import (
+from ewallet.cli.events.cursor import (
     CURSOR_FILE_TYPE,
     FROM_START,
-    Checkpoint,
+    StoredCursor,
     UnrecoverableExit,
-    open_checkpoint,
+    open_cursor,
 )
 from ewallet.cli.events.delivery import EndpointGoneError, Receiver, parse_secrets
 from ewallet.cli.requests import Wallet, connection_options
@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 SECRET_VARIABLE: Final = "EWALLET_WEBHOOK_SECRET"  # noqa: S105  # only its name
 
 PAGE_EVENTS: Final = 100
-"""Events between two checkpoints, and so the most that are delivered again after a crash."""
+"""Events per stored cursor, and so the most that are delivered again after a crash."""
 
 _SHUTDOWN_S: Final = 5.0
 """How long a shutdown waits for the rest of a page to be delivered."""
@@ -92,9 +92,9 @@ def webhooks(
         timeout = aiohttp.ClientTimeout(total=wallet.options["timeout_s"])
         async with aiohttp.ClientSession(timeout=timeout) as session:
             _log.info("Delivering events to %s, with the cursor in %s", host, cursor_file)
-            await _Relay(client, Receiver(session, receiver_url, keys), checkpoint, types).run()
+            await _Relay(client, Receiver(session, receiver_url, keys), stored, types).run()
 
-    with open_checkpoint(cursor_file, from_start=from_start) as checkpoint:
+    with open_cursor(cursor_file, from_start=from_start) as stored:
         try:
             wallet.request(run)
         except EndpointGoneError as error:
@@ -113,18 +113,18 @@ def _host_of(url: str) -> str:
 
 
 class _Relay:
-    """Moves pages from the wallet to the receiver, and checkpoints after each."""
+    """Moves pages from the wallet to the receiver, and stores the cursor after each."""
 
     def __init__(
         self,
         client: AsyncWalletClient,
         receiver: Receiver,
-        checkpoint: Checkpoint,
+        stored: StoredCursor,
         types: Collection[str],
     ) -> None:
         self._client = client
         self._receiver = receiver
-        self._checkpoint = checkpoint
+        self._stored = stored
         self._types = types
         self._page = asyncio.Lock()
         """Held while a page is delivered."""
@@ -149,14 +149,14 @@ class _Relay:
     async def _relay(self) -> None:
         while True:
             try:
-                async for page in self._client.follow(self._checkpoint.cursor, limit=PAGE_EVENTS):
+                async for page in self._client.follow(self._stored.cursor, limit=PAGE_EVENTS):
                     async with self._page:
                         await self._deliver(page["events"])
-                        self._checkpoint.advance(page["cursor"])
+                        self._stored.advance(page["cursor"])
             except UnavailableError as error:
                 _log.warning("The feed can't be read, still trying: %s", error)
             except RejectedError as error:
-                self._checkpoint.check(error)
+                self._stored.check(error)
                 raise
 
     async def _deliver(self, events: list[Event]) -> None:

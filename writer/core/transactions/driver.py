@@ -49,14 +49,14 @@ from writer.core.protocols.outbox import Outboxes
 from writer.core.rules import Awaits, Blocked, Outgoing
 from writer.core.transactions.holds import Holds
 from writer.core.transactions.rounds import Round, rounds_of
+from writer.core.transactions.share_checks import Failure, Passed, ShareChecks
 from writer.core.transactions.shares import Share, Shares
-from writer.core.transactions.side_checks import Failure, Passed, ShareChecks
 
 TransactionMessage = Transaction | ShareRequest | ShareResponse
 
 
 class _Progress(Struct):
-    """What the responses have shown. Not derived from events."""
+    """Which shares have responded. It is not journaled, so a new leader starts without it."""
 
     rounds: list[Round]
     """The reservations that are still to be confirmed, the current round first."""
@@ -200,7 +200,7 @@ class Transactions:
                 return TransactionFinished(*key, None, None, sequences)
             return TransactionFinished(*key, failure.reason, failure.transfer_index, sequences)
         if not response.transfer_count:
-            return None  # it follows a later leader's decision, and left no room for an event
+            return None  # it follows a later leader's decision; its frame has no space for an event
         if response.reason is not None:
             failure = Failure(response.reason, response.transfer_index)
             return self.shares.released(begun, failure, begun.caller)

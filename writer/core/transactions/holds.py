@@ -132,7 +132,7 @@ class Holds:
         return HoldVoidRejected(*key, found) if isinstance(found, Rejection) else found
 
     def find(self, key: HoldKey) -> HoldPlaced | Rejection | AwaitsHold:
-        """Return a hold that may be closed now, why it can't be, or that this isn't known yet."""
+        """Return the hold if it may be closed now. Otherwise return the rejection, or the wait."""
         hold = self.open.get(key)
         if hold is None:
             record = self._record(key)

@@ -37,7 +37,7 @@ from writer.core.idempotency import IdempotencyStore
 from writer.core.ownership import Owners
 from writer.core.protocols.legs import key_of
 from writer.core.rules import Awaits, Blocked
-from writer.core.transactions.side_checks import Failure, Passed, ShareChecks, merged
+from writer.core.transactions.share_checks import Failure, Passed, ShareChecks, merged
 
 _NO_CONTENT: Final = bytes(CONTENT_BYTES)
 """A transaction has duplicates only at its first payer. At the others, any reuse is a conflict."""

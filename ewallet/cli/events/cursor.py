@@ -26,7 +26,7 @@ class UnrecoverableExit(click.ClickException):
     exit_code = os.EX_CONFIG
 
 
-class Checkpoint:
+class StoredCursor:
     """The cursor after the last page that a command has completely handled."""
 
     def __init__(self, path: Path | None, cursor: str | None) -> None:
@@ -62,8 +62,8 @@ class Checkpoint:
 
 
 @contextmanager
-def open_checkpoint(path: Path | None, *, from_start: bool) -> Iterator[Checkpoint]:
-    """Yield the checkpoint in a file, which no other process may use meanwhile."""
+def open_cursor(path: Path | None, *, from_start: bool) -> Iterator[StoredCursor]:
+    """Yield the cursor in a file, which no other process may use meanwhile."""
     cursor = None if from_start else "now"
     with ExitStack() as files:
         try:
@@ -77,4 +77,4 @@ def open_checkpoint(path: Path | None, *, from_start: bool) -> Iterator[Checkpoi
             ) from error
         except OSError as error:
             raise UnrecoverableExit(f"--cursor-file can't be used: {error}") from error
-        yield Checkpoint(path, cursor)
+        yield StoredCursor(path, cursor)
