@@ -10,7 +10,7 @@ const DEADLINE_MS = 20000;
 const UNSETTLED = new Set([408, 429]);
 
 /** Paths of the reads that take a `consistency`. */
-const LEDGER_READ = /^\/wallet\/(accounts|transfers(\?|$))/;
+const LEDGER_READ = /^\/wallet\/(accounts|assets|transfers(\?|$))/;
 
 let areReadsStale = false;
 

@@ -1,5 +1,6 @@
 // The router: shows the view that the URL names, and maintains the connections that it needs.
 
+import { TIME_ZONE } from "./parts/format.js";
 import { startSuggesting, isSuggested } from "./parts/suggestions.js";
 import { Session } from "./session.js";
 import { Status } from "./status.js";
@@ -9,6 +10,7 @@ import { AccountsView } from "./views/accounts.js";
 import { NewTransferView } from "./views/new_transfer.js";
 import { OverviewView } from "./views/overview.js";
 import { ReceiptView } from "./views/receipt.js";
+import { RefundView } from "./views/refund.js";
 import { SystemView } from "./views/system.js";
 import { TransfersView } from "./views/transfers.js";
 
@@ -21,6 +23,7 @@ const VIEWS = {
   "accounts/0": AccountsView, "accounts/1": AccountView, "find/1": AccountsView,
   "transfers/0": TransfersView, "transfers/2": ReceiptView, "transfers/4": ReceiptView,
   "new/0": NewTransferView, "new/1": NewTransferView, "new/4": NewTransferView,
+  "refund/2": RefundView,
   "system/0": SystemView,
 };
 
@@ -129,6 +132,8 @@ document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault(); // the link itself would replace the address of the view
   main.focus();
 });
+
+document.getElementById("time-zone").textContent = `Times are in ${TIME_ZONE}`;
 
 await session.begin();
 startSuggesting();

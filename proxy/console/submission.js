@@ -11,6 +11,9 @@ const responses = new Map(); // to this tab's transfers, by receipt URL
 /** Return the response to a transfer that this tab has sent, or undefined. */
 export const responseTo = (transfer) => responses.get(transferAddress(transfer));
 
+/** Return whether a response repeats the outcome of an earlier request with the same id. */
+export const isReplayed = (response) => response.headers.has("Idempotent-Replayed");
+
 /** Return a transfer that was sent and whose outcome was not shown yet, or null. */
 export const unseen = (transfer) => JSON.parse(localStorage.getItem(transferAddress(transfer)));
 

@@ -116,17 +116,18 @@ def test_an_entry_of_another_day_is_shown_with_its_day(visit: Visit, wallet: Bro
     expect(statement(page).locator("time")).to_contain_text(day)
 
 
-def test_a_refund_after_a_rejected_credit_says_why(visit: Visit, wallet: BrowsedWallet) -> None:
+def test_a_return_after_a_rejected_credit_says_why(visit: Visit, wallet: BrowsedWallet) -> None:
     payer = wallet.open(wallet.id_in(0, "refund-payer"), "1000")
     payee = wallet.open(wallet.id_in(1, "refund-payee"))
     wallet.change(payee, status="closed")
     wallet.reject(payer, payee, "1.00", "refund-1")
     page = visit.go(f"accounts/{payer}")
-    expect(statement(page).nth(0)).to_contain_text("Refunded: Payee closed")
-    expect(statement(page).nth(1)).to_contain_text("Rejected, see its refund")
+    expect(statement(page).nth(0)).to_contain_text("Returned: Payee closed")
+    expect(statement(page).nth(1)).to_contain_text("Rejected, see its return")
     statement(page).nth(0).click()
     expect(page.get_by_role("region", name="Receipt")).to_contain_text("can't receive money")
     expect(page.locator(".bars")).to_contain_text("Rejected: payee closed")
+    expect(page.get_by_role("link", name="Send it back")).to_have_count(0)
 
 
 def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedWallet) -> None:

@@ -35,10 +35,10 @@ class BrowsedWallet:
         names = (f"{beginning}-{number}" for number in range(1_000))
         return next(name for name in names if self._slots.partition_of(name) == partition)
 
-    def open(self, account_id: str, overdraft: str = "0") -> str:
-        """Open an account in USD, and return its id."""
-        form = {"currency": "USD", "overdraft_limit": overdraft}
-        assert self._send("PUT", f"/wallet/accounts/{account_id}", form)["account_id"] == account_id
+    def open(self, account_id: str, overdraft: str = "0", currency: str = "USD") -> str:
+        """Open an account, and return its id."""
+        form = {"currency": currency, "overdraft_limit": overdraft}
+        assert self.send("PUT", f"/wallet/accounts/{account_id}", form)["account_id"] == account_id
         return account_id
 
     def pay(
@@ -58,7 +58,7 @@ class BrowsedWallet:
             "transaction_id": transaction_id,
             "reference": reference,
         }
-        return self._send("POST", "/wallet/transfer", form, headers)
+        return self.send("POST", "/wallet/transfer", form, headers)
 
     def reject(self, payer: str, payee: str, amount: str, transaction_id: str) -> None:
         with pytest.raises(HTTPError):
@@ -66,10 +66,10 @@ class BrowsedWallet:
 
     def account(self, account_id: str) -> dict[str, Any]:
         """Return the current state of an account."""
-        return self._send("GET", f"/wallet/accounts/{account_id}")
+        return self.send("GET", f"/wallet/accounts/{account_id}")
 
     def change(self, account_id: str, **settings: str) -> None:
-        self._send("PATCH", f"/wallet/accounts/{account_id}", settings)
+        self.send("PATCH", f"/wallet/accounts/{account_id}", settings)
 
     @contextmanager
     def no_writer(self) -> Iterator[None]:
@@ -106,11 +106,11 @@ class BrowsedWallet:
         with _standing_still(pid):
             yield
 
-    def _send(
+    def send(
         self,
         method: str,
         path: str,
-        form: dict[str, str] | None = None,
+        form: dict[str, Any] | None = None,
         headers: dict[str, str] | None = None,
     ) -> dict[str, Any]:
         request = urllib.request.Request(  # noqa: S310  # our own wallet on loopback

@@ -10,12 +10,15 @@ export function idField({ label, name, value = "", suggests = false, about = not
     list=${suggests ? "known-accounts" : nothing} aria-describedby=${about}></label>`;
 }
 
-export function amountField({ label, name, value = "" }) {
+/** An amount field. `like` is any amount in its currency, if that is known, and shows the number of decimals. */
+export function amountField({ label, name, value = "", like = "" }) {
+  const zero = like.replace(/^-?\d+/, "0").replace(/\d/g, "0");
   return html`<label>${label} <input name=${name} value=${value} required inputmode="decimal"
-    maxlength="32" pattern="[0-9]+(\\.[0-9]+)?" title="an amount such as 10.50"></label>`;
+    maxlength="32" pattern="[0-9]+(\\.[0-9]+)?" placeholder=${zero}
+    title="an amount such as ${zero ? `1${zero}` : "10.50"}"></label>`;
 }
 
 export function currencyField(value = "USD") {
   return html`<label class="short">Currency <input name="currency" value=${value} .value=${value}
-    required maxlength="8" pattern="[A-Z0-9]{3,8}" title="a code such as USD"></label>`;
+    list="known-assets" required maxlength="8" pattern="[A-Z0-9]{3,8}" title="a code such as USD"></label>`;
 }

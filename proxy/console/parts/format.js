@@ -17,6 +17,8 @@ export function change({ direction, amount: text }) {
   return (direction === "debit" ? MINUS : "+") + amount(text);
 }
 
+export const decimals = (places) => (places === 1 ? "1 decimal" : `${places} decimals`);
+
 export const count = (value) => value.toLocaleString("en");
 
 /** Format numbers compactly for a chart axis. */
@@ -34,6 +36,12 @@ export function duration(ms) {
   if (ms >= 1000) return `${(ms / 1000).toFixed(1)} s`;
   return `${ms < 10 && ms % 1 ? ms.toFixed(1) : Math.round(ms)} ms`;
 }
+
+/** The browser's time zone, in which all times are shown and entered. */
+export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+const OFFSET = new Intl.DateTimeFormat("en", { timeZoneName: "shortOffset" });
+const offset = (date) => OFFSET.formatToParts(date).at(-1).value.replace("GMT", "UTC").replace(/\+0$/, "");
 
 const CLOCK = new Intl.DateTimeFormat("en", { timeStyle: "medium", hourCycle: "h23" }); // slow to make
 export const clock = (date) => CLOCK.format(date);
@@ -55,8 +63,8 @@ export function timestamp(text) {
   return html`<time datetime=${text} title=${text}>${timestampText(at)}</time>`;
 }
 
-/** Format a timestamp with its date and milliseconds. */
+/** Format a timestamp with its date, milliseconds and offset from UTC. */
 export function exactTimestamp(text) {
   const at = new Date(text);
-  return html`<time datetime=${text} title=${text}>${day(at, "numeric")}, ${exactClock(at)}</time>`;
+  return html`<time datetime=${text} title=${text}>${day(at, "numeric")}, ${exactClock(at)} ${offset(at)}</time>`;
 }

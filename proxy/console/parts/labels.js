@@ -22,10 +22,17 @@ const REJECTIONS = {
     () => "Payer, payee and transfer need the same currency. Choose accounts that share one."],
   balance_limit_exceeded: ["Balance too large",
     () => "An account can't hold this much. Send less, or to another account."],
-  hold_expired: ["Timed out", () => "The transfer was rolled back. Try again."],
+  hold_expired: ["Hold expired", () => "The reserved funds had been released. Pay with a new transfer."],
+  hold_voided: ["Hold voided", () => "The reserved funds had been released. Pay with a new transfer."],
+  hold_captured: ["Already captured", () => "Another payment captured the hold. Check it before you pay again."],
+  hold_exceeded: ["Exceeds the hold", () => "The hold stayed open. Capture at most its amount."],
+  hold_not_found: ["Hold unknown", ({ from_account_id: payer }) => `${payer} has no such hold. Check its id.`],
+  idempotency_conflict: ["Id already used", ({ from_account_id: payer }) =>
+    `${payer} has used this transaction id for something else. Check its statement before you pay again.`],
   coordination_timed_out: ["Timed out", () => "The transfer was rolled back. Try again."],
   transfer_not_found: ["No such transfer", ({ from_account_id: payer }) =>
-    `${payer} has made no transfer with this id so far. Check the payer and the id.`],
+    `${payer} has made no transfer with this id so far. Check the payer and the id. A transaction is found `
+    + "under its first payer."],
   transfer_not_visible: ["Not visible to you", ({ from_account_id: payer }) =>
     `Only the owner of ${payer} can look up its transfers. Payments to you are in your statement.`],
 };
@@ -34,6 +41,9 @@ export const reason = (code) => REJECTIONS[code]?.[0] ?? code.replaceAll("_", " 
 
 /** Return what to do about a rejection, or an empty text. */
 export const advice = (code, transfer) => REJECTIONS[code]?.[1](transfer) ?? "";
+
+/** The kinds of statement entries, other than a plain transfer. */
+export const KINDS = { transaction: "Transaction", capture: "Capture", return: "Returned" };
 
 /** The commit protocols that users may choose. */
 export const CHOICES = {

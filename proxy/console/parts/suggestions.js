@@ -1,11 +1,13 @@
-// Suggests accounts while someone types. All fields with `list="known-accounts"` share one list.
+// Suggests accounts and custom assets while someone types. Fields share the lists `known-accounts` and
+// `known-assets`.
 
 import { request } from "../api.js";
 import { html, render } from "../vendor/lit-html/lit-html.js";
-import { money } from "./format.js";
+import { decimals, money } from "./format.js";
 
 const SHOWN = 8;
 const LIST = document.getElementById("known-accounts");
+const ASSETS = document.getElementById("known-assets");
 
 /** Return the path that lists the accounts with an id prefix. */
 export const accountsWithPrefix = (text, limit) => `/wallet/accounts?limit=${limit}`
@@ -25,7 +27,16 @@ async function suggest({ target }) {
   } catch { /* Suggestions are optional, so ignore errors. */ }
 }
 
+async function suggestAssets({ target }) {
+  if (target.list !== ASSETS) return;
+  const response = await request("GET", "/wallet/assets").catch(() => null); // optional too
+  if (!response?.ok) return;
+  render(response.body.assets.map((each) => html`
+    <option value=${each.code}>${decimals(each.decimals)}</option>`), ASSETS);
+}
+
 export function startSuggesting() {
+  addEventListener("focusin", suggestAssets);
   addEventListener("input", suggest);
   addEventListener("focusin", suggest);
 }

@@ -2,7 +2,7 @@
 
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { money, timestamp } from "./format.js";
-import { reason } from "./labels.js";
+import { KINDS, reason } from "./labels.js";
 
 export function outcome({ status, code }) {
   if (status === "completed") return html`<span class="tag good">Completed</span>`;
@@ -13,20 +13,30 @@ export function outcome({ status, code }) {
 export const transferAddress = ({ from_account_id: payer, transaction_id: id }) =>
   `#/transfers/${payer}/${id}`;
 
+/** Return a tag for a `kind`, or nothing for a plain transfer. */
+export const kindTag = (kind) => (KINDS[kind] ? html`<span class="tag">${KINDS[kind]}</span>` : nothing);
+
 /** All rows are links to their receipts. */
 export function transferTable(label, transfers) {
   return html`<table class="transfers lines" aria-label=${label}>
     <thead><tr><th>Time<th>From<th>To<th class="num">Amount<th class="wide">Reference
       <th class="widest">Transaction<th>Outcome</tr></thead>
-    <tbody>${transfers.map((each) => html`<tr>
-      <td class="when"><a href=${transferAddress(each)}
-        aria-label="Receipt of ${each.transaction_id}">${timestamp(each.at)}</a></td>
-      <td class="from">${each.from_account_id}</td>
-      <td class="to">${each.to_account_id}</td>
-      <td class="num">${money(each.amount, each.currency)}</td>
-      <td class="wide">${each.reference}</td>
-      <td class="widest id">${each.transaction_id}</td>
-      <td class="last">${outcome(each)}</td></tr>`)}</tbody></table>`;
+    <tbody>${transfers.map(transferRow)}</tbody></table>`;
+}
+
+/** A transaction is one row, with a line for each of its transfers. */
+function transferRow(record) {
+  const lines = (text) => (record.transfers ?? [record]).map((leg, index) => html`<div>${text(leg, index)}</div>`);
+  const tag = kindTag(record.transfers ? "transaction" : record.hold_id && "capture");
+  return html`<tr>
+    <td class="when"><a href=${transferAddress(record)}
+      aria-label="Receipt of ${record.transaction_id}">${timestamp(record.at)}</a></td>
+    <td class="from">${lines((leg) => leg.from_account_id)}</td>
+    <td class="to">${lines((leg) => leg.to_account_id)}</td>
+    <td class="num">${lines((leg) => money(leg.amount, leg.currency))}</td>
+    <td class="wide">${lines((leg, index) => html`${index === 0 ? tag : nothing} ${leg.reference}`)}</td>
+    <td class="widest id">${record.transaction_id}</td>
+    <td class="last">${outcome(record)}</td></tr>`;
 }
 
 export function accountStatus({ status }) {

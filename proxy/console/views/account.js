@@ -1,4 +1,4 @@
-// One account: its balance as it changes, its balance over time, and its statement.
+// One account: its balance as it changes, its balance over time, its open holds, and its statement.
 
 import { AccountSubscription } from "../account_subscription.js";
 import { accountPath, request, problemText, UnreachableError, retryUntilResponse, retryUntilSettled } from "../api.js";
@@ -7,11 +7,13 @@ import { formDialog } from "../parts/dialog.js";
 import { amountField } from "../parts/fields.js";
 import { amount, change, timestamp, timestampText, money } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
-import { Refunds } from "../parts/refunds.js";
-import { accountStatus, listEnd } from "../parts/tables.js";
+import { Returns } from "../parts/returns.js";
+import { accountStatus, kindTag, listEnd } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
 import { reason } from "../parts/labels.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
+import { Holds } from "./holds.js";
+import { StatementDownload } from "./statement_download.js";
 
 const FALLBACK_MS = 2000;
 const PAGE = 20;
@@ -26,7 +28,9 @@ export class AccountView {
   #subscription;
   #statement;
   #balances;
-  #refunds;
+  #returns;
+  #holds;
+  #download;
   #fallback; // a timer; null once the view is closed
   #past = "Any time, to the millisecond."; // or the result of a lookup
   #changeFeedback = "";
@@ -37,7 +41,9 @@ export class AccountView {
     this.#subscription = new AccountSubscription(
       accountId, (message) => this.#apply(message), (state) => this.#setState(state));
     this.#balances = new BalanceHistory(accountId, app.update);
-    this.#refunds = new Refunds(accountId, app.update);
+    this.#returns = new Returns(accountId, app.update);
+    this.#holds = new Holds(app, accountId);
+    this.#download = new StatementDownload(accountId, app.update);
     this.#statement = new PagedList(
       (sequence) => `${accountPath(accountId)}/entries?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`,
       "entries", () => this.#onStatementLoaded());
@@ -51,8 +57,14 @@ export class AccountView {
       () => request("GET", `${accountPath(this.#id)}?consistency=stale`), undefined, isWanted);
     if (!response?.ok || !isWanted()) return;
     this.#account = response.body;
-    this.#statement.refresh(response.body.sequence);
+    this.#refreshLists(response.body.sequence);
     this.#app.update();
+  }
+
+  /** Reload the lists, which then include every entry up to a sequence, however many share it. */
+  #refreshLists(sequence) {
+    this.#statement.refresh(sequence);
+    this.#holds.refresh(sequence);
   }
 
   setVisible(isVisible) {
@@ -65,6 +77,7 @@ export class AccountView {
     this.#subscription.want(false);
     this.#app.reportState("account", null);
     this.#statement.close();
+    this.#holds.close();
     this.#balances.close();
   }
 
@@ -85,7 +98,7 @@ export class AccountView {
       if (message.type === "state") this.#isLive = true;
       this.#balances.add(message.at, message.balance);
       if (isAgain && this.#balances.range !== null) this.#balances.read(this.#balances.range);
-      this.#statement.refresh(message.sequence);
+      this.#refreshLists(message.sequence);
     }
     this.#app.update();
   }
@@ -97,7 +110,7 @@ export class AccountView {
         const oldest = items.length > 0 ? Date.parse(items.at(-1).at) : Date.now();
         this.#balances.read(rangeSince(oldest));
       }
-      this.#refunds.check(items);
+      this.#returns.check(items);
     }
     this.#app.update();
   }
@@ -112,9 +125,10 @@ export class AccountView {
     return html`<div class="head">
         <h1>${this.#id} <small>${accountStatus(this.#account)} · ${currency}
           ${owner ? `· owner ${owner}` : ""}</small></h1>
-        ${this.#app.session.may("operate") ? this.#changeForm() : nothing}</div>
+        <div class="row">${this.#download.template()}
+          ${this.#app.session.may("operate") ? this.#changeForm() : nothing}</div></div>
       <div class="aside account">${this.#now()}${this.#overTime()}</div>
-      ${this.#entries()}`;
+      ${this.#holds.template()}${this.#entries()}`;
   }
 
   #now() {
@@ -123,7 +137,7 @@ export class AccountView {
       <h2>Balance now <span>${this.#isLive ? "live" : "last known"}</span></h2>
       <p class="total" aria-live="polite">${amount(balance)} <small>${currency}</small></p>
       <dl><div><dt>Available</dt><dd>${amount(available)}</dd></div>
-        <div><dt>Held for transfers</dt><dd>${amount(held)}</dd></div>
+        <div><dt>Held</dt><dd>${amount(held)}</dd></div>
         <div><dt>Overdraft limit</dt><dd>${amount(limit)}</dd></div></dl>
       ${this.#app.session.may("transfer") ? html`<p class="actions">
         <a class="button" href="#/new/${this.#id}">Send from here</a></p>` : nothing}</section>`;
@@ -177,20 +191,22 @@ export class AccountView {
   }
 
   #entry(entry) {
-    const { transaction_id: id, direction, counterparty_id: other } = entry;
+    const { transaction_id: id, direction, kind, counterparty_id: other } = entry;
     const isDebit = direction === "debit";
-    const rejection = this.#refunds.codeOf(entry);
-    const payer = isDebit || rejection ? this.#id : other;
-    const rejected = isDebit ? "Rejected, see its refund" : `Refunded: ${reason(rejection ?? "")}`;
-    // A payee may not be allowed to read the payer's record, so the link also names its own entry.
-    const own = payer === this.#id || this.#app.session.may("every-account")
-      ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
+    const rejection = this.#returns.codeOf(entry);
+    const payer = isDebit || kind === "return" ? this.#id : other;
+    const tag = rejection ? html`<span class="tag warn">
+      ${isDebit ? "Rejected, see its return" : `Returned: ${reason(rejection)}`}</span>` : kindTag(kind);
+    // A payee may not be allowed to read the payer's record, and a transaction's may be under another payer.
+    // Then the link also names this entry.
+    const hasRecord = kind === "return"
+      || (kind === "transfer" && (isDebit || this.#app.session.may("every-account")));
+    const own = hasRecord ? "" : `/${this.#id}/${encodeURIComponent(entry.at)}`;
     return html`<tr>
       <td class="when"><a href="#/transfers/${payer}/${id}${own}" aria-label="Receipt of ${id}">
         ${timestamp(entry.at)}</a></td>
       <td class="with">${other}</td>
-      ${rejection ? html`<td class="refund"><span class="tag warn">${rejected}</span></td>`
-        : html`<td class="wide">${entry.reference}</td>`}
+      <td class=${tag === nothing ? "wide" : "kind"}>${tag} ${rejection ? nothing : entry.reference}</td>
       <td class="widest id">${id}</td>
       <td class="num ${direction}">${change(entry)}</td>
       <td class="num last">${amount(entry.balance)}</td></tr>`;
@@ -202,7 +218,7 @@ export class AccountView {
       title: "Change account", button: "Change", feedback: this.#changeFeedback, onSubmit: this.#change,
       onClose: () => this.#showChangeFeedback(""),
       fields: html`
-        ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: limit })}
+        ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: limit, like: limit })}
         <label>Status <select name="status">${["open", "frozen", "closed"].map((each) => html`
           <option ?selected=${each === status}>${each}</option>`)}</select></label>
         <label>Owner <input name="owner" maxlength="256" value=${owner}></label>`,

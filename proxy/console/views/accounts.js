@@ -3,7 +3,7 @@
 import { accountPath, request, problemText, retryUntilSettled } from "../api.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField, currencyField, idField } from "../parts/fields.js";
-import { amount, money } from "../parts/format.js";
+import { amount, decimals, money, timestamp } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
 import { accountsWithPrefix } from "../parts/suggestions.js";
 import { accountStatus, listEnd } from "../parts/tables.js";
@@ -16,16 +16,20 @@ export class AccountsView {
   area = "accounts";
   #app;
   #list;
+  #assets;
   prefix; // of the ids that are shown
   #feedback = "";
 
   constructor(app, prefix = "") {
     this.#app = app;
+    this.#assets = new PagedList(() => "/wallet/assets", "assets", app.update);
+    this.#assets.refresh("once");
     this.filter(prefix);
   }
 
   close() {
     this.#list.close();
+    this.#assets.close();
   }
 
   refresh() {
@@ -52,7 +56,8 @@ export class AccountsView {
             <a href="#/accounts">All accounts</a></h2>`
           : html`<h2 id="all">All accounts <span>by id</span></h2>`}
         ${list.items?.length ? accountTable(list.items) : ""}
-        ${listEnd(list, empty)}</section>`;
+        ${listEnd(list, empty)}</section>
+      ${this.#assets.items?.length && !this.prefix ? assetTable(this.#assets.items) : nothing}`;
   }
 
   #form() {
@@ -87,6 +92,15 @@ export class AccountsView {
     this.#feedback = text;
     this.#app.update();
   }
+}
+
+function assetTable(assets) {
+  return html`<section class="card" aria-labelledby="assets">
+    <h2 id="assets">Custom assets <span>use the code as a currency</span></h2>
+    <table aria-labelledby="assets">
+      <thead><tr><th>Code<th>Precision<th class="num">Defined</tr></thead>
+      <tbody>${assets.map((each) => html`<tr><td>${each.code}</td><td>${decimals(each.decimals)}</td>
+        <td class="num">${timestamp(each.defined_at)}</td></tr>`)}</tbody></table></section>`;
 }
 
 function accountTable(accounts) {

@@ -5,7 +5,7 @@
 
 import { accountPath, request, problemText, retryUntilResponse, retryUntilSettled } from "../api.js";
 import { transferAddress } from "../parts/tables.js";
-import { forget, send } from "../submission.js";
+import { forget, isReplayed, send } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const ACCOUNTS = { bank: "1000.00", alice: "0", bob: "0" }; // and how far each may go below zero
@@ -70,9 +70,9 @@ export class FirstSteps {
         from_account_id: payer, to_account_id: payee, amount: "10.00", currency: "USD",
         transaction_id: `first-to-${payee}-${number}`, reference: "The first money",
       };
-      const { ok, headers } = await send(transfer, { onDelay: (text) => this.#showFeedback(text) });
+      const response = await send(transfer, { onDelay: (text) => this.#showFeedback(text) });
       forget(transfer); // it is shown next, or was rejected earlier
-      if (ok || !headers.has("Idempotent-Replayed")) return transfer;
+      if (response.ok || !isReplayed(response)) return transfer;
     }
   }
 

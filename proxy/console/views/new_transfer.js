@@ -1,10 +1,11 @@
 // The transfer form. One click sends one transfer, and its receipt replaces the form.
 
-import { accountPath, request, problemText, retryUntilResponse } from "../api.js";
+import { accountPath, request, retryUntilResponse } from "../api.js";
 import { amountField, currencyField, idField } from "../parts/fields.js";
 import { money } from "../parts/format.js";
+import { rejection } from "../parts/receipts.js";
 import { transferAddress } from "../parts/tables.js";
-import { advice, CHOICES, reason } from "../parts/labels.js";
+import { CHOICES } from "../parts/labels.js";
 import { forget, newTransactionId, send, showUnseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
@@ -41,7 +42,7 @@ export class NewTransferView {
             ? `${money(this.#payer.available, this.#payer.currency)} available` : ""}</small></div>
         ${idField({ label: "To", name: "to_account_id", value: payee, suggests: true })}
         <div class="row">
-          ${amountField({ label: "Amount", name: "amount", value: amount })}
+          ${amountField({ label: "Amount", name: "amount", value: amount, like: this.#payer?.balance })}
           ${currencyField(currency)}
         </div>
         <!-- No maxlength: it counts an emoji twice and silently truncates pasted text. -->
@@ -101,11 +102,8 @@ export class NewTransferView {
   };
 
   #reject(problem, transfer) {
-    const help = advice(problem.code, transfer);
     this.#isSending = false;
-    this.#showFeedback(help
-      ? html`<p class="bad"><b>${reason(problem.code)}.</b> No money moved.</p><p>${help}</p>`
-      : html`<p class="bad">${problemText(problem)}</p>`);
+    this.#showFeedback(rejection(problem, transfer));
   }
 
   #showFeedback(feedback) {

@@ -1,14 +1,17 @@
-// One transfer: its receipt and its timeline.
+// The receipt of a transfer, with its timeline, or of a transaction.
 
-import { request, problemText, transferPath, retryUntilResponse } from "../api.js";
+import { accountPath, request, problemText, transferPath, retryUntilResponse } from "../api.js";
 import { count, exactTimestamp, money } from "../parts/format.js";
+import { facts, summary } from "../parts/receipts.js";
 import { outcome } from "../parts/tables.js";
 import { advice, PROTOCOLS } from "../parts/labels.js";
-import { responseTo, forget, send, unseen } from "../submission.js";
+import { responseTo, forget, isReplayed, send, unseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
+import { isRefund, isRefundable } from "./refund.js";
 import { legs, stageBars, stepBars } from "./timeline.js";
 
 const PAUSE_MS = 1000;
+const NO_RECORD = ["transfer_not_visible", "transfer_not_found"];
 
 /** Sentences about transfers that took only one event, by status. */
 const EVENTS = {
@@ -21,16 +24,17 @@ export class ReceiptView {
   #update;
   #named;
   #transfer;
-  #incoming; // the payee's entry, if the payer's record is not visible to this caller
+  #entries = []; // of the account whose statement led here, if the record is not found
   #feedback = "Loading …";
   #isOpen = true;
 
-  constructor({ update }, payer, id, payee, at) {
+  /** `accountId` and `at` name a statement entry, which is shown if the record can't be read. */
+  constructor({ update }, payer, id, accountId, at) {
     this.#update = update;
     this.#named = { from_account_id: payer, transaction_id: id };
     const response = responseTo(this.#named);
     this.#transfer = response?.ok ? response.body : null;
-    this.#read(this.#named, payee, at);
+    this.#read(this.#named, accountId, at);
   }
 
   close() {
@@ -38,15 +42,15 @@ export class ReceiptView {
   }
 
   /** Fetch the outcome with its steps, polling every second while it is pending. */
-  async #read(named, payee, at) {
-    const path = transferPath(named);
+  async #read(named, accountId, at) {
     for (;;) {
-      const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
-      if (!this.#isOpen || !response) return;
-      if (payee && response.body.code === "transfer_not_visible") {
-        this.#incoming = await this.#readEntry(payee, at);
-        if (!this.#isOpen) return;
+      let response = await this.#get(transferPath(named));
+      if (accountId && NO_RECORD.includes(response?.body.code)) {
+        const entries = await this.#readEntries(accountId, at);
+        response = await this.#readUnderOtherPayers(entries) ?? response;
+        if (!response.ok) this.#entries = entries;
       }
+      if (!this.#isOpen || !response) return;
       const sent = responseTo(named);
       if (response.ok) {
         this.#transfer = response.body;
@@ -61,28 +65,47 @@ export class ReceiptView {
     }
   }
 
-  /** Return the transfer as the payee's statement has it at a time, or null. */
-  async #readEntry(payee, at) {
+  #get(path) {
+    return retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
+  }
+
+  /** Return an account's entries for this transfer or transaction, oldest first, with the fields of transfers. */
+  async #readEntries(accountId, at) {
     const { from_account_id: payer, transaction_id: id } = this.#named;
     const query = new URLSearchParams({ from: at, until: at, limit: 500 });
+    const found = [];
     for (;;) { // the entries of a batch share one time, and may fill several pages
-      const path = `/wallet/accounts/${encodeURIComponent(payee)}/entries?${query}`;
-      const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
-      if (!response?.ok) return null;
+      const response = await this.#get(`${accountPath(accountId)}/entries?${query}`);
+      if (!response?.ok) return [];
       const { entries, currency, next_page_token: token } = response.body;
-      const entry = entries.find((each) => each.direction === "credit"
-        && each.counterparty_id === payer && each.transaction_id === id);
-      if (entry) return { ...entry, ...this.#named, to_account_id: payee, currency };
-      if (!token) return null;
+      for (const entry of entries.filter((each) => each.transaction_id === id)) {
+        const [from, to] = entry.direction === "debit"
+          ? [accountId, entry.counterparty_id] : [entry.counterparty_id, accountId];
+        found.unshift({ ...entry, account_id: accountId, from_account_id: from, to_account_id: to, currency });
+      }
+      if (!token) break;
       query.set("page_token", token);
     }
+    const sequence = found.find((each) => each.from_account_id === payer)?.sequence; // others may use the id too
+    return found.filter((each) => each.sequence === sequence);
+  }
+
+  /** A transaction is recorded under its first payer, which entries don't name. Try those that they do. */
+  async #readUnderOtherPayers(entries) {
+    const payers = new Set(entries.map((each) => each.from_account_id));
+    payers.delete(this.#named.from_account_id);
+    for (const payer of payers) {
+      const response = await this.#get(transferPath({ ...this.#named, from_account_id: payer }));
+      if (response?.ok) return response;
+    }
+    return null;
   }
 
   template() {
-    if (this.#incoming) return html`<h1>Receipt</h1>${received(this.#incoming)}`;
+    if (this.#entries.length > 0) return html`<h1>Receipt</h1><div class="two">${fromEntries(this.#entries)}</div>`;
     if (this.#transfer) {
       return html`<h1>Receipt</h1>
-        <div class="two">${this.#receipt()}${this.#timeline()}</div>`;
+        <div class="two">${this.#receipt()}${this.#transfer.transfers ? nothing : this.#timeline()}</div>`;
     }
     const sent = unseen(this.#named);
     return html`<h1>Receipt</h1>${sent ? unknown(sent) : html`<p role="status">${this.#feedback}</p>`}`;
@@ -90,12 +113,14 @@ export class ReceiptView {
 
   #receipt() {
     const transfer = this.#transfer;
-    const { from_account_id: payer, currency, status } = transfer;
+    const { transfers = [transfer], status } = transfer;
+    const { from_account_id: payer, currency } = transfers[0];
     const at = transfer.completed_at ?? transfer.rejected_at ?? transfer.started_at;
     const rows = {
       Outcome: outcome(transfer),
       Time: exactTimestamp(at),
       Reference: transfer.reference || null,
+      Hold: transfer.hold_id ? html`<span class="id">${transfer.hold_id}</span>` : null,
       [`New balance of ${payer}`]: status === "completed" ? money(transfer.balance, currency) : null,
       "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
       [eventLabel(transfer)]:
@@ -104,24 +129,25 @@ export class ReceiptView {
     };
     return html`<section class="card" aria-label="Receipt">${summary(transfer)}
       ${facts(rows)}
-      ${status === "rejected"
-        ? html`<p class="feedback">No money moved. ${advice(transfer.code, transfer)}</p>` : nothing}
-      <p class="actions"><a class="button" href="#/new">New transfer</a>${this.#next()}</p></section>`;
+      ${status === "rejected" ? html`<p class="feedback">No money moved.
+        ${advice(transfer.code, transfers[transfer.leg ?? 0])}</p>` : nothing}
+      ${isRefund(transfer) ? this.#refundNote() : nothing}
+      <p class="actions"><a class="button" href="#/new">New transfer</a>${nextAction(transfer)}</p></section>`;
   }
 
-  #next() {
-    const { from_account_id: payer, to_account_id: payee, amount, currency, status } = this.#transfer;
-    if (status === "pending") return nothing;
-    const [words, from, to] = status === "completed"
-      ? ["Send it back", payee, payer] : ["Try again", payer, payee];
-    return html`<a class="button quiet" href="#/new/${from}/${to}/${amount}/${currency}">${words}</a>`;
+  #refundNote() {
+    if (this.#transfer.status === "rejected") {
+      return html`<p class="note">To try again, choose “Send it back” on the receipt of the payment.</p>`;
+    }
+    const response = responseTo(this.#named);
+    return response && isReplayed(response)
+      ? html`<p role="status">The payment had already been sent back, so no more money moved.</p>` : nothing;
   }
 
   #timeline() {
     const { steps = [], status, coordination } = this.#transfer;
     const timed = responseTo(this.#named);
-    const isTimed = timed?.headers.has("Server-Timing")
-      && !timed.headers.has("Idempotent-Replayed"); // then another request moved the money
+    const isTimed = timed?.headers.has("Server-Timing") && !isReplayed(timed); // then another request moved the money
     return html`<section class="card" aria-labelledby="timeline">
       <h2 id="timeline">Timeline</h2>
       ${legs(this.#transfer)}
@@ -139,26 +165,29 @@ function eventLabel({ status, coordination }) {
   return status === "completed" && coordination === "choreography" ? "Debited by" : "Decided by";
 }
 
-function summary({ from_account_id: payer, to_account_id: payee, amount, currency }) {
-  return html`<p class="total">${money(amount, currency)}</p>
-    <p class="who"><a href="#/accounts/${payer}">${payer}</a> →
-      <a href="#/accounts/${payee}">${payee}</a></p>`;
+/** Only a plain transfer can be tried again in the form, which would send a refund under a new id. */
+function nextAction(record) {
+  const { from_account_id: payer, to_account_id: payee, transaction_id: id, amount, currency } = record;
+  if (isRefundable(record)) return html`<a class="button quiet" href="#/refund/${payer}/${id}">Send it back</a>`;
+  if (record.status !== "rejected" || record.transfers || record.hold_id || isRefund(record)) return nothing;
+  return html`<a class="button quiet" href="#/new/${payer}/${payee}/${amount}/${currency}">Try again</a>`;
 }
 
-function facts(rows) {
-  return html`<dl>${Object.entries(rows).filter(([, value]) => value !== null).map(
-    ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
-}
-
-/** Show an incoming payment from the payee's entry, which says nothing of the payer's balance. */
-function received(entry) {
-  return html`<section class="card" aria-label="Receipt">${summary(entry)}${facts({
-    Outcome: outcome({ status: "completed" }),
-    Time: exactTimestamp(entry.at),
-    Reference: entry.reference || null,
-    [`New balance of ${entry.to_account_id}`]: money(entry.balance, entry.currency),
-    Transaction: html`<span class="id">${entry.transaction_id}</span>`,
-  })}</section>`;
+/** Show a payment from one account's entries, which say nothing of other balances or other transfers. */
+function fromEntries(entries) {
+  const last = entries.at(-1);
+  const isTransaction = entries.length > 1 || last.kind === "transaction";
+  return html`<section class="card" aria-label="Receipt">
+    ${summary(isTransaction ? { transfers: entries } : last)}
+    ${facts({
+      Outcome: outcome({ status: "completed" }),
+      Time: exactTimestamp(last.at),
+      Reference: (!isTransaction && last.reference) || null,
+      [`New balance of ${last.account_id}`]: money(last.balance, last.currency),
+      Transaction: html`<span class="id">${last.transaction_id}</span>`,
+    })}
+    ${isTransaction ? html`<p class="note">These are only the transfers of ${last.account_id}. The statement of
+      the transaction's first payer leads to all of them.</p>` : nothing}</section>`;
 }
 
 /** Show a transfer that this browser has sent but the wallet has no record of yet. */

@@ -1,9 +1,9 @@
 // Finds the statement entries of rejected transfers: the payer was debited, the payee's partition
-// rejected the credit, and the payer was refunded.
+// rejected the credit, and the money was returned.
 
 import { request, transferPath, UnreachableError } from "../api.js";
 
-export class Refunds {
+export class Returns {
   #accountId;
   #onChange;
   #codes = new Map(); // transaction id to the reason, or to null while it is looked up

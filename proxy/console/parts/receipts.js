@@ -1,0 +1,37 @@
+// The parts of a receipt, which several views show.
+
+import { problemText } from "../api.js";
+import { html, nothing } from "../vendor/lit-html/lit-html.js";
+import { money } from "./format.js";
+import { advice, reason } from "./labels.js";
+import { outcome } from "./tables.js";
+
+const accounts = ({ from_account_id: payer, to_account_id: payee }) =>
+  html`<a href="#/accounts/${payer}">${payer}</a> → <a href="#/accounts/${payee}">${payee}</a>`;
+
+/** Show who paid whom how much: for a transaction, in every leg, marking the one that failed. */
+export function summary(record) {
+  const { transfers, leg: failed } = record;
+  if (!transfers) {
+    return html`<p class="total">${money(record.amount, record.currency)}</p><p class="who">${accounts(record)}</p>`;
+  }
+  return html`<p class="total">Transaction</p>
+    <ol class="legs" aria-label="Transfers">${transfers.map((each, index) => html`<li>
+      <span class="who">${accounts(each)} ${index === failed ? outcome(record) : nothing}
+        <small>${each.reference}</small></span>
+      <b class="num">${money(each.amount, each.currency)}</b></li>`)}</ol>`;
+}
+
+/** Show values by their names, leaving out those that are null. */
+export function facts(rows) {
+  return html`<dl>${Object.entries(rows).filter(([, value]) => value !== null).map(
+    ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+}
+
+/** Explain the problem document that a transfer was rejected with. */
+export function rejection(problem, transfer) {
+  const help = advice(problem.code, transfer);
+  return help
+    ? html`<p class="bad"><b>${reason(problem.code)}.</b> No money moved.</p><p>${help}</p>`
+    : html`<p class="bad">${problemText(problem)}</p>`;
+}

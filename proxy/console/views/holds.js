@@ -1,0 +1,71 @@
+// An account's open holds, each with a button that voids it.
+
+import { accountPath, request, retryUntilSettled } from "../api.js";
+import { amount, money, timestamp } from "../parts/format.js";
+import { reason } from "../parts/labels.js";
+import { PagedList } from "../parts/paged_list.js";
+import { listEnd } from "../parts/tables.js";
+import { html, nothing } from "../vendor/lit-html/lit-html.js";
+
+const PAGE = 20;
+
+export class Holds {
+  #app;
+  #path;
+  #list;
+  #voids = new Map(); // hold id to the state of its void; the row stays while the user points at the list
+
+  constructor(app, accountId) {
+    this.#app = app;
+    this.#path = `${accountPath(accountId)}/holds`;
+    this.#list = new PagedList(
+      (sequence) => `${this.#path}?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`, "holds", app.update);
+  }
+
+  /** Show the holds as of a sequence of the account's partition, or later. */
+  refresh(sequence) {
+    this.#list.refresh(sequence);
+  }
+
+  close() {
+    this.#list.close();
+  }
+
+  template() {
+    const list = this.#list;
+    if (!list.items?.length) return nothing;
+    return html`<section class="card list" aria-labelledby="holds">
+      <h2 id="holds">Open holds <span class="follows">by id</span></h2>
+      <table class="lines" aria-label="Open holds">
+        <thead><tr><th>Expires<th>Hold<th class="wide">Reference<th class="widest">Placed
+          <th class="num">Amount<th class="num">Action</tr></thead>
+        <tbody>${list.items.map((hold) => html`<tr>
+          <td class="when">${hold.expires_at ? timestamp(hold.expires_at) : "No expiry"}</td>
+          <td class="with">${hold.hold_id}</td>
+          <td class="wide">${hold.reference}</td>
+          <td class="widest">${timestamp(hold.placed_at)}</td>
+          <td class="num">${amount(hold.amount)}</td>
+          <td class="num last" aria-live="polite">${this.#action(hold)}</td></tr>`)}</tbody></table>
+      ${listEnd(list, "")}</section>`;
+  }
+
+  #action(hold) {
+    const state = this.#voids.get(hold.hold_id);
+    if (state) return html`<span class="tag ${state.tone}">${state.text}</span>`;
+    return this.#app.session.may("transfer") ? html`<button class="quiet" type="button"
+      aria-label="Void ${hold.hold_id}" @click=${() => this.#void(hold)}>Void</button>` : nothing;
+  }
+
+  async #void({ hold_id: id, amount: held, currency }) {
+    if (!confirm(`Void ${id}? This releases ${money(held, currency)}, and the hold can't be captured afterwards.`)) return;
+    const show = (tone, text) => {
+      this.#voids.set(id, { tone, text });
+      this.#app.update();
+    };
+    show("warn", "Voiding …");
+    const { ok, body } = await retryUntilSettled(
+      () => request("DELETE", `${this.#path}/${encodeURIComponent(id)}`), () => show("warn", "Retrying …"));
+    if (ok) show("good", "Voided");
+    else show("bad", reason(body.code));
+  }
+}

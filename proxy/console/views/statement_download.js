@@ -1,0 +1,74 @@
+// A dialog that downloads an account's statement as CSV, for a range of days in the browser's time zone.
+
+import { accountPath, request, problemText, UnreachableError } from "../api.js";
+import { formDialog } from "../parts/dialog.js";
+import { TIME_ZONE } from "../parts/format.js";
+import { html } from "../vendor/lit-html/lit-html.js";
+
+/** Return the local midnight that begins a day (YYYY-MM-DD), or one that is `daysLater`. */
+function midnight(day, daysLater = 0) {
+  const [year, month, date] = day.split("-").map(Number);
+  return new Date(year, month - 1, date + daysLater);
+}
+
+function today() {
+  const now = new Date();
+  return new Date(now - now.getTimezoneOffset() * 60_000).toISOString().slice(0, 10);
+}
+
+function keepInOrder({ target: { form } }) {
+  form.elements.until.min = form.elements.from.value;
+}
+
+export class StatementDownload {
+  #path;
+  #update;
+  #feedback = "";
+
+  constructor(accountId, update) {
+    this.#path = accountPath(accountId);
+    this.#update = update;
+  }
+
+  template() {
+    return formDialog({
+      title: "Download statement", button: "Download CSV", feedback: this.#feedback, onSubmit: this.#download,
+      onClose: () => this.#showFeedback(""),
+      fields: html`<div class="row" @input=${keepInOrder}>
+          <label>First day <input name="from" type="date" min="1970-01-02" max=${today()}></label>
+          <label>Last day <input name="until" type="date" max=${today()}></label></div>
+        <p class="note">Days are in ${TIME_ZONE}; the times in the file are UTC. Leave both empty for the whole
+          statement.</p>`,
+    });
+  }
+
+  #download = async (event) => {
+    event.preventDefault();
+    const { from, until } = Object.fromEntries(new FormData(event.target));
+    const end = until && until < today() && new Date(midnight(until, 1) - 1).toISOString(); // otherwise, now
+    const obstacle = await this.#obstacle(end);
+    if (obstacle) return this.#showFeedback(obstacle);
+    const query = new URLSearchParams({ ...(from && { from: midnight(from).toISOString() }), ...(end && { until: end }) });
+    // A link lets the browser stream the file to disk, and report a download that breaks off.
+    Object.assign(document.createElement("a"), { href: `${this.#path}/statement?${query}`, download: "" }).click();
+    return event.target.closest("dialog").close();
+  };
+
+  /** Return why there is no statement up to a time, or an empty text. A link would fail without saying why. */
+  async #obstacle(end) {
+    try {
+      const { ok, body } = await request("GET", end ? `${this.#path}?at=${end}` : this.#path);
+      if (ok) return "";
+      return body.code === "account_not_yet_open"
+        ? "The account was not open yet. Choose a later last day." : problemText(body);
+    } catch (error) {
+      if (!(error instanceof UnreachableError)) throw error;
+      return `${error.message} Try again.`;
+    }
+  }
+
+  #showFeedback(text) {
+    this.#feedback = text;
+    this.#update();
+  }
+}
