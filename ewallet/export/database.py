@@ -52,7 +52,10 @@ SELECT
     currency,
     sum(greatest(coalesce(posted.balance, 0), 0)) AS positive,
     sum(least(coalesce(posted.balance, 0), 0)) AS negative,
-    -sum(coalesce(posted.balance, 0)) AS in_transit
+    (
+        SELECT coalesce(sum(amount), 0) FROM clearing
+        WHERE clearing.currency = accounts.currency AND time <= cut::TIMESTAMPTZ
+    ) AS in_transit
 FROM accounts
 LEFT JOIN (
     SELECT account_id, sum(amount) AS balance
@@ -64,9 +67,12 @@ GROUP BY currency ORDER BY currency;
 CREATE OR REPLACE VIEW totals AS
 SELECT
     currency, sum(greatest(balance, 0)) AS positive, sum(least(balance, 0)) AS negative,
-    -sum(balance) AS in_transit
+    (
+        SELECT coalesce(sum(amount), 0) FROM clearing WHERE clearing.currency = accounts.currency
+    ) AS in_transit
 FROM accounts GROUP BY currency ORDER BY currency;
 """
+"""`in_transit` comes from postings of its own, so a sum of zero is a check and not a tautology."""
 
 _FINAL, _CURRENT = "final", "current"
 """A table's two parts: rows that never change, and rows that each run replaces."""

@@ -135,6 +135,15 @@ class EntryRow(Row):
     leg: OptionalNumber = None
 
 
+class ClearingRow(Row):
+    """A change of the money in transit: postings to a partition's clearing account."""
+
+    amount: Amount
+    currency: Currency
+    time: Time
+    partition: Number
+
+
 class HoldRow(Row):
     """A hold that a client placed."""
 
@@ -165,6 +174,7 @@ TABLES: Final[Mapping[str, type[Row]]] = {
     "accounts": AccountRow,
     "transfers": TransferRow,
     "entries": EntryRow,
+    "clearing": ClearingRow,
     "holds": HoldRow,
     "assets": AssetRow,
 }

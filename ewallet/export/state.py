@@ -9,12 +9,14 @@ import numpy as np
 import pyarrow as pa
 from msgspec import Struct, structs
 
+from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
 from contracts.postings import OpenLeg
 from ewallet.export.outbox import Outbox
 from ewallet.export.rows import (
     AccountRow,
     AssetRow,
+    ClearingRow,
     EntryRow,
     HoldRow,
     Row,
@@ -35,7 +37,7 @@ Key = tuple[int, str, str]
 """A partition, an account id, and a transaction id or hold id."""
 
 
-class Snapshot(Struct, array_like=True, tag=1):
+class Snapshot(Struct, array_like=True, tag=2):
     """A `State` between two runs of `ewallet sql`. Increase the tag when it or a row changes."""
 
     currencies: list[str] = []
@@ -77,6 +79,7 @@ class State:
             self.outboxes[pair].unsettled += rows
         self.transfers = _Buffer(TransferRow)
         self.entries = _Buffer(EntryRow)
+        self.clearing = _Buffer(ClearingRow)
         self.closed_holds = _Buffer(HoldRow)
 
     def currency(self, currency: str) -> int:
@@ -90,9 +93,16 @@ class State:
         self.accounts.append(account)
         self._balances.append(account.balance)
 
+    def post_clearing(self, amount_minor: int, currency: str, at_ms: int, partition: int) -> None:
+        """Record a posting to IN_TRANSIT. A batch's sum takes several rows if it is too large."""
+        while amount_minor:
+            part = max(-AMOUNT_MINOR_MAX, min(amount_minor, AMOUNT_MINOR_MAX))
+            self.clearing.rows.append(ClearingRow(part, self.currency(currency), at_ms, partition))
+            amount_minor -= part
+
     def flush(self, *, is_last: bool = False) -> None:
         """Pass full buffers to the sink, or all of them."""
-        for buffer in (self.transfers, self.entries, self.closed_holds):
+        for buffer in (self.transfers, self.entries, self.clearing, self.closed_holds):
             if len(buffer) >= (1 if is_last else self._chunk_rows):
                 raw = buffer.take()
                 if buffer is self.entries:

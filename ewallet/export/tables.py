@@ -126,6 +126,7 @@ def _add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
     posted = np.column_stack((debits.posted_minor + sent_minor, credits_.posted_minor))
     accounts = _accounts_of(state, partition, batch, frame.outcomes)
     state.entries.add_batch(columns.entries(posted, accounts))
+    state.post_clearing(-postings.total_minor(sent_minor), batch.currency, frame.at_ms, partition)
 
 
 def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
@@ -138,6 +139,7 @@ def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
         posted = np.column_stack((np.zeros_like(credited), credited))
         accounts = _accounts_of(state, partition, batch, outcomes)
         state.entries.add_batch(columns.entries(posted, accounts))
+        state.post_clearing(-postings.total_minor(credited), batch.currency, frame.at_ms, partition)
         sequence += batch.count
 
 
@@ -261,6 +263,7 @@ def _post(
     """Apply a transfer's postings: an entry for each change of a balance."""
     for posting in posted:
         if (account_id := posting.account_id) is None:  # IN_TRANSIT
+            state.post_clearing(posting.posted_minor, posting.currency, at.at_ms, at.partition)
             continue
         index = state.indexes[account_id]
         account = state.accounts[index]
@@ -302,7 +305,7 @@ def _transaction_rejected(state: State, event: events.TransactionRejected, at: _
 def _transaction_begun(state: State, event: events.TransactionBegun, at: _Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
     state.started[key] = _transaction_rows(state, event, event.hold_id, Coordination.TCC, at)
-    _hold_funds(state, event, at)
+    _hold_and_clear(state, event, at)
 
 
 def _transaction_finished(state: State, event: events.TransactionFinished, at: _Context) -> None:
@@ -350,7 +353,7 @@ def _transaction_rows(
 def _share_posted(
     state: State, event: events.TransactionCompleted | events.SharePosted, at: _Context
 ) -> None:
-    _hold_funds(state, event, at)
+    _hold_and_clear(state, event, at)
     is_single = len(event.transfers) == 1
     for entry in postings.transaction_entries(event):
         row = EntryRow(
@@ -373,16 +376,19 @@ def _share_posted(
         hold.captured, hold.transaction_id = capture.captured_minor, event.transaction_id
 
 
-def _hold_funds(
-    state: State, event: events.TransactionEvent | events.HoldEvent, _at: _Context
+def _hold_and_clear(
+    state: State, event: events.TransactionEvent | events.HoldEvent, at: _Context
 ) -> None:
+    """Apply the postings that make no entries: held funds, and money in transit."""
     for posting in postings.transaction_postings(event):
-        if posting.held_minor and posting.account_id is not None:
+        if posting.account_id is None:  # IN_TRANSIT
+            state.post_clearing(posting.posted_minor, posting.currency, at.at_ms, at.partition)
+        elif posting.held_minor:
             state.accounts[state.indexes[posting.account_id]].held += posting.held_minor
 
 
 def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
-    _hold_funds(state, event, at)
+    _hold_and_clear(state, event, at)
     state.holds[at.partition, event.account_id, event.hold_id] = HoldRow(
         account_id=event.account_id,
         hold_id=event.hold_id,
@@ -400,7 +406,7 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
 def _hold_released(
     state: State, event: events.HoldVoided | events.HoldExpired, at: _Context
 ) -> None:
-    _hold_funds(state, event, at)
+    _hold_and_clear(state, event, at)
     status = HoldStatus.VOIDED if isinstance(event, events.HoldVoided) else HoldStatus.EXPIRED
     _close_hold(state, event.account_id, event.hold_id, status, at)
 
@@ -431,9 +437,9 @@ HANDLERS: Final[Mapping[type, Callable[[State, Any, _Context], None]]] = {
     events.TransactionCompleted: _transaction_completed,
     events.TransactionRejected: _transaction_rejected,
     events.TransactionBegun: _transaction_begun,
-    events.ShareReserved: _hold_funds,
+    events.ShareReserved: _hold_and_clear,
     events.SharePosted: _share_posted,
-    events.ShareReleased: _hold_funds,
+    events.ShareReleased: _hold_and_clear,
     events.TransactionFinished: _transaction_finished,
     events.HoldPlaced: _hold_placed,
     events.HoldVoided: _hold_released,

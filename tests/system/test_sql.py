@@ -135,7 +135,7 @@ async def test_sql_and_the_export_agree_with_the_api(wallet: Stack, tmp_path: Pa
     ewallet("export", tmp_path, "--data-dir", wallet.data)
     differing = [
         f"({first} EXCEPT ALL {second})"
-        for table in ("accounts", "transfers", "entries", "holds", "assets")
+        for table in ("accounts", "transfers", "entries", "clearing", "holds", "assets")
         for first, second in permutations([f"FROM {table}", f"FROM '{tmp_path / table}.parquet'"])
     ]
     assert sql_rows(wallet, " UNION ALL BY NAME ".join(differing)) == []

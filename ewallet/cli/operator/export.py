@@ -1,4 +1,4 @@
-"""`ewallet export`: accounts, transfers, entries, holds and assets as Parquet files."""
+"""`ewallet export`: the wallet's tables as Parquet files."""
 
 import time
 from collections.abc import Mapping
@@ -28,8 +28,8 @@ from proxy.requests.timestamps import format_timestamp
 def export(folder: Path, until_ms: int | None, **source: Any) -> None:
     """Write the wallet's tables to FOLDER as Parquet.
 
-    The files are accounts.parquet, transfers.parquet, entries.parquet, holds.parquet and
-    assets.parquet. They replace those of an earlier export once they are complete.
+    The files are accounts.parquet, transfers.parquet, entries.parquet, clearing.parquet,
+    holds.parquet and assets.parquet. They replace those of an earlier export once complete.
     """
     run_command(_export(folder, until_ms, source))
 

@@ -53,6 +53,7 @@ def tables_of(*runs: Frames, columnar_rows_min: int = 1, chunk_rows: int = 1_000
             add_frame(state, partition, decode_events(data), columnar_rows_min)
         current.clear()
         stored = msgspec.msgpack.encode(state.finish(show))
+    final["clearing"] = summed(final.get("clearing", []))
     return {
         name: sorted(
             final.get(name, []) + current.get(name, []),
@@ -60,6 +61,14 @@ def tables_of(*runs: Frames, columnar_rows_min: int = 1, chunk_rows: int = 1_000
         )
         for name in TABLES
     }
+
+
+def summed(clearing: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Merge the rows of each timestamp, because a columnar frame has one for many events."""
+    names, sums = ("partition", "time", "currency"), defaultdict[Any, Decimal](Decimal)
+    for row in clearing:
+        sums[tuple(row[name] for name in names)] += row["amount"]
+    return [dict(zip(names, key, strict=True), amount=sums[key]) for key in sorted(sums)]
 
 
 def frames_of(world: World) -> Frames:
@@ -82,6 +91,7 @@ def test_balances_and_outcomes_are_those_of_the_writers(seed: int) -> None:
     for account_id, balance, held in columns(tables["accounts"], "account_id balance held"):
         assert (balance * 100, held * 100) == world.columns(account_id)[:2]
         assert balance == balances[account_id]
+    assert sum(balances.values()) + sum(row["amount"] for row in tables["clearing"]) == 0
     assert {
         (row["from_account_id"], row["transaction_id"]): row["code"]
         for row in tables["transfers"]

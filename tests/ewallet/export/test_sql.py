@@ -9,6 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+import duckdb
 import pytest
 from click.testing import CliRunner
 
@@ -133,6 +134,20 @@ async def test_sql_has_the_totals_of_readers_at_every_timestamp(tmp_path: Path) 
             for name in parts[0] | parts[1]
         }
     assert any(in_transit for _, _, in_transit in shown.values())
+
+
+async def test_totals_do_not_explain_missing_money_as_in_transit(tmp_path: Path) -> None:
+    broker = new_broker()
+    sent = TransferSent("ann", "ben", 100, "USD", "a", 1, 0)
+    opened = AccountOpened("ann", "USD", 900), AccountOpened("yen", "JPY", 0)
+    await broker.publish(journal_subject(0), next_frame(genesis(0), *opened, sent)[1])
+    await catch_up(tmp_path / "copy", broker, 1)
+    with duckdb.connect(tmp_path / "copy") as database:
+        database.execute("UPDATE stored.accounts_current SET balance = balance * 3")
+        database.execute("UPDATE stored.entries_final SET amount = amount * 3")
+    for table in ("totals", "totals_at(now())"):
+        _, *rows = run_query(tmp_path / "copy", f"FROM {table}")
+        assert rows == [("JPY", 0, 0, 0), ("USD", 0, -3, 1)]
 
 
 async def test_a_copy_whose_last_event_has_the_same_sequence_and_time_is_rejected_too(
