@@ -1,4 +1,4 @@
-"""Compares verified books with the accounts that a running wallet's readers serve.
+"""Compares verified books with the accounts and totals that a running wallet's readers serve.
 
 Readers are asked for their state at the sequences of the cut, so later transfers don't matter.
 """
@@ -6,20 +6,30 @@ Readers are asked for their state at the sequences of the cut, so later transfer
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Final
+from math import inf
+from typing import Final, TypeVar
 
+from contracts.chain import Tip
 from contracts.limits import PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.queries import (
     AccountsQuery,
     AccountsResponse,
+    Missing,
+    NotFound,
+    TotalsQuery,
+    TotalsResponse,
     decode_response,
     encode_query,
 )
 from contracts.partitions import partition_title
+from contracts.slot_map import SlotMap
 from contracts.subjects import query_subject
+from contracts.totals import Totals, decode_totals
 from ewallet.audit.books import Account, Books
 from ewallet.audit.findings import Finding
+from ewallet.audit.replay import totals_of
 from ewallet.audit.verifier import Verification
+from ewallet.backup.cut import CLOSE_TIMEOUT_S, close_timestamp
 from ewallet.backup.history import Progress, no_progress
 from infra.broker.port import Broker, NoResponseError
 from infra.runtime.process import FatalError
@@ -27,6 +37,13 @@ from infra.runtime.process import FatalError
 _REQUEST_S: Final = SEQUENCE_WAIT_MS / 1_000 + 1
 _RETRY_S: Final = 0.2
 _TIMEOUT_S: Final = 60.0
+_NOT_CLOSED: Final = Missing.LATER_EVENT
+
+_T = TypeVar("_T")
+
+
+class _NotClosedError(Exception):
+    """A partition has no event after a timestamp."""
 
 
 async def compare_with_readers(
@@ -72,7 +89,7 @@ async def _served(broker: Broker, books: Books, sequence: int) -> AsyncIterator[
             consistency="stale",
             at_sequence=sequence,
         )
-        page = await _page(broker, books.partition, query)
+        page = await _request(broker, books.partition, query, AccountsResponse)
         for account_id, each in page.accounts.items():
             amounts = each.posted_minor, each.held_minor, each.overdraft_limit_minor
             yield Account(account_id, each.currency, *amounts, each.owner, each.status)
@@ -81,18 +98,80 @@ async def _served(broker: Broker, books: Books, sequence: int) -> AsyncIterator[
             return
 
 
-async def _page(broker: Broker, partition: int, query: AccountsQuery) -> AccountsResponse:
-    """Send a query until a reader has caught up and responds."""
+async def compare_totals(
+    broker: Broker, verified: Verification, close_timeout_s: float = CLOSE_TIMEOUT_S
+) -> tuple[list[Finding], list[int]]:
+    """Return the differences in totals, and the partitions in which they could not be compared.
+
+    Readers keep totals only at closed timestamps. So a partition needs a leader to close that of
+    the cut, and no later event may share it. Raise FatalError if no reader responds.
+    """
+    findings, skipped, slots = [], [], SlotMap(len(verified.books))
+    for books in verified.books:
+        tip = verified.tips[books.partition]
+        await close_timestamp(broker, slots, books.partition, tip.at_ms + 1)
+    deadline = asyncio.get_running_loop().time() + close_timeout_s
+    for books in verified.books:
+        partition, tip = books.partition, verified.tips[books.partition]
+        served = await _totals_at(broker, partition, tip, deadline)
+        if served is None:
+            skipped.append(partition)
+            continue
+        expected = totals_of([books])
+        findings += (
+            Finding(
+                partition,
+                tip.sequence,
+                "reader",
+                f"a reader serves {currency} with the totals (positive, negative, in transit)"
+                f" {served.get(currency)} instead of {expected.get(currency)}",
+            )
+            for currency in sorted(served | expected)
+            if served.get(currency) != expected.get(currency)
+        )
+    return findings, skipped
+
+
+async def _totals_at(
+    broker: Broker, partition: int, tip: Tip, deadline: float
+) -> dict[str, Totals] | None:
+    """Return a reader's totals at a tip, or None unless its event is the last of a timestamp."""
+    probe = AccountsQuery(1, min_sequence=tip.sequence, consistency="stale", at_ms=tip.at_ms)
+    try:
+        page = await _request(broker, partition, probe, AccountsResponse, deadline)
+    except _NotClosedError:
+        return None
+    if any(each.sequence != tip.sequence for each in page.accounts.values()):
+        return None
+    query = TotalsQuery(tip.at_ms, min_sequence=tip.sequence + 1)
+    response = await _request(broker, partition, query, TotalsResponse)
+    return {name: decode_totals(text) for name, text in response.totals.items()}
+
+
+async def _request(
+    broker: Broker,
+    partition: int,
+    query: AccountsQuery | TotalsQuery,
+    kind: type[_T],
+    deadline: float = inf,
+) -> _T:
+    """Send a query until a reader has caught up and responds.
+
+    Raise _NotClosedError if its timestamp is still open at `deadline`, a time of the event loop.
+    """
     subject, data = query_subject(partition), encode_query(query)
     with suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
                 with suppress(NoResponseError):
-                    response = await broker.request(subject, data, timeout_s=_REQUEST_S)
-                    if isinstance(page := decode_response(response), AccountsResponse):
-                        return page
+                    reply = await broker.request(subject, data, timeout_s=_REQUEST_S)
+                    if isinstance(response := decode_response(reply), kind):
+                        return response
+                    is_open = isinstance(response, NotFound) and response.missing is _NOT_CLOSED
+                    if is_open and asyncio.get_running_loop().time() >= deadline:
+                        raise _NotClosedError
                 await asyncio.sleep(_RETRY_S)
     raise FatalError(
-        f"{partition_title(partition)}: no reader served sequence {query.at_sequence} within"
+        f"{partition_title(partition)}: no reader served sequence {query.min_sequence} within"
         f" {_TIMEOUT_S:g} s. Check `ewallet status`, or take a backup and verify that."
     )

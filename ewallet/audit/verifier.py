@@ -45,6 +45,8 @@ class Verification(Struct):
     debit_count: int = 0
     anonymous_count: int = 0
     """See `Rules`."""
+    totals_not_compared: list[int] = []
+    """On a running wallet, the partitions whose readers had no totals at the cut."""
 
 
 async def verify(

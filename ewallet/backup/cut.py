@@ -152,11 +152,9 @@ class WalletHistory(History):
     async def _close(self, partitions: Collection[int], earliest_ms: int) -> None:
         if self._close_timeout_s is None:
             return
-        slots, sender_id = SlotMap(self.partition_count), f"cut-{secrets.token_hex(8)}"
+        slots = SlotMap(self.partition_count)
         for partition in set(partitions) - {COORDINATOR}:
-            command = CloseTimestamp(slots.any_account_of(partition), earliest_ms)
-            frame = COMMAND_FRAME.encode(CommandFrame(sender_id, 1, [command]))
-            await self._broker.publish(command_subject(partition), frame)
+            await close_timestamp(self._broker, slots, partition, earliest_ms)
 
     async def _checked_mark(self, partition: int) -> HighWaterMark | None:
         try:
@@ -167,6 +165,13 @@ class WalletHistory(History):
 
     async def _end_of(self, partition: int) -> int:
         return await self._broker.last_sequence(journal_stream(partition))
+
+
+async def close_timestamp(broker: Broker, slots: SlotMap, partition: int, earliest_ms: int) -> None:
+    """Ask a partition's leader to journal its present time, or `earliest_ms` if that is later."""
+    command = CloseTimestamp(slots.any_account_of(partition), earliest_ms)
+    frame = COMMAND_FRAME.encode(CommandFrame(f"cut-{secrets.token_hex(8)}", 1, [command]))
+    await broker.publish(command_subject(partition), frame)
 
 
 class _Journal:

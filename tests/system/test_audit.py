@@ -11,7 +11,7 @@ import pytest
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.subjects import AUDIT_INBOX
-from ewallet.audit.readers import compare_with_readers
+from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.verifier import verify
 from ewallet.cli.operator.connection import connected
 from ewallet.cli.operator.history import opened_history
@@ -50,7 +50,7 @@ async def test_verifying_under_load_causes_no_errors_and_no_findings(
     assert served.items() <= balances.items()
 
 
-async def test_a_reader_that_serves_other_accounts_than_the_journal_is_a_finding(
+async def test_a_reader_that_serves_other_accounts_or_totals_than_the_journal_is_a_finding(
     wallet: Stack,
 ) -> None:
     """The readers are right and the books are changed, which looks the same as the reverse."""
@@ -67,6 +67,10 @@ async def test_a_reader_that_serves_other_accounts_than_the_journal_is_a_finding
             return [str(each) for each in await compare_with_readers(broker, result)]
 
         assert await found() == []
+        assert await compare_totals(broker, result, STALL_S_MAX) == ([], [])
+        books.in_transit_minor["USD"] += 1
+        (finding,), _ = await compare_totals(broker, result)
+        assert str(finding).startswith(f"{place}: a reader serves USD with the totals")
         books.apply(AccountChanged(ACCOUNTS[0], "", 2_001, AccountStatus.OPEN))
         assert await found() == [
             (

@@ -28,7 +28,7 @@ from ewallet.audit.checkpoint import (
     parse_checkpoint,
 )
 from ewallet.audit.findings import FindingError
-from ewallet.audit.readers import compare_with_readers
+from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.backup.history import DamagedHistoryError
 from ewallet.cli.escaping import escape_line, json_line
@@ -75,6 +75,7 @@ def verify(*, checkpoint_file: Path | None, as_json: bool, **source: Any) -> Non
         if not result.findings:
             report["checkpoint_extended"] = committed is not None
             report["readers_compared"] = has_readers
+            report["totals_not_compared"] = [*map(partition_name, result.totals_not_compared)]
         click.echo(json_line(report) if as_json else _report_text(result, report))
     sys.exit(_FINDING if result.findings else 0)
 
@@ -119,6 +120,8 @@ async def _verify(
         async with connected("verify", source, inbox=AUDIT_INBOX) as broker:
             with shown_progress("comparing with the readers") as progress:
                 result.findings = await compare_with_readers(broker, result, progress)
+            if not result.findings:
+                result.findings, result.totals_not_compared = await compare_totals(broker, result)
     return result, history.complete_ms
 
 
@@ -160,8 +163,13 @@ def _report_text(result: verifier.Verification, report: Mapping[str, Any]) -> st
             f"{result.anonymous_count:,} debits name no caller, as when authentication is off, so"
             " their authorisation can't be checked."
         )
-    if report["readers_compared"]:
-        lines.append("The readers serve the same accounts.")
+    if skipped := ", ".join(report["totals_not_compared"]):
+        lines.append(
+            "The readers serve the same accounts. Their totals could not be compared in partitions"
+            f" {skipped}: check that these have a leader, and verify again."
+        )
+    elif report["readers_compared"]:
+        lines.append("The readers serve the same accounts and totals.")
     lines.append(
         "The history extends the checkpoint."
         if report["checkpoint_extended"]
