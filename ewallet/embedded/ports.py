@@ -12,12 +12,15 @@ def reserve_http_port(host: str, port: int) -> int:
 
     The proxies share the port with SO_REUSEPORT. The probe binds without it, so it also fails if
     another wallet's proxies are listening. A second socket reserves the port until this process
-    exits, so that no outgoing connection takes it while no proxy is listening.
+    exits, so that no outgoing connection takes it while no proxy is listening. That socket
+    must admit the proxies, and so would admit a wallet that starts at the same time. Binding the
+    UDP port of the same number is the lock that keeps such a wallet out.
     """
     family, address = resolve(host)[0]
     with (
         socket.socket(family, socket.SOCK_STREAM) as probe,
         socket.socket(family, socket.SOCK_STREAM) as kept,
+        socket.socket(family, socket.SOCK_DGRAM) as lock,
     ):
         for each in (probe, kept):
             each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -28,9 +31,12 @@ def reserve_http_port(host: str, port: int) -> int:
             taken = int(probe.getsockname()[1])
             probe.close()
             kept.bind((address, taken))
+            if port:  # a free TCP port is nobody's, and its UDP namesake may be anybody's
+                lock.bind((address, port))
         except OSError as error:
             raise FatalError(_bind_error_message(host, port, error)) from error
-        kept.detach()  # open until the process ends
+        kept.detach()  # both are open until the process ends
+        lock.detach()
         return taken
 
 

@@ -20,6 +20,13 @@ def test_busy_port_is_rejected_even_when_its_owner_would_share_it() -> None:
     assert reserve_http_port("127.0.0.1", port) == port
 
 
+def test_two_wallets_that_start_together_do_not_share_a_port() -> None:
+    (port,) = free_loopback_ports(1)
+    reserve_http_port("127.0.0.1", port)
+    with pytest.raises(FatalError, match=f"Port {port} .* in use"):
+        reserve_http_port("127.0.0.1", port)
+
+
 def test_port_zero_takes_a_free_one() -> None:
     assert reserve_http_port("127.0.0.1", 0) > 0
 
