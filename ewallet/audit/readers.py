@@ -106,7 +106,8 @@ async def compare_totals(
     Readers keep totals only at closed timestamps. So a partition needs a leader to close that of
     the cut, and no later event may share it. Raise FatalError if no reader responds.
     """
-    findings, skipped, slots = [], [], SlotMap(len(verified.books))
+    findings: list[Finding] = []
+    skipped, slots = [], SlotMap(len(verified.books))
     for books in verified.books:
         tip = verified.tips[books.partition]
         await close_timestamp(broker, slots, books.partition, tip.at_ms + 1)
