@@ -204,7 +204,7 @@ class HoldQuery(Struct, frozen=True, array_like=True, tag=30):
     hold_id: str
     min_sequence: int = 0
     owner: str | None = None
-    """See AccountQuery."""
+    """Required owner of the account, either now or when the hold was placed. See AccountQuery."""
     consistency: Consistency = "linearizable"
 
 

@@ -105,6 +105,12 @@ class History:
             row.owner, row.overdraft_limit_minor, AccountStatus(row.status), row.sequence
         )
 
+    def was_owner(self, owner: str, account: int, opening: AccountSettings, sequence: int) -> bool:
+        """Return whether a client owned an account at a sequence, given its opening settings."""
+        # A rejection may be older than the account, and then it had no owner.
+        settings = self.settings_at(account, sequence) or opening
+        return settings.owner == owner and sequence > opening.sequence
+
     def has_changed(self, key: int, after: int, tip: int) -> bool:
         """Return whether there is a row under a key in (after, tip]. It reads only newer parts."""
         return after < tip and bool(self._sequences(key, tip + 1, 1, after))

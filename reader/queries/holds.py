@@ -19,7 +19,10 @@ from reader.queries.history import History
 
 
 class HoldQueryHandler:
-    """Serves queries about the holds of one partition, to the current owners of their accounts."""
+    """Serves queries about the holds of one partition, to the current owners of their accounts.
+
+    A former owner can still retrieve a hold that was placed while it owned the account.
+    """
 
     def __init__(self, partition: int, projection: Projection, history: History) -> None:
         self._partition = partition
@@ -32,7 +35,8 @@ class HoldQueryHandler:
         tip = self._projection.cursor.tip.sequence
         account = self._projection.directory.account(query.account_id, query.owner)
         if account is None:
-            return NotFound(self._partition, tip, Missing.ACCOUNT)
+            found = self._find_for_former_owner(query) if isinstance(query, HoldQuery) else None
+            return found or NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, HoldQuery):
             found = self._find(query, account.currency)
             return found or NotFound(self._partition, tip, Missing.HOLD)
@@ -41,6 +45,19 @@ class HoldQueryHandler:
         page = [self._response(hold, account.currency) for hold in holds[:limit]]
         next_after = page[-1].hold_id if len(holds) > limit else None
         return HoldsResponse(self._partition, tip, page, next_after)
+
+    def _find_for_former_owner(self, query: HoldQuery) -> HoldResponse | None:
+        accounts = self._projection.accounts
+        number = accounts.numbers.get(query.account_id)
+        if query.owner is None or number is None or number not in accounts.changed:
+            return None
+        found, opening = (
+            self._find(query, accounts.currency(number)),
+            accounts.opening_settings(number),
+        )
+        if found and self._history.was_owner(query.owner, number, opening, found.sequence):
+            return found
+        return None
 
     def _find(self, query: HoldQuery, currency: str) -> HoldResponse | None:
         if (hold := self._open.get(query.account_id, query.hold_id)) is not None:

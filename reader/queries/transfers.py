@@ -70,11 +70,8 @@ class TransferQueryHandler:
             return self._find(key) or self._no_transfer(query, Missing.TRANSFER)
         payer = self._accounts.numbers.get(query.account_id)
         if payer is not None and payer in self._accounts.changed and (found := self._find(key)):
-            start = self._start_of(found)
             opening = self._accounts.opening_settings(payer)
-            settings = self._history.settings_at(payer, start) or opening
-            # A rejection may be older than the account, and then it had no owner.
-            if settings.owner == query.owner and start > opening.sequence:
+            if self._history.was_owner(query.owner, payer, opening, self._start_of(found)):
                 return found
         return self._no_transfer(query, Missing.VISIBLE_TRANSFER)
 

@@ -241,10 +241,11 @@ class TransactionBooks(Books):
         return [each for each in holds if each and each.status is HoldStatus.OPEN]
 
     def holds_response(self, query: HoldQuery | HoldsQuery, *, tip: int) -> Response:
-        if not self.shows(query.account_id, query.owner, tip):
+        found = self.hold(query.account_id, query.hold_id) if isinstance(query, HoldQuery) else None
+        visible_at = (tip, found.sequence) if found else (tip,)
+        if not any(self.shows(query.account_id, query.owner, each) for each in visible_at):
             return NotFound(self.partition, tip, Missing.ACCOUNT)
         if isinstance(query, HoldQuery):
-            found = self.hold(query.account_id, query.hold_id)
             return found or NotFound(self.partition, tip, Missing.HOLD)
         holds = [x for x in self.open_holds(query.account_id) if x.hold_id > query.after_hold_id]
         page = holds[: query.limit]

@@ -39,10 +39,19 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     account_id, hold_id = request.values["account_id"], request.values["hold_id"]
-    query = AccountQuery(account_id, owner=request.identity.owner)
-    currency = (await query_reader(app, query, AccountResponse)).currency
+    currency = await _currency(app, account_id, hold_id, request.identity.owner)
     command = parse_hold(account_id, hold_id, body, currency, request.identity.caller)
     return await submit(app, request, command)
+
+
+async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) -> str:
+    """Return the currency of a hold to be placed. Raise Problem if the client may not know it."""
+    account = await app.gateway.query(AccountQuery(account_id, owner=owner))
+    if isinstance(account, AccountResponse):
+        return account.currency
+    # A former owner can't read the account, but may retry a hold that it placed.
+    query = HoldQuery(account_id, hold_id, owner=owner)
+    return (await query_reader(app, query, HoldResponse)).currency
 
 
 async def void_hold(app: App, request: Request) -> WholeResponse:

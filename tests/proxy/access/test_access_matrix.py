@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -231,6 +231,36 @@ async def test_a_former_owner_gets_its_201_again_and_reads_the_transfer(stage: S
     stranger = with_key("stranger", stage.issuer.token(scope="read")).headers
     async with client.get(location + final, headers=stranger) as response:
         assert (await response.json())["code"] == "transfer_not_visible"
+
+
+async def test_a_former_owner_can_retry_and_read_only_the_holds_that_it_placed(
+    stage: Stage,
+) -> None:
+    client = stage.wallet.client
+    ann, bob = with_key("ann", ANN).headers, with_key("stranger", BOB).headers
+
+    async def call(method: str, hold_id: str, headers: Mapping[str, str]) -> tuple[int, str]:
+        url, body = f"/wallet/accounts/ann/holds/{hold_id}", {"amount": "1.00"}
+        async with client.request(
+            method, url, json=body if method == "PUT" else None, headers=headers
+        ) as response:
+            found = await response.json()
+            return response.status, found.get("code", found["status"])
+
+    assert await call("PUT", "hers", ann) == (201, "open")
+    assert await call("PUT", "hers", bob) == (404, "account_not_found")
+    async with client.patch(
+        "/wallet/accounts/ann", json={"owner": "bob"}, headers=with_key("bank", BANK).headers
+    ) as response:
+        assert response.status == 200
+    assert await call("PUT", "his", bob) == (201, "open")
+    assert await call("PUT", "hers", ann) == (201, "open")
+    assert await call("GET", "hers", ann) == (200, "open")
+    assert await call("DELETE", "hers", ann) == (403, "account_not_owned")
+    for method, hold_id in [("PUT", "his"), ("GET", "his"), ("PUT", "new"), ("GET", "new")]:
+        assert await call(method, hold_id, ann) == (404, "account_not_found")
+    stranger = with_key("stranger", stage.issuer.token(scope="read")).headers
+    assert await call("GET", "hers", stranger) == (404, "account_not_found")
 
 
 async def test_health_checks_do_not_reveal_internal_servers(stage: Stage) -> None:
