@@ -64,10 +64,12 @@ COMMAND_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 32 + _REFERENCE_BYTES_MAX +
 EVENT_BYTES_MAX: Final = COMMAND_BYTES_MAX + 32
 """Size of an event, including its share of the frame's caller table."""
 DUE_EVENT_BYTES_MAX: Final = 2 * (ID_LENGTH_MAX + 2) + 32
-RESULT_BYTES_MAX: Final = 64
 
 TRANSACTION_TRANSFERS_MAX: Final = 16
 """Transfers in one transaction."""
+
+RESULT_BYTES_MAX: Final = 64 + (2 * TRANSACTION_TRANSFERS_MAX - 1) * 13
+"""Size of a result. A transaction's has a sequence for each other partition of its accounts."""
 
 TRANSACTION_BYTES_MAX: Final = TRANSACTION_TRANSFERS_MAX * BODY_BYTES_MAX
 """Body size of a transaction at the API."""

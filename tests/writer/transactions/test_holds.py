@@ -95,6 +95,21 @@ def test_an_account_has_a_limited_number_of_open_holds() -> None:
     assert [*map(outcome_of, events)] == [R.TOO_MANY_HOLDS, None, None]
 
 
+def test_a_partition_has_a_limited_number_of_open_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("writer.core.transactions.holds.PARTITION_HOLDS_MAX", 2)
+    market = Market(1)
+    events = market.command(
+        market.hold(1, name="ann"),
+        market.hold(1, name="bob"),
+        market.hold(1, name="cat"),
+        market.hold(1, name="bob"),
+        market.void(name="ann"),
+        market.hold(1, name="dan"),
+    )
+    assert [*map(outcome_of, events)] == [None, None, R.TOO_MANY_HOLDS, None, None, None]
+    assert [*map(market.held, ("ann", "bob", "cat", "dan"))] == [0, 1, 0, 1]
+
+
 def test_hold_ids_belong_to_one_account_and_are_not_transaction_ids(market: Market) -> None:
     assert market.run(market.transfer("ann bob 1", "x")) is None
     assert market.run(market.hold(10, "x")) is None
