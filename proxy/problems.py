@@ -223,7 +223,7 @@ TRANSFER_NOT_FOUND: Final = ProblemKind(
     404,
     "This payer has no transfer with this transaction id. After a 202, it may still execute until"
     " its final_at, so keep polling the URL in Location. Retrying the transfer with the same"
-    " transaction id is always safe.",
+    " transaction id is always safe. A transaction is found only under its first payer.",
 )
 TRANSFER_NOT_EXECUTED: Final = ProblemKind(
     "transfer_not_executed",
@@ -302,8 +302,8 @@ ACCOUNT_CHANGED: Final = ProblemKind(
 ACCOUNT_IN_USE: Final = ProblemKind(
     "account_in_use",
     409,
-    "The account was not updated. To be closed, it must have a balance of 0 and no unfinished"
-    " transfers. Its overdraft limit must cover its balance and holds.",
+    "The account was not updated. To be closed, it must have a balance of 0, no open holds and"
+    " no unfinished transfers. Its overdraft limit must cover its balance and holds.",
 )
 _ID_IS_USED: Final = " This transaction id stays rejected: use a new one to try again."
 """A retry replays the original response, even a year later, so the details that end in this
@@ -464,6 +464,20 @@ BY_REJECTION: Final = {
     for reason in Rejection
     if reason not in RETIRED_REJECTIONS
 }
+
+TRANSACTION_DETAILS: Final = {
+    IDEMPOTENCY_CONFLICT: (
+        "This leg's payer has already used this transaction id for a different request, so this"
+        " one moved no money. The earlier one may have: a retry must have the same transfers in the"
+        " same order. Use a new id only for a new payment."
+    ),
+    ACCOUNT_NOT_OWNED: (
+        "This leg's payer was not yours or did not exist, so no money moved. If the first payer was"
+        " yours, this transaction id stays rejected, even with another API key: use a new one to"
+        " try again."
+    ),
+}
+"""Details for transactions, where a kind's own text would mislead."""
 
 _HOLD_ID_IS_USED: Final = " This hold id stays rejected: use a new one to try again."
 

@@ -37,7 +37,7 @@ from infra.runtime.wall_clock import unix_us
 from proxy.gateway.gateway import PAYMENTS, OneAccountQuery
 from proxy.http.app import App, Request
 from proxy.http.whole_response import WholeResponse, json_response, problem_response
-from proxy.problems import BY_MISSING, BY_REJECTION, HOLD_DETAILS, Problem
+from proxy.problems import BY_MISSING, BY_REJECTION, HOLD_DETAILS, TRANSACTION_DETAILS, Problem
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.preferences import Preferences, parse_preferences
 from proxy.requests.timestamps import format_timestamp
@@ -109,7 +109,8 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
     if result.rejection is not None:
         kind = BY_REJECTION[result.rejection]
         detail = HOLD_DETAILS.get(kind, "") if isinstance(command, _OF_HOLDS) else ""
-        leg = _failed_leg(command, result)
+        if (leg := _failed_leg(command, result)) is not None:
+            detail = TRANSACTION_DETAILS.get(kind, "")
         return problem_response(Problem(kind, detail, leg=leg, headers=headers))
     headers.append(("Location", _location(command)))
     return json_response(200 if isinstance(command, _UPDATES) else 201, body, headers)

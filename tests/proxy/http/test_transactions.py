@@ -141,6 +141,12 @@ async def test_no_payer_can_use_the_id_again_even_with_reordered_legs(wallet: Wa
     assert await books(wallet) == ["90.00", "9.00", "1.00"]
 
 
+async def test_a_reordered_retry_is_warned_that_the_original_may_have_paid(wallet: Wallet) -> None:
+    legs = (leg(ANN, SHOP, "10.00"), leg(SHOP, FEES, "1.00"))
+    assert (await pay(wallet, "order", *legs)).status == 201
+    assert "The earlier one may have" in (await pay(wallet, "order", *legs[::-1])).body["detail"]
+
+
 async def test_an_invalid_transaction_names_its_leg_and_leaves_its_id_free(wallet: Wallet) -> None:
     invalid = await pay(wallet, "order", PURCHASE[0], leg(SHOP, FEES, "2.401"))
     assert invalid.error == (400, "invalid_request", 1)
@@ -291,6 +297,7 @@ async def test_a_caller_learns_nothing_about_a_payer_that_it_does_not_own(tmp_pa
             second = await pay(wallet, name, leg(ANN, FEES, "1.00"), theft)
             first = await pay(wallet, name, theft, leg(ANN, FEES, "1.00"))
             assert second.error == (403, "account_not_owned", 1)
+            assert "this transaction id stays rejected" in second.body["detail"]
             assert first.error == (403, "account_not_owned", 0)
         wallet.client.headers["Authorization"] = f"Bearer {bank}"
         assert await books(wallet) == UNTOUCHED
