@@ -121,7 +121,8 @@ def test_charts_of_an_hour_are_not_drawn_every_second(visit: Visit, wallet: Brow
     for number in (2, 3):  # the second time counts
         before = page.evaluate("window.drawn")
         wallet.pay(payer, payee, "1.00", f"hour-{number}")
-        expect(figure(page, "Transfers per second")).to_have_text(re.compile("^[1-9]"))
+        # One transfer in a report that covers more than a second is a rate below 1.
+        expect(figure(page, "Transfers per second")).to_have_text(re.compile("[1-9]"))
         expect(figure(page, "Transfers per second")).to_have_text("0")
     assert page.evaluate("window.drawn") <= before + 2  # each of both charts once
 
