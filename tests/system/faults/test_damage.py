@@ -46,7 +46,8 @@ async def test_a_wallet_refuses_to_start_with_a_corrupt_journal(stack: Stack) ->
 
 def check_damage_is_rejected(stack: Stack) -> None:
     """Damage a stopped wallet's journal, check that it does not start, and restore the journal."""
-    store, copy = stack.data / "nats", stack.data / "copy"
+    # Only this journal: the coordinator may begin an epoch before the wallet gives up.
+    store, copy = last_block(stack, 0).parents[1], stack.data / "copy"
     sound = last_block(stack, 0).read_bytes()
     shutil.copytree(store, copy)
     for damaged in damages(sound):
