@@ -40,9 +40,9 @@ CHECKS: Final = (
 )
 SETTINGS: Final = """
 [[operations]]
-include-name = "POST /wallet/transfers"
+include-name = ["POST /wallet/transfers", "POST /wallet/accounts"]
 phases.examples.enabled = false # it can't write lines of JSON
-generation.mode = "positive" # wrong transfers are rejected one by one, in a 200
+generation.mode = "positive" # wrong items are rejected one by one, in a 200
 """
 PHASES: Final = ("Examples", "Coverage", "Fuzzing", "Stateful")
 

@@ -120,7 +120,12 @@ async def api_rows(client: AsyncWalletClient) -> tuple[Rows, Rows, Rows]:
         for account in accounts
         async for entry in pages(partial(client.entries, account["account_id"]), "entries")
     ]
-    return accounts, entries, [each async for each in pages(client.transfers, "transfers")]
+    transfers = [
+        payment | leg
+        async for payment in pages(client.transfers, "transfers")
+        for leg in payment["transfers"] or [{}]  # SQL has a row for each leg of a transaction
+    ]
+    return accounts, entries, transfers
 
 
 async def test_sql_and_the_export_agree_with_the_api(wallet: Stack, tmp_path: Path) -> None:

@@ -173,7 +173,7 @@ async def test_transfers_of_all_partitions_are_listed_newest_first(open_wallet: 
         newest = found[0][1]
         recorded = await wallet.get("/wallet/accounts/ann/transfers/t4")
         assert newest.pop("at") == recorded["body"]["completed_at"]
-        assert newest.pop("code") is None
+        assert (newest.pop("code"), newest.pop("transfers")) == (None, None)
         assert newest == {name: recorded["body"][name] for name in newest}
         assert newest["reference"] == "Order: 4"
 
