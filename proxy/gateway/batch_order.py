@@ -10,7 +10,7 @@ its payer and its payee, and locks are granted in request order.
 - A debit that is not covered takes an exclusive lock. It waits for the earlier transfers of its
   payer, and later ones wait for it, so that no later credit can fund it.
 - All locks are exclusive on an account that may reach the balance limit or has not been read, and
-  on an idempotency key that occurs twice.
+  on an idempotency key that occurs twice, until one of its transfers has used it.
 
 A transfer is released when no earlier pending transfer holds a conflicting lock, or when all that
 do precede it in the same frame. The planner uses only lower bounds of the funds, so a plan is also
@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from contracts.messages.batches import COMPLETED, DUPLICATE, Numbers
+from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from proxy.gateway.batch_split import BatchOutcomes, Lanes, Mask
 from proxy.requests.columns import Transfers
 
@@ -30,6 +31,9 @@ _TURNOVER_MAX: Final = 2**61
 
 _PROPAGATION_ROUNDS_MAX: Final = 6
 """Rounds in which waiting spreads along dependencies. After them, the rest is assumed to wait."""
+
+_KEY_USED: Final = (COMPLETED, DUPLICATE, *sorted(set(Rejection) - KEY_NOT_CONSUMED))
+"""Outcome codes after which no other transfer with the same key can move money."""
 
 _HASH_MULTIPLIER: Final = np.uint64(0x9E37_79B9_7F4A_7C15)
 
@@ -79,6 +83,7 @@ class Planner:
         count, account_count = len(transfers), len(transfers.account_ids)
         self._payers, self._payees = payers, payees = transfers.payers, transfers.payees
         self._amounts_minor = transfers.amounts_minor
+        self._transfers = transfers
         self._lanes = lanes
         legs = np.bincount(payers, minlength=account_count)
         legs += np.bincount(payees, minlength=account_count)
@@ -130,6 +135,18 @@ class Planner:
         self._spend(rows[(codes == COMPLETED) | (codes == DUPLICATE)])
         paid = rows[(codes == COMPLETED) & ~outcomes.replayed[rows] & ~self._may_be_in_funds[rows]]
         np.add.at(self._available_minor, self._payees[paid], self._amounts_minor[paid])
+        is_repeated = self._repeated_keys[rows] >= 0
+        if is_repeated.any():
+            self._release_repeats(rows[is_repeated & np.isin(codes, _KEY_USED)])
+
+    def _release_repeats(self, rows: Numbers) -> None:
+        """Release the locks of unsent transfers whose keys these transfers have used.
+
+        Otherwise each repetition would take a wave, in every retry.
+        """
+        keys, used = self._repeated_keys, set(self._transfers.names(rows))
+        repeats = np.flatnonzero(np.isin(keys, keys[rows]) & ~self.is_sent & ~self._is_inert)
+        self._is_inert[repeats] = [key in used for key in self._transfers.names(repeats)]
 
     def record_decided(self, rows: Numbers) -> None:
         """Release the locks of transfers whose keys are used. They are sent only to be replayed."""

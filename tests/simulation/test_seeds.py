@@ -34,6 +34,7 @@ FOUND_BUGS: Final = {
     170: "a writer cancelled in the same loop iteration as a disconnect kept writing",
     1_061: "a query for a timestamp just after the latest event never got a response",
     2_017: "totals were unavailable after the clocks were set back by an hour",
+    6_052: "a batch that repeated one key took a wave per line, so no retry ever finished",
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 

@@ -187,6 +187,7 @@ def test_the_accounts_are_in_the_partitions_that_these_tests_assume() -> None:
         pytest.param("ca9 ac3 ab3 ag3", {"c": 9}, [[0], [1, 2, 3]], id="credits cover debits"),
         pytest.param("ac5 cb5 eh1", {"a": 5, "e": 1}, [[0, 2], [1]], id="an independent transfer"),
         pytest.param("ac1#k ad1#k ad1", {"a": 9}, [[0, 2], [1]], id="one key twice"),
+        pytest.param("ac1#k " * 4, {"a": 9}, [[0], [1, 2, 3]], id="a used key orders nothing"),
         pytest.param("ac1#k ca1#k", {"a": 9, "c": 9}, [[0, 1]], id="one id of two payers"),
         pytest.param(
             "ac2 bc2", {"a": 2, "b": 2, "c": AMOUNT_MINOR_MAX - 3}, [[0], [1]], id="balance limit"
