@@ -38,7 +38,7 @@ FOUND_BUGS: Final = {
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 
-REACH_ALL_CASES: Final = (2_037, 2_063, 2_180, 2_181, 2_208, 2_225, 2_236)
+REACH_ALL_CASES: Final = (7_116, 7_139, 7_162, 7_177, 7_179, 7_226, 12_757, 14_113, 19_088)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that

@@ -143,6 +143,8 @@ def check_recovers(world: World, transfers: list[Transfer]) -> None:
     before = world.decided()
     world.settle()
     world.pass_time(1)  # holds expire
+    for account_id, hold_id in [key for each in world.partitions() for key in each.holds.open]:
+        world.command(VoidHold(account_id, hold_id))
     world.check_settled()
     _check_transactions_are_whole(world)
     after = world.decided()
