@@ -33,7 +33,7 @@ from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.trace import TraceHandler
 from simulation.world import Appended, World
 
-_TIME_MAX_S: Final = 600.0
+_TIME_MAX_S: Final = 3_600.0
 _SETTLING_S_MAX: Final = 120.0
 
 _T = TypeVar("_T")

@@ -98,6 +98,8 @@ class World:
         self.trace = Trace(loop.time)
         loop.do = Threads(self.crash, self.cases, Random(f"{seed} deaths")).do
         self.clock_skew_s = 0.0
+        self.jumped_forward_s = 0.0
+        """The sum of the wall clock's forward jumps."""
         # Each label seeds a random stream, so changing one changes what every seed does.
         self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults)
         self.server = MemoryServer(self._now_ns, self.network_model)
@@ -235,6 +237,7 @@ class World:
         self.faults["clock forward" if by_s > 0 else "clock back"] += 1
         self.trace.record(f"the clock jumps by {by_s:.3f} s")
         self.clock_skew_s += by_s
+        self.jumped_forward_s += max(by_s, 0.0)
 
     def duplicate_frame(self, partition: int, rng: Random) -> None:
         """Append a duplicate of a frame in the journal, as a stale leader might."""

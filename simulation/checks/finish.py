@@ -46,6 +46,8 @@ class FinalChecks:
     async def check(self, changes: Changes) -> None:
         """Raise InvariantError on the first violation."""
         await self._until(self._in_progress, _UNFINISHED_S_MAX)
+        # Holds expire by their writers' clocks, which converge on a jump in twice its size.
+        await self._until(self._expiring, _UNFINISHED_S_MAX + 2 * self._world.jumped_forward_s)
         for transfer in self._books.transfers.values():
             check(not transfer.legs_disagree, f"{transfer.key}: the legs disagree")
         check(not any(self._books.in_transit_minor.values()), "money is still in transit")
@@ -73,7 +75,7 @@ class FinalChecks:
             await asyncio.sleep(_POLL_S)
 
     def _in_progress(self) -> str | None:
-        """Describe what is unfinished, reserved, locked or about to expire. All resolve unaided."""
+        """Describe what is unfinished, reserved or locked. All of it resolves unaided."""
         for transfer in self._books.transfers.values():
             if transfer.is_open or transfer.ending is None:
                 return f"{transfer.key} is unfinished ({transfer.payer}, {transfer.payee})"
@@ -84,13 +86,21 @@ class FinalChecks:
         for (account_id, _), hold in self._books.holds.items():
             if hold.status is HoldStatus.OPEN:
                 held[account_id] += hold.command.amount_minor
-                if hold.claimant or hold.is_due(self._world.now_ms() + _EXPIRING_MS):
+                if hold.claimant:
                     return f"{hold} is stuck"
         for account in self._books.accounts.values():
             is_reserved = account.held_minor != held[account.account_id] or account.incoming_minor
             if is_reserved or account.locked_by:
                 return f"{account.account_id} is held or locked"
         return None
+
+    def _expiring(self) -> str | None:
+        """Describe a hold that is about to expire, or should have."""
+        soon_ms = self._world.now_ms() + _EXPIRING_MS
+        for hold in self._books.holds.values():
+            if hold.status is HoldStatus.OPEN and hold.is_due(soon_ms):
+                return f"{hold} has not expired"
+        return self._in_progress()
 
     def _not_ready(self) -> str | None:
         """Return why the wallet is not ready for the final checks, or None."""
