@@ -35,6 +35,7 @@ FOUND_BUGS: Final = {
     1_061: "a query for a timestamp just after the latest event never got a response",
     2_017: "totals were unavailable after the clocks were set back by an hour",
     6_052: "a batch that repeated one key took a wave per line, so no retry ever finished",
+    7_441: "a clock jump expired a fence, so a new leader paid a transfer that had been rejected",
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 

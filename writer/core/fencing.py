@@ -22,6 +22,9 @@ PROVISIONAL_EVENTS: Final = (TransferForbidden, AccountChangeRejected, HoldVoidR
 
 FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX
 """Minimum lifetime of a fence. By then the queue has long deleted the commands behind it."""
+FENCES_MIN: Final = 4_096
+"""The newest fences are kept whatever their age, because a clock jump ages them but not the queue.
+"""
 
 Fence = tuple[str, str, int, int]
 """(proxy id, caller's name, highest rejected request number, time of that rejection in Unix ms)."""
@@ -46,7 +49,7 @@ class Fences:
         marks, key = self._marks, (sender_id, caller.name if caller else "")
         marks.pop(key, None)
         marks[key] = number, at_ms
-        while marks[oldest := next(iter(marks))][1] < at_ms - FENCE_MS:
+        while len(marks) > FENCES_MIN and marks[oldest := next(iter(marks))][1] < at_ms - FENCE_MS:
             del marks[oldest]
 
     def dump_state(self) -> tuple[Fence, ...]:

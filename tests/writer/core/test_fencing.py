@@ -18,7 +18,7 @@ from contracts.messages.steps import TakeStep
 from tests.transfer_batches import queued
 from tests.writer.world import World, changed, transfer
 from writer.core import snapshot
-from writer.core.fencing import FENCE_MS, Fences
+from writer.core.fencing import FENCE_MS, FENCES_MIN, Fences
 from writer.core.machine import Machine, QueuedFrame
 
 ANN, BEN = (Caller(name, may_debit_any=False) for name in ("ann", "ben"))
@@ -96,10 +96,18 @@ def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: World) -> 
 def test_fences_are_forgotten_after_the_queue_has_deleted_their_commands() -> None:
     fences = Fences()
     fences.advance("proxy", ANN, 1, 0)
-    fences.advance("proxy", BEN, 2, FENCE_MS)
+    for number in range(FENCES_MIN):
+        fences.advance(f"proxy-{number}", BEN, 2, FENCE_MS)
     assert fences.blocks("proxy", ANN, 1)
     fences.advance("proxy", BEN, 3, FENCE_MS + 1)
     assert not fences.blocks("proxy", ANN, 1)
+
+
+def test_a_clock_jump_does_not_expire_a_fence() -> None:
+    fences = Fences()
+    fences.advance("proxy", ANN, 1, 0)
+    fences.advance("proxy", BEN, 2, 100 * FENCE_MS)
+    assert fences.blocks("proxy", ANN, 1)
 
 
 @pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
