@@ -36,7 +36,7 @@ class Holds:
         key = account_id, hold_id = command.account_id, command.hold_id
         known = self._books.holds.get(key)
         terms = command.amount_minor, command.expires_at_ms
-        if self._is_forbidden(command, known, position):
+        if self._is_forbidden(command, known):
             compare(event, TransferForbidden())
             return
         if known is not None:
@@ -68,15 +68,12 @@ class Holds:
         compare(event, HoldPlaced(*key, terms[0], currency, terms[1], command.reference))
         self._books.set_aside(account_id, position.sequence, held_minor=command.amount_minor)
 
-    def _is_forbidden(
-        self, command: PlaceHold | VoidHold, retried: Hold | None, position: Position
-    ) -> bool:
-        """Return whether the caller has not owned the account since this hold was placed."""
+    def _is_forbidden(self, command: PlaceHold | VoidHold, retried: Hold | None) -> bool:
+        """Return whether the caller neither owns the account, nor did when it placed this hold."""
         caller, account_id = command.caller, command.account_id
         if caller is None or self._books.may_debit(caller, account_id):
             return False
-        since = range(retried.sequence, position.sequence) if retried else ()
-        return all(self._books.owner_at(account_id, each) != caller.name for each in since)
+        return retried is None or self._books.owner_at(account_id, retried.sequence) != caller.name
 
     def _reasons(self, command: PlaceHold, position: Position) -> set[Rejection]:
         """Return every reason to reject a new hold."""
@@ -99,7 +96,7 @@ class Holds:
         key = command.account_id, command.hold_id
         hold = self._books.holds.get(key)
         reason = self._books.why_closed(key)
-        if self._is_forbidden(command, hold if reason is Rejection.HOLD_VOIDED else None, position):
+        if self._is_forbidden(command, hold if reason is Rejection.HOLD_VOIDED else None):
             compare(event, TransferForbidden())
         elif hold is not None and reason is None:
             self._release(hold, event, HoldStatus.VOIDED, position)

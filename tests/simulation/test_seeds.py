@@ -36,6 +36,7 @@ FOUND_BUGS: Final = {
     2_017: "totals were unavailable after the clocks were set back by an hour",
     6_052: "a batch that repeated one key took a wave per line, so no retry ever finished",
     7_441: "a clock jump expired a fence, so a new leader paid a transfer that had been rejected",
+    20_237: "a former owner could retry a hold that an earlier owner had placed",
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 

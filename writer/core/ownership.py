@@ -52,12 +52,11 @@ class Owners:
         sequence = None if outcome is None else outcome.first_sequence
         return self._owner_at_start(key, sequence) == caller.name
 
-    def owned_since(self, caller: Caller | None, account_id: str, sequence: int) -> bool:
-        """Return whether the caller lost an account after an event."""
+    def owned_at(self, caller: Caller | None, account_id: str, sequence: int) -> bool:
+        """Return whether the caller owned an account at a sequence, and has lost it since."""
         changes = self._owner_changes.get(account_id, ())
-        return caller is not None and any(
-            sequence < until and owner == caller.name for until, owner in changes
-        )
+        owner = next((owner for until, owner in changes if sequence < until), None)
+        return caller is not None and owner == caller.name
 
     def add(
         self, account_id: str, owner: str, sequence: int, unfinished: Iterable[IdempotencyKey]

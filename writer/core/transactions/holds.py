@@ -99,7 +99,7 @@ class Holds:
             return _rejected(command, Rejection.WRONG_PARTITION)
         record = self._record(key)
         if not self._owners.may_debit(command.caller, command.account_id) and not (
-            record and self._owners.owned_since(command.caller, key[0], record.first_sequence)
+            record and self._owners.owned_at(command.caller, key[0], record.first_sequence)
         ):
             return TransferForbidden()
         if record is None:
@@ -119,9 +119,7 @@ class Holds:
         if (
             record is not None
             and record.reason is Rejection.HOLD_VOIDED
-            and (
-                may_debit or self._owners.owned_since(command.caller, key[0], record.first_sequence)
-            )
+            and (may_debit or self._owners.owned_at(command.caller, key[0], record.first_sequence))
         ):
             return HoldDeduplicated(*key, record.first_sequence, None)
         if not may_debit:
