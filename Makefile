@@ -13,6 +13,9 @@ DEV    := $(VENV)/.installed-dev
 # Allow bytecode caching, or every test and wallet process would recompile its modules.
 export PYTHONDONTWRITEBYTECODE =
 
+# Programs that tests/provide-program has installed.
+export PATH := $(PATH):$(CURDIR)/.tools/bin
+
 # Tests that start no server keep their files in memory, if a gigabyte is available there.
 IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 { print "TMPDIR=/dev/shm" }')
 
@@ -117,4 +120,4 @@ wheels:                 ## for `docker compose build` without access to a packag
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt
 
 clean:                  ## remove everything installed or cached, but never the data
-	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels
+	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools
