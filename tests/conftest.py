@@ -13,7 +13,7 @@ from hypothesis import settings
 from simulation.loop import VirtualLoop
 from tests.steady_loop import SteadyLoop
 
-pytest_plugins = ["tests.retries"]
+pytest_plugins = ["tests.hang_guard", "tests.retries"]
 
 # The verdict on a commit must be reproducible, so only `make fuzz` draws new examples.
 settings.register_profile("reproducible", deadline=None, derandomize=True)

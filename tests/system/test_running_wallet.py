@@ -7,11 +7,11 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import pytest
 from click.testing import CliRunner, Result
@@ -46,6 +46,8 @@ generation.mode = "positive" # wrong items are rejected one by one, in a 200
 """
 PHASES: Final = ("Examples", "Coverage", "Fuzzing", "Stateful")
 
+T = TypeVar("T")
+
 
 def ewallet(wallet: Stack, line: str) -> Result:
     """Run an `ewallet` command in this process, without the EWALLET_* variables of the tester."""
@@ -65,12 +67,21 @@ def document(wallet: Stack, line: str) -> Any:
     return json.loads(output_of(wallet, f"{line} --json"))
 
 
+def until(read: Callable[[], T], is_expected: Callable[[T], object]) -> T:
+    """Poll until a value is as expected, and return it. A timeout shows the last value."""
+    deadline_s = time.monotonic() + RUN_S_MAX
+    while not is_expected(value := read()):
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(value)
+        time.sleep(0.05)
+    return value
+
+
 def process_environment(wallet: Stack) -> dict[str, str]:
     return environment(EWALLET_URL=wallet.url, PYTHONUNBUFFERED="1")
 
 
 def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
-    accounts_before = _account_count(wallet)
     slots = SlotMap(2)
     home = slots.partition_of("bank")
     payee = next(f"u-{n}" for n in range(20) if slots.partition_of(f"u-{n}") == home)
@@ -90,10 +101,10 @@ def test_commands_show_what_the_wallet_knows(wallet: Stack) -> None:
     shown = output_of(wallet, f"totals --at {totals['at']}")
     assert re.search(rf"USD +([0-9.]+) +-\1 +0\.00 +{totals['at']}", shown)
     assert re.search(r"bank +USD +-2\.50", output_of(wallet, f"accounts list --at {totals['at']}"))
-    while _account_count(wallet) != accounts_before + 3:
-        pass  # the status may be slightly stale
-    while re.search(r"\bnone\b", status := output_of(wallet, "status")):
-        pass  # each partition has a writer and a reader, and one of them responded late
+    # A status may be 300 ms old or lack a process that responded late. A listing is linearizable.
+    accounts = _listed_count(wallet)
+    until(lambda: document(wallet, "status"), lambda status: _account_count(status) == accounts)
+    status = until(lambda: output_of(wallet, "status"), lambda text: "none" not in text.split())
     assert len(status.splitlines()) == 10
     assert re.search(r"^0-1 +writer-\w+ +reader-", status, re.MULTILINE)
     assert re.search(r"^c0 +writer-", status, re.MULTILINE)
@@ -167,15 +178,19 @@ def test_a_hold_expires_on_an_idle_wallet(wallet: Stack) -> None:
         placed = ewallet(wallet, f"holds place sleeper h{attempt} 5 --expires-at {soon}")
         if "expiry_in_past" not in placed.stderr:
             break
-    while document(wallet, f"holds show sleeper h{attempt}")["status"] != "expired":
-        pass
+    show = f"holds show sleeper h{attempt}"
+    until(lambda: document(wallet, show), lambda hold: hold["status"] == "expired")
     assert document(wallet, "balance sleeper")["held"] == "0.00"
 
 
-def _account_count(wallet: Stack) -> int:
-    while (status := document(wallet, "status"))["missing"]:
-        pass  # a writer responded late
-    return sum(part["writer"]["accounts"] for part in status["partitions"])
+def _listed_count(wallet: Stack, options: str = "") -> int:
+    page = document(wallet, f"accounts list {options}")
+    token = page.get("next_page_token")
+    return len(page["accounts"]) + (_listed_count(wallet, f"--page-token={token}") if token else 0)
+
+
+def _account_count(status: Any) -> int:
+    return sum(part["writer"]["accounts"] for part in status["partitions"] if part["writer"])
 
 
 def test_example_shows_each_transfer_on_both_accounts(wallet: Stack) -> None:
@@ -286,12 +301,8 @@ def test_the_terminal_reports_a_childs_crash_and_restart(wallet: Stack, role: st
     before = len(wallet.errors())
     wallet.kill(role)
     output_of(wallet, f"transfer payer payee 1.00 USD --transaction-id after-{role}")
-    deadline_s = time.monotonic() + RUN_S_MAX
     output = rf"(?s){role}\S* was killed by SIGKILL and is restarted.*{role}\S* is ready again"
-    while not re.search(output, wallet.errors()[before:]):
-        if time.monotonic() > deadline_s:
-            raise TimeoutError(wallet.errors()[before:])
-        time.sleep(0.05)
+    until(lambda: wallet.errors()[before:], lambda errors: re.search(output, errors))
 
 
 def test_second_instance_leaves_the_first_alone(wallet: Stack) -> None:

@@ -134,7 +134,7 @@ class Client:
                 status = await self._get("/wallet/status")
                 leaders = [each["writer"]["id"] for each in status["partitions"] if each["writer"]]
                 leaders += [each["writer"] for each in status["coordinators"]]
-                if len(set(leaders)) == WRITERS:
+                if len(set(leaders) - {None}) == WRITERS:
                     return
                 await asyncio.sleep(0.05)
 
