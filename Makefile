@@ -54,10 +54,10 @@ test: $(DEV)          ## everything that needs neither Docker nor a browser; CI 
 
 # Tests without a server run at low priority, because CI runs them alongside a timing-sensitive cluster.
 pytest: $(DEV)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
-	nice $(BIN)/pytest -m "not e2e and ($(TESTS))" --ignore tests/browser --numprocesses $$((2 * $(CORES))) --dist loadgroup --durations 10
+	nice $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $$((2 * $(CORES))) --dist loadgroup --durations 10
 
 unit: $(DEV)          ## the inner loop: no server is started, and properties get few examples
-	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
+	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
 
 fuzz: $(DEV)          ## the property tests with ten times the examples, all of them new: make fuzz PATHS=tests/writer
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile fuzz -m hypothesis -o faulthandler_timeout=0 --ignore tests/browser --numprocesses auto $(PATHS)
@@ -65,7 +65,7 @@ fuzz: $(DEV)          ## the property tests with ten times the examples, all of 
 # A process that is killed with SIGKILL, as in the fault tests, saves nothing.
 coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included: make coverage PATHS=tests/writer
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -m "not e2e and ($(TESTS))" --ignore tests/browser --numprocesses auto --dist loadgroup $(PATHS)
+	$(BIN)/coverage run -m pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses auto --dist loadgroup $(PATHS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 	$(BIN)/coverage html
@@ -73,6 +73,12 @@ coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included
 browser: $(DEV)       ## the console in a real browser, which is installed if missing
 	tests/browser/provide-chromium
 	$(BIN)/pytest -m browser tests/browser --numprocesses $$((3 * $(CORES) / 2)) --dist loadgroup
+
+.PHONY: monitoring
+monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real Prometheus, which are fetched if missing
+	tests/provide-program prometheus deb:prometheus
+	tests/provide-program promtool deb:prometheus
+	$(BIN)/pytest -m external tests/monitoring
 
 docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate

@@ -89,10 +89,11 @@ x-proxy: &proxy
     EWALLET_COORDINATION: ${EWALLET_COORDINATION:-choreography}
     EWALLET_COORDINATION_CHOICES: ${EWALLET_COORDINATION_CHOICES:-}
     EWALLET_HTTP_HOST: 0.0.0.0
-    EWALLET_HTTP_HOSTS: ${EWALLET_HTTP_HOSTS:-} # host names of the load balancer
+    # The names that Prometheus scrapes, and those of the load balancer.
+    EWALLET_HTTP_HOSTS: proxy-1,proxy-2${EWALLET_HTTP_HOSTS:+,${EWALLET_HTTP_HOSTS}}
     EWALLET_HTTP_ORIGINS: ${EWALLET_HTTP_ORIGINS:-} # web applications that may use the API
     EWALLET_RATE: ${EWALLET_RATE:-} # requests per second, per caller and proxy
-    EWALLET_INSECURE: "1" # only the load balancer shares the network `edge` with it
+    EWALLET_INSECURE: "1" # only the load balancer and Prometheus share the network `edge` with it
   healthcheck: &http_ready
     # Every partition has a writer and a reader, and this proxy reaches them. Python's HTTP clients
     # would take ten times the CPU for it.
@@ -182,10 +183,50 @@ services:
       writer-1: {condition: service_started}
       writer-2: {condition: service_started}
 
+  # `docker compose --profile monitoring up --wait` adds these two; see docs/operate/monitoring.md.
+  prometheus:
+    <<: *limits
+    profiles: [monitoring]
+    image: ${EWALLET_PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    user: "65534:65534"
+    mem_limit: 512m
+    networks: [edge, monitoring]
+    ports: ["127.0.0.1:${EWALLET_PROMETHEUS_PORT:-9090}:9090"]
+    volumes:
+      - ./deploy/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./deploy/alerts.yml:/etc/prometheus/alerts.yml:ro
+      - ${EWALLET_MONITOR_KEY_FILE:-/dev/null}:/etc/prometheus/monitor-key:ro
+      - prometheus:/prometheus
+
+  grafana:
+    <<: *limits
+    profiles: [monitoring]
+    image: ${EWALLET_GRAFANA_IMAGE:-grafana/grafana:12.1.0}
+    user: "472:0"
+    mem_limit: 512m
+    networks: [monitoring]
+    ports: ["127.0.0.1:${EWALLET_GRAFANA_PORT:-3000}:3000"]
+    tmpfs: ["/tmp:size=16m,mode=1777", "/var/lib/grafana:size=64m,mode=1777"]
+    environment:
+      # Everyone is a viewer, so there is no default password to forget.
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_BASIC_ENABLED: "false"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
+      GF_ANALYTICS_REPORTING_ENABLED: "false"
+      GF_PLUGINS_PREINSTALL_DISABLED: "true"
+      GF_LOG_MODE: console
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/ewallet.json
+    volumes:
+      - ./deploy/grafana/datasources.yml:/etc/grafana/provisioning/datasources/ewallet.yml:ro
+      - ./deploy/grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/ewallet.yml:ro
+      - ./deploy/grafana/dashboard.json:/etc/grafana/dashboards/ewallet.json:ro
+
 networks:
   core: {internal: true} # NATS and the wallet's services
-  edge: {internal: true} # the load balancer and the proxies
+  edge: {internal: true} # the proxies, the load balancer and Prometheus
   front: {} # the load balancer's published port
+  monitoring: {} # Prometheus, Grafana and their published ports
 
 volumes:
   secrets-nats:
@@ -199,3 +240,4 @@ volumes:
   writer-2:
   reader-1: # statements; rebuilt from the journals
   reader-2:
+  prometheus: # 15 days of metrics

@@ -1,0 +1,246 @@
+# Prometheus alerting rules; see docs/operate/monitoring.md. `critical` needs somebody now, and
+# `warning` within hours.
+#
+# Every proxy exports the whole wallet, so each rule first collapses the proxies' copies with
+# `max by (job, namespace, ...)`. These two labels identify a wallet; `namespace` may be absent.
+groups:
+  - name: ewallet
+    rules:
+      # --- availability ---
+
+      - alert: EwalletDown
+        # The second half needs no particular job name, and covers a job without targets.
+        expr: |
+          max by (job, namespace) (up{job=~".*ewallet.*"}) == 0
+          or on () absent(ewallet_nats_connected)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No proxy of the wallet can be scraped.
+          runbook_url: docs/operate/runbook.md#ewalletdown
+
+      - alert: EwalletNatsUnreachable
+        expr: max by (job, namespace) (ewallet_nats_connected) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: No proxy is connected to NATS.
+          runbook_url: docs/operate/runbook.md#ewalletnatsunreachable
+
+      - alert: EwalletNoWriter
+        expr: |
+          max by (job, namespace, partition) (ewallet_partition_writers{state="leader"}) == 0
+          unless on (job, namespace, partition) ewallet_partition_quarantined > 0
+          and on (job, namespace) ewallet_nats_connected == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Partition {{ $labels.partition }} has no writer.
+          runbook_url: docs/operate/runbook.md#ewalletnowriter
+
+      - alert: EwalletNoReader
+        expr: |
+          max by (job, namespace, partition) (ewallet_partition_readers) == 0
+          unless on (job, namespace, partition) ewallet_partition_quarantined > 0
+          and on (job, namespace) ewallet_nats_connected == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Partition {{ $labels.partition }} has no reader.
+          runbook_url: docs/operate/runbook.md#ewalletnoreader
+
+      - alert: EwalletTransfersFailing
+        expr: |
+          sum by (job, namespace) (
+            max by (job, namespace, process, outcome) (rate(ewallet_transfers_total{outcome=~"pending|failed"}[1m]))
+          )
+          /
+          sum by (job, namespace) (
+            max by (job, namespace, process, outcome) (rate(ewallet_transfers_total[1m]))
+          ) > 0.01
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of transfers get 202 or 5xx."
+          runbook_url: docs/operate/runbook.md#ewallettransfersfailing
+
+      - alert: EwalletTransfersStuck
+        expr: max by (job, namespace, partition) (ewallet_oldest_unfinished_age_seconds) > 60
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: A transfer in partition {{ $labels.partition }} has been unfinished for {{ $value | humanizeDuration }}.
+          runbook_url: docs/operate/runbook.md#ewallettransfersstuck
+
+      - alert: EwalletTransfersSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, namespace, le) (
+            max by (job, namespace, process, le) (rate(ewallet_transfer_duration_seconds_bucket[1m]))
+          )) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The 99th percentile of transfer latency is {{ $value | humanizeDuration }}.
+          runbook_url: docs/operate/runbook.md#ewallettransfersslow
+
+      - alert: EwalletReaderLagging
+        # More than 5 s of the journal's growth, because a normal lag in events depends on the load.
+        expr: |
+          max by (job, namespace, partition, process) (ewallet_reader_lag_events)
+          > on (job, namespace, partition) group_left ()
+          5 * max by (job, namespace, partition) (rate(ewallet_journal_sequence[1m]))
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.process }} is {{ $value | humanize }} events behind in partition {{ $labels.partition }}."
+          runbook_url: docs/operate/runbook.md#ewalletreaderlagging
+
+      # --- integrity ---
+
+      - alert: EwalletPartitionQuarantined
+        expr: max by (job, namespace, partition) (ewallet_partition_quarantined) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Partition {{ $labels.partition }} is quarantined because of a damaged journal or a bug.
+          runbook_url: docs/operate/runbook.md#ewalletpartitionquarantined
+
+      # A fault is reported for an hour. `increase` would miss one that a process finds at startup,
+      # before its first scrape.
+      - alert: EwalletJournalDamaged
+        expr: |
+          max by (job, namespace, kind) (
+            ewallet_integrity_faults_total{kind=~"process_exit|damaged_journal|lost_messages"} > 0
+            unless on (job, namespace, process, kind) ewallet_integrity_faults_total == ewallet_integrity_faults_total offset 1h
+            or label_replace(max_over_time(ewallet_partition_diverged[1h]) > 0, "kind", "diverged", "", "")
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: A journal is damaged ({{ $labels.kind }}).
+          runbook_url: docs/operate/runbook.md#ewalletjournaldamaged
+
+      - alert: EwalletFileDamaged
+        expr: |
+          max by (job, namespace, process, kind) (
+            ewallet_integrity_faults_total{kind=~"corrupt_archive_copy|corrupt_store|repaired_block"} > 0
+            unless on (job, namespace, process, kind) ewallet_integrity_faults_total == ewallet_integrity_faults_total offset 1h
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.process }} found a damaged file ({{ $labels.kind }})."
+          runbook_url: docs/operate/runbook.md#ewalletfiledamaged
+
+      # --- redundancy ---
+
+      - alert: EwalletNatsServerUnhealthy
+        expr: max by (job, namespace) (ewallet_nats_servers{state="unhealthy"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "NATS servers that are unhealthy or not responding: {{ $value }}."
+          runbook_url: docs/operate/runbook.md#ewalletnatsserverunhealthy
+
+      - alert: EwalletStandbyLost
+        # A wallet that runs without standbys on purpose raises nothing.
+        expr: |
+          max by (job, namespace, partition) (ewallet_partition_writers{state="standby"}) == 0
+          and on (job, namespace, partition) ewallet_partition_writers{state="leader"} > 0
+          and on (job, namespace, partition) max_over_time(ewallet_partition_writers{state="standby"}[1d]) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Partition {{ $labels.partition }} has lost a writer, and has no standby left.
+          runbook_url: docs/operate/runbook.md#ewalletstandbylost
+
+      - alert: EwalletReaderLost
+        expr: |
+          max by (job, namespace, partition) (ewallet_partition_readers) == 1
+          and on (job, namespace, partition) max_over_time(ewallet_partition_readers[1d]) > 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Partition {{ $labels.partition }} has lost a reader, and has only one left.
+          runbook_url: docs/operate/runbook.md#ewalletreaderlost
+
+      - alert: EwalletProxyLost
+        expr: |
+          (up{job=~".*ewallet.*"} == 0 or ewallet_nats_connected == 0)
+          and on (job, namespace) ewallet_nats_connected == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The proxy at {{ $labels.instance }} can't be scraped or is not connected to NATS.
+          runbook_url: docs/operate/runbook.md#ewalletproxylost
+
+      - alert: EwalletLeaderFlapping
+        # A rolling restart moves a partition up to four times. Without a leader, the epoch is 0.
+        expr: |
+          max by (job, namespace, partition) (ewallet_partition_epoch)
+          - min_over_time((max by (job, namespace, partition) (ewallet_partition_epoch) > 0)[15m:15s]) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: Partition {{ $labels.partition }} changed its leader {{ $value }} times in 15 minutes.
+          runbook_url: docs/operate/runbook.md#ewalletleaderflapping
+
+      - alert: EwalletDegraded
+        # The problems that have no alert of their own. A failing archive counts as `server_unhealthy`.
+        expr: |
+          max by (job, namespace, code) (
+            ewallet_problems{code="server_unhealthy"} > 0
+            unless on (job, namespace) ewallet_nats_servers{state="unhealthy"} > 0
+            or ewallet_problems{code=~"jwks_.*"} > 0
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The wallet's status reports {{ $labels.code }}.
+          runbook_url: docs/operate/runbook.md#ewalletdegraded
+
+      # --- machines ---
+
+      - alert: EwalletDiskFull
+        # No `for`: a process that keeps restarting has a new `process` label each time.
+        expr: min by (job, namespace, process, disk) (ewallet_disk_free_bytes / ewallet_disk_size_bytes) < 0.02
+        labels: {severity: critical}
+        annotations:
+          summary: The {{ $labels.disk }} disk of {{ $labels.process }} is full.
+          runbook_url: docs/operate/runbook.md#ewalletdiskfull
+
+      - alert: EwalletDiskLow
+        expr: min by (job, namespace, process, disk) (ewallet_disk_free_bytes / ewallet_disk_size_bytes) < 0.1 >= 0.02
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.disk }} disk of {{ $labels.process }} has {{ $value | humanizePercentage }} free.
+          runbook_url: docs/operate/runbook.md#ewalletdisklow
+
+      - alert: EwalletMemoryHigh
+        expr: max by (job, namespace, process) (ewallet_memory_used_ratio) > 0.85
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its memory."
+          runbook_url: docs/operate/runbook.md#ewalletmemoryhigh
+
+      - alert: EwalletClockSkew
+        # A clock that the wallet shares with NATS shows only when it jumps, or against Prometheus's.
+        expr: |
+          max by (job, namespace, process) (abs(ewallet_clock_offset_seconds)) > 2
+          or on (job, namespace) max by (job, namespace) (
+            ewallet_problems{code="clock_skew"} > 0
+            or abs(ewallet_time_seconds - timestamp(ewallet_time_seconds)) > 10
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ if $labels.process }}The clocks of {{ $labels.process }} and NATS differ by
+            {{ $value | humanizeDuration }}.{{ else }}A clock of the wallet has jumped or differs from Prometheus's.{{ end }}
+          runbook_url: docs/operate/runbook.md#ewalletclockskew
+
+      - alert: EwalletCertificateExpiring
+        expr: min by (job, namespace) (ewallet_certificate_expiry_timestamp_seconds) - time() < 7 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A proxy's TLS certificate expires in {{ $value | humanizeDuration }}.
+          runbook_url: docs/operate/runbook.md#ewalletcertificateexpiring

@@ -1,0 +1,317 @@
+"""Each fault raises its alert and no other, by `promtool test rules`.
+
+A case changes some series of a healthy wallet, which two proxies export, and lists everything that
+fires in the end. Values are in promtool's expanding notation, one sample every 30 s: `1x9 0x14` is
+1 for five minutes and then 0, and `0+30x24` grows by one each second.
+"""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import pytest
+import yaml
+
+from tests.monitoring.files import ALERTS, DEPLOY, promtool
+
+pytestmark = pytest.mark.external
+
+PROXIES: Final = ("a", "b")
+END: Final = "12m"
+
+LEADERS: Final = 'ewallet_partition_writers{partition="0",state="leader"}'
+STANDBYS: Final = 'ewallet_partition_writers{partition="0",state="standby"}'
+READERS: Final = 'ewallet_partition_readers{partition="0"}'
+QUARANTINED: Final = 'ewallet_partition_quarantined{partition="0"}'
+EPOCH: Final = 'ewallet_partition_epoch{partition="0"}'
+SEQUENCE: Final = 'ewallet_journal_sequence{partition="0"}'
+LAG: Final = 'ewallet_reader_lag_events{partition="0",process="reader-1"}'
+OLDEST: Final = 'ewallet_oldest_unfinished_age_seconds{partition="0"}'
+COMPLETED: Final = 'ewallet_transfers_total{process="proxy-1",outcome="completed"}'
+REJECTED: Final = 'ewallet_transfers_total{process="proxy-1",outcome="rejected"}'
+PENDING: Final = 'ewallet_transfers_total{process="proxy-1",outcome="pending"}'
+FAILED: Final = 'ewallet_transfers_total{process="proxy-2",outcome="failed"}'
+IN_1_S: Final = 'ewallet_transfer_duration_seconds_bucket{process="proxy-1",le="1.0"}'
+IN_2_S: Final = 'ewallet_transfer_duration_seconds_bucket{process="proxy-1",le="2.0"}'
+IN_ANY: Final = 'ewallet_transfer_duration_seconds_bucket{process="proxy-1",le="+Inf"}'
+FAULTS: Final = 'ewallet_integrity_faults_total{process="reader-1",kind="corrupt_store"}'
+EXITS: Final = 'ewallet_integrity_faults_total{process="proxy-1",kind="process_exit"}'
+DIVERGED: Final = 'ewallet_partition_diverged{partition="0"}'
+SERVER_PROBLEMS: Final = 'ewallet_problems{code="server_unhealthy"}'
+TIME: Final = "ewallet_time_seconds{}"
+UNHEALTHY: Final = 'ewallet_nats_servers{state="unhealthy"}'
+DISK_FREE: Final = 'ewallet_disk_free_bytes{process="writer-1",disk="data"}'
+MEMORY: Final = 'ewallet_memory_used_ratio{process="writer-1"}'
+OFFSET: Final = 'ewallet_clock_offset_seconds{process="writer-1"}'
+SKEW: Final = 'ewallet_problems{code="clock_skew"}'
+EXPIRY: Final = 'ewallet_certificate_expiry_timestamp_seconds{process="proxy-1"}'
+CONNECTED: Final = "ewallet_nats_connected{}"
+UP: Final = "up{}"
+
+HEALTHY: Final = {
+    **dict.fromkeys([UP, CONNECTED, LEADERS, STANDBYS, EPOCH], "1x24"),
+    **dict.fromkeys([QUARANTINED, OLDEST, REJECTED, PENDING, FAILED], "0x24"),
+    **dict.fromkeys([FAULTS, EXITS, DIVERGED, UNHEALTHY, SERVER_PROBLEMS, SKEW], "0x24"),
+    **dict.fromkeys([SEQUENCE, COMPLETED, IN_1_S, IN_2_S, IN_ANY], "0+3000000x24"),
+    READERS: "2x24",
+    LAG: "20000x24",
+    DISK_FREE: "50x24",
+    'ewallet_disk_size_bytes{process="writer-1",disk="data"}': "100x24",
+    TIME: "0.5+30x24",
+    MEMORY: "0.5x24",
+    OFFSET: "-0.01x24",
+    EXPIRY: "8000000x24",
+}
+"""A redundant wallet at 100,000 transfers per second."""
+
+IDLE: Final = dict.fromkeys([SEQUENCE, COMPLETED, IN_1_S, IN_2_S, IN_ANY], "7x24") | {LAG: "0x24"}
+ALONE: Final = {STANDBYS: "0x24", READERS: "1x24"}
+LOST: Final = "1x9 0x14"
+ENDED: Final = "1x9 stale"
+UNSCRAPED: Final = dict.fromkeys(HEALTHY, "_x24")
+DISCONNECTED: Final = dict.fromkeys([CONNECTED, LEADERS, STANDBYS, READERS, EPOCH], LOST)
+
+
+@dataclass(frozen=True)
+class Alert:
+    name: str
+    summary: str
+    labels: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Case:
+    claim: str
+    series: dict[str, str]
+    """What differs from HEALTHY, for both proxies."""
+    fires: Alert | None = None
+    of_b: dict[str, str] = field(default_factory=dict)
+    """What differs for the second proxy only."""
+
+
+P0: Final = {"partition": "0"}
+WRITER: Final = {"process": "writer-1"}
+DISK: Final = WRITER | {"disk": "data"}
+PROXY_LOST: Final = Alert(
+    "EwalletProxyLost",
+    "The proxy at b can't be scraped or is not connected to NATS.",
+    {"instance": "b"},
+)
+DOWN: Final = Alert("EwalletDown", "No proxy of the wallet can be scraped.")
+FAULT: Final = Alert(
+    "EwalletFileDamaged",
+    "reader-1 found a damaged file (corrupt_store).",
+    {"process": "reader-1", "kind": "corrupt_store"},
+)
+CLOCK: Final = Alert(
+    "EwalletClockSkew", "A clock of the wallet has jumped or differs from Prometheus's."
+)
+
+QUIET: Final = [
+    Case("a loaded wallet", {}),
+    Case("an idle wallet", IDLE),
+    Case("a wallet with one writer and one reader", ALONE),
+    Case(
+        "a failover",
+        {LEADERS: "1x22 0 1", EPOCH: "70x22 0 71", SEQUENCE: "0+3000000x22 0 72000000"},
+    ),
+    Case("a rolling restart", {STANDBYS: "1x21 0x2", READERS: "2x21 1x2", EPOCH: "1x20 2+1x3"}),
+    Case("a restarted proxy", {COMPLETED: ENDED, COMPLETED.replace("-1", "-3"): "_x10 0+9x14"}),
+    Case("many rejections", {REJECTED: "0+3000000x24"}),
+    Case("a few failures", {FAILED: "0+20000x24"}),
+    Case("a lag that has just begun", {LAG: "0x23 900000"}),
+]
+
+FIRING: Final = [
+    Case("all proxies are down", UNSCRAPED | {UP: "0x24"}, DOWN),
+    Case("there is no target", UNSCRAPED, Alert(DOWN.name, DOWN.summary, {"job": ""})),
+    Case("one proxy is down", {}, PROXY_LOST, of_b=UNSCRAPED | {UP: "0x24"}),
+    Case("one proxy has lost NATS", {}, PROXY_LOST, of_b=DISCONNECTED),
+    Case(
+        "all proxies have lost NATS",
+        DISCONNECTED,
+        Alert("EwalletNatsUnreachable", "No proxy is connected to NATS."),
+    ),
+    Case(
+        "the only writer is frozen",
+        ALONE | {LEADERS: LOST, EPOCH: LOST, SEQUENCE: LOST, LAG: ENDED},
+        Alert("EwalletNoWriter", "Partition 0 has no writer.", P0),
+    ),
+    Case(
+        "one of two writers is frozen",
+        {STANDBYS: LOST, EPOCH: "1x9 2x14"},
+        Alert("EwalletStandbyLost", "Partition 0 has lost a writer, and has no standby left.", P0),
+    ),
+    Case(
+        "the only reader is frozen",
+        ALONE | {READERS: LOST, LAG: ENDED},
+        Alert("EwalletNoReader", "Partition 0 has no reader.", P0),
+    ),
+    Case(
+        "one of two readers is frozen",
+        {READERS: "2x9 1x14", LAG: ENDED},
+        Alert("EwalletReaderLost", "Partition 0 has lost a reader, and has only one left.", P0),
+    ),
+    *(
+        Case(
+            f"a reader lags by {lag} events",
+            load | {LAG: f"0x9 {lag}x14"},
+            Alert(
+                "EwalletReaderLagging",
+                f"reader-1 is {shown} events behind in partition 0.",
+                P0 | {"process": "reader-1"},
+            ),
+        )
+        for load, lag, shown in [(HEALTHY, 900_000, "900k"), (IDLE, 3, "3")]
+    ),
+    Case(
+        "transfers fail",
+        {PENDING: "0+500000x24", FAILED: "0+500000x24"},
+        Alert("EwalletTransfersFailing", "25% of transfers get 202 or 5xx."),
+    ),
+    Case(
+        "a transfer stays unfinished",
+        {OLDEST: "0x14 30+30x9"},
+        Alert(
+            "EwalletTransfersStuck", "A transfer in partition 0 has been unfinished for 5m 0s.", P0
+        ),
+    ),
+    Case(
+        "transfers are slow",
+        {IN_1_S: "0x24"},
+        Alert("EwalletTransfersSlow", "The 99th percentile of transfer latency is 1.99s."),
+    ),
+    Case(
+        "a journal is damaged",
+        dict.fromkeys([LEADERS, STANDBYS, READERS], LOST) | {QUARANTINED: "0x9 1x14"},
+        Alert(
+            "EwalletPartitionQuarantined",
+            "Partition 0 is quarantined because of a damaged journal or a bug.",
+            P0,
+        ),
+    ),
+    *(
+        Case(
+            claim,
+            dict.fromkeys(series, values),
+            Alert("EwalletJournalDamaged", f"A journal is damaged ({kind}).", {"kind": kind}),
+        )
+        for claim, series, values, kind in [
+            (
+                "two proxies count an exit",
+                [EXITS, EXITS.replace("-1", "-2")],
+                "0x9 1x14",
+                "process_exit",
+            ),
+            ("hashes differed once", [DIVERGED], "0x9 1 0x13", "diverged"),
+        ]
+    ),
+    *(
+        Case(
+            f"the status reports {code}",
+            {f'ewallet_problems{{code="{code}"}}': "0x9 1x14"},
+            Alert("EwalletDegraded", f"The wallet's status reports {code}.", {"code": code}),
+        )
+        for code in ("server_unhealthy", "jwks_stale")
+    ),
+    Case("a process finds damage", {FAULTS: "0x9 1x14"}, FAULT),
+    Case("a process finds damage before its first scrape", {FAULTS: "_x10 1x14"}, FAULT),
+    Case(
+        "a NATS server is lost",
+        dict.fromkeys([UNHEALTHY, SERVER_PROBLEMS], "0x9 1x14"),
+        Alert(
+            "EwalletNatsServerUnhealthy", "NATS servers that are unhealthy or not responding: 1."
+        ),
+    ),
+    Case(
+        "leaders keep changing",
+        {EPOCH: "1x18 2+1x5"},
+        Alert("EwalletLeaderFlapping", "Partition 0 changed its leader 6 times in 15 minutes.", P0),
+    ),
+    Case(
+        "a disk is filling",
+        {DISK_FREE: "8x24"},
+        Alert("EwalletDiskLow", "The data disk of writer-1 has 8% free.", DISK),
+    ),
+    Case(
+        "a disk is full",
+        {DISK_FREE: "8x23 0"},
+        Alert("EwalletDiskFull", "The data disk of writer-1 is full.", DISK),
+    ),
+    Case(
+        "memory is short",
+        {MEMORY: "0.88x24"},
+        Alert("EwalletMemoryHigh", "writer-1 uses 88% of its memory.", WRITER),
+    ),
+    *(
+        Case(
+            f"a writer's clock is off by {offset} s",
+            {OFFSET: f"{offset}x24", SKEW: "1x24"},
+            Alert("EwalletClockSkew", "The clocks of writer-1 and NATS differ by 30s.", WRITER),
+        )
+        for offset in (30, -30)
+    ),
+    Case("a clock jumps", {SKEW: "0x9 1x14"}, CLOCK),
+    Case("the whole wallet's clock is wrong", {TIME: "3600+30x24"}, CLOCK),
+    Case(
+        "the certificate of two proxies expires",
+        dict.fromkeys([EXPIRY, EXPIRY.replace("-1", "-2")], "87120x24"),
+        Alert("EwalletCertificateExpiring", "A proxy's TLS certificate expires in 1d 0h 0m 0s."),
+    ),
+]
+
+
+def _selector(name: str, labels: dict[str, str]) -> str:
+    pairs = ",".join(f'{label}="{value}"' for label, value in labels.items())
+    return name.replace("{", "{" + pairs + ",")
+
+
+def _unit_test(case: Case, end: str = END) -> dict[str, object]:
+    """Return a case in the format of promtool."""
+    series = [
+        {"series": _selector(name, {"job": "ewallet", "instance": proxy}), "values": values}
+        for proxy, own in zip(PROXIES, [{}, case.of_b], strict=True)
+        for name, values in (HEALTHY | case.series | own).items()
+    ]
+    expected: dict[str, list[object]] = {name: [] for name in ALERTS}
+    if alert := case.fires:
+        rule = ALERTS[alert.name]
+        labels = {"job": "ewallet"} | rule["labels"] | alert.labels
+        expected[alert.name].append(
+            {
+                "exp_labels": {label: value for label, value in labels.items() if value},
+                "exp_annotations": rule["annotations"] | {"summary": alert.summary},
+            }
+        )
+    checks = [
+        {"eval_time": end, "alertname": name, "exp_alerts": alerts}
+        for name, alerts in expected.items()
+    ]
+    return {"interval": "30s", "input_series": series, "alert_rule_test": checks}
+
+
+def _check(test: dict[str, object], folder: Path) -> None:
+    rules = [str(DEPLOY / "alerts.yml")]
+    suite = {"rule_files": rules, "evaluation_interval": "30s", "tests": [test]}
+    (folder / "test.yml").write_text(yaml.safe_dump(suite))
+    promtool("test", "rules", folder / "test.yml")
+
+
+@pytest.mark.parametrize("case", QUIET, ids=lambda case: case.claim)
+def test_normal_operation_raises_no_alert(case: Case, tmp_path: Path) -> None:
+    _check(_unit_test(case), tmp_path)
+
+
+@pytest.mark.parametrize("case", FIRING, ids=lambda case: case.claim)
+def test_a_fault_raises_exactly_one_alert(case: Case, tmp_path: Path) -> None:
+    _check(_unit_test(case), tmp_path)
+
+
+def test_an_integrity_fault_is_reported_for_an_hour(tmp_path: Path) -> None:
+    series = UNSCRAPED | {CONNECTED: "1x150", FAULTS: "0x9 1x140"}
+    _check(_unit_test(Case("within the hour", series, FAULT), "64m"), tmp_path)
+    _check(_unit_test(Case("after it", series), "66m"), tmp_path)
+
+
+def test_every_alert_has_a_case_in_which_it_fires() -> None:
+    assert {case.fires.name for case in FIRING if case.fires} == set(ALERTS)
