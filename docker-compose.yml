@@ -90,7 +90,7 @@ x-proxy: &proxy
     EWALLET_COORDINATION_CHOICES: ${EWALLET_COORDINATION_CHOICES:-}
     EWALLET_HTTP_HOST: 0.0.0.0
     # The names that Prometheus scrapes, and those of the load balancer.
-    EWALLET_HTTP_HOSTS: proxy-1,proxy-2${EWALLET_HTTP_HOSTS:+,${EWALLET_HTTP_HOSTS}}
+    EWALLET_HTTP_HOSTS: proxy-1,proxy-2${EWALLET_HTTP_HOSTS:+,}${EWALLET_HTTP_HOSTS:-}
     EWALLET_HTTP_ORIGINS: ${EWALLET_HTTP_ORIGINS:-} # web applications that may use the API
     EWALLET_RATE: ${EWALLET_RATE:-} # requests per second, per caller and proxy
     EWALLET_INSECURE: "1" # only the load balancer and Prometheus share the network `edge` with it
