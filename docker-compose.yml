@@ -40,6 +40,7 @@ x-settings: &settings
   EWALLET_NATS_PASSWORD_FILE: /run/secrets/nats-password
   EWALLET_READY_FILE: /run/ewallet/ready
   EWALLET_AUTH: ${EWALLET_AUTH:-0}
+  EWALLET_LOG_FORMAT: ${EWALLET_LOG_FORMAT:-text}
 
 x-nats: &nats
   <<: *limits

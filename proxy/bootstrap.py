@@ -10,6 +10,7 @@ from contracts.subjects import status_subject
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.connection import connect
+from infra.runtime.logs import name_process
 from infra.runtime.process import (
     FatalError,
     raise_open_file_limit,
@@ -36,6 +37,7 @@ async def serve(stop: asyncio.Event) -> None:
     """Serve HTTP until `stop` is set."""
     settings = read_proxy_settings(os.environ)
     proxy_id = f"proxy-{secrets.token_hex(6)}"
+    name_process(proxy_id)
     broker = await unless_stopped(stop, connect(settings, name=proxy_id, role="proxy"))
     try:
         await run_until(stop, until_closed(broker), _serve(broker, proxy_id, settings))

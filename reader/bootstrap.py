@@ -14,6 +14,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import Broker
 from infra.runtime.coalescer import Coalescer
 from infra.runtime.connection import connect
+from infra.runtime.logs import name_process
 from infra.runtime.process import raise_open_file_limit, signal_ready, unless_stopped
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
@@ -35,6 +36,7 @@ async def serve(stop: asyncio.Event) -> None:
     """Run a reader, configured from the environment, until `stop` is set."""
     settings = read_settings(JournalSettings, os.environ)
     raise_open_file_limit(FILES_MAX * len(settings.served))
+    name_process(_process_name())
     broker = await unless_stopped(stop, connect(settings, name=_process_name(), role=ROLE))
     try:
         await serve_on(broker, settings, stop, signal_ready)

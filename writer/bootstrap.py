@@ -28,6 +28,7 @@ from infra.broker.nats.reader_consumers import serve_reader_consumers
 from infra.broker.port import Broker
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.connection import connect
+from infra.runtime.logs import name_process
 from infra.runtime.memory import memory_percent
 from infra.runtime.process import (
     raise_open_file_limit,
@@ -96,6 +97,7 @@ async def serve(stop: asyncio.Event) -> None:
     led = with_coordinator(settings.served)
     raise_open_file_limit(FILES_MAX * len(led))
     writer_id = f"writer-{secrets.token_hex(6)}"
+    name_process(writer_id)
     broker, silent = await unless_stopped(stop, _connect(settings, writer_id))
     try:
         slots = await unless_stopped(stop, provide(broker, settings.partition_count))

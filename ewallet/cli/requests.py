@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from ewallet.cli.escaping import escape_text, json_line
 from ewallet.cli.options import Function, setting
-from ewallet_client import AsyncWalletClient, UnknownOutcomeError, WalletError
+from ewallet_client import AsyncWalletClient, RejectedError, UnknownOutcomeError, WalletError
 
 Response = TypeVar("Response")
 
@@ -49,7 +49,7 @@ class Wallet(Struct, frozen=True):
         except WalletError as error:
             is_unknown = isinstance(error, UnknownOutcomeError)
             kind = UnknownOutcomeExit if is_unknown else click.ClickException
-            raise kind(escape_text(f"{error}{_hint(error)}")) from error
+            raise kind(escape_text(f"{error}{_hint(error)}{_request_id(error)}")) from error
 
     def show(
         self,
@@ -59,6 +59,12 @@ class Wallet(Struct, frozen=True):
         """Send a request and print the response, as text or, with --json, as JSON."""
         response = self.request(query)
         click.echo(json_line(response) if self.as_json else text_of(response))
+
+
+def _request_id(error: WalletError) -> str:
+    """Name the request if only the wallet's logs can say more about it."""
+    is_explained = isinstance(error, RejectedError) or error.request_id is None
+    return "" if is_explained else f"\nRequest id: {error.request_id}"
 
 
 def _hint(error: BaseException | None) -> str:

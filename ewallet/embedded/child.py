@@ -18,6 +18,7 @@ from typing import Final
 
 from ewallet.embedded.data_folder import PRIVATE_FILE, rotate_log
 from ewallet.embedded.parent_death import die_with
+from infra.runtime.logs import message_of
 from infra.runtime.process import FatalError
 from infra.runtime.waits import first_of
 
@@ -27,7 +28,8 @@ STOP_GRACE_S: Final = 30.0
 """Time from SIGTERM to SIGKILL. A busy machine may stall for 10 s."""
 STILL_STARTING_S: Final = 5.0
 """How often to log that a child is not ready yet. Replaying long journals takes time."""
-LOG_LINE_BYTES_MAX: Final = 4_096
+LOG_LINE_BYTES_MAX: Final = 65_536
+"""Enough for a JSON line with a traceback."""
 
 _LOG = logging.getLogger("ewallet")
 
@@ -180,12 +182,12 @@ class Child:
             await process.wait()
 
     def _last_log_line(self) -> str:
-        """Return the last line that the process wrote into its log."""
+        """Return the last line that the process wrote into its log; of JSON, only the message."""
         with self.program.log.open("rb") as log:
             log.seek(max(self._log_start, _size(self.program.log) - LOG_LINE_BYTES_MAX))
             lines = log.read().decode("utf-8", "replace").split("\n")
         non_empty = [line.strip() for line in lines if line.strip()]
-        return non_empty[-1] if non_empty else f"none (log: {self.program.log})"
+        return message_of(non_empty[-1]) if non_empty else f"none (log: {self.program.log})"
 
 
 def _size(log: Path) -> int:

@@ -27,6 +27,7 @@ from ewallet.nats.binary import check_version, find_nats_server
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
+from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.process import FatalError
 from proxy.config import ProxySettings, read_proxy_settings
 from proxy.http.certificate import read_certificate
@@ -78,14 +79,13 @@ def run_up(settings: UpSettings) -> int:
     The code is 0 after a clean stop, and 1 if a child had to be killed. It is EX_CONFIG (78) if the
     wallet must not run, with the reason on stderr.
     """
-    logging.basicConfig(
-        stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(name)s: %(message)s"
-    )
+    log_format = settings.services.get("EWALLET_LOG_FORMAT")
+    set_up_logs("up", log_format)
     os.umask(0o077)  # only their owner can read the files of this process and its children
     try:
         return 0 if uvloop.run(_run(settings)) else 1
     except FatalError as error:
-        click.echo(f"ewallet: {error}", err=True)
+        report_fatal("ewallet", str(error), log_format)
         return os.EX_CONFIG
 
 
@@ -111,7 +111,7 @@ async def _preflight(settings: UpSettings) -> Plan:
     """Run the preflight checks and return the plan. Raise FatalError."""
     proxy = read_proxy_settings({**settings.services, **_OVERRIDDEN})
     if proxy.is_insecure and not proxy.has_authentication:
-        _LOG.warning("WARNING: every client that reaches %s can move all money", proxy.host)
+        _LOG.warning("every client that reaches %s can move all money", proxy.host)
     read_certificate(proxy.tls_cert, proxy.tls_key)
     partitions = settings.partitions or DataFolder(settings.data_dir.expanduser()).partitions or 1
     _check_groups(settings, partitions)

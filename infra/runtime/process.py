@@ -30,6 +30,7 @@ import uvloop
 from contracts.chain import UnsupportedFormatError
 from infra.broker.high_water_mark import HighWaterMarkInUseError
 from infra.broker.port import Broker, BrokerError, FatalBrokerError
+from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.waits import first_of
 
 _log = logging.getLogger(__name__)
@@ -42,6 +43,8 @@ T = TypeVar("T")
 _RETRY_S: Final = 0.1
 """Delay before a starting process retries a request."""
 _HEARTBEAT_S: Final = 1.0
+_STALL_S: Final = 2.0
+"""A heartbeat that is this late is logged."""
 _OTHER_FILES: Final = 100
 """Allowance for the file descriptors that every service needs, such as its NATS connection."""
 _GC_THRESHOLDS: Final = (20_000, 50, 1_000)
@@ -87,11 +90,9 @@ def run_service(name: str, serve: Callable[[asyncio.Event], Awaitable[None]]) ->
 
     SIGTERM and SIGINT set `stop`; `serve` should then return or raise StopRequestedError.
     """
+    set_up_logs(name, _log_format())
     if not __debug__:
-        sys.exit(_report_fatal(f"{name}: do not run with python -O: asserts guard the money."))
-    logging.basicConfig(
-        level=logging.INFO, format=f"%(asctime)s {name} %(levelname)s %(name)s: %(message)s"
-    )
+        sys.exit(_report_fatal(name, "do not run with python -O: asserts guard the money."))
     gc.set_threshold(*_GC_THRESHOLDS)
     _keep_freed_memory()
     os.environ.setdefault("UV_THREADPOOL_SIZE", _UV_THREADS)
@@ -111,7 +112,7 @@ def _keep_freed_memory() -> None:
 def _exit_code(name: str, causes: list[Exception]) -> int:
     for cause in causes:
         if isinstance(cause, FATAL_ERRORS):
-            return _report_fatal(f"{name}: {cause}")
+            return _report_fatal(name, str(cause))
     for cause in causes:
         if isinstance(cause, (BrokerError, TransientError)):
             _log.error("%s", cause)
@@ -129,8 +130,12 @@ def causes(error: Exception) -> Iterator[Exception]:
         yield error
 
 
-def _report_fatal(message: str) -> int:
-    sys.stderr.write(f"{message}\n")
+def _log_format() -> str | None:
+    return os.environ.get("EWALLET_LOG_FORMAT")
+
+
+def _report_fatal(name: str, message: str) -> int:
+    report_fatal(name, message, _log_format())
     return EXIT_FATAL
 
 
@@ -152,8 +157,8 @@ def signal_ready() -> None:
     gc.collect()
     gc.freeze()
     print("ready", flush=True)
-    if ready_file := _ready_file():
-        _heartbeat(asyncio.get_running_loop(), ready_file)
+    loop = asyncio.get_running_loop()
+    _heartbeat(loop, _ready_file(), loop.time())
 
 
 def _ready_file() -> Path | None:
@@ -161,10 +166,18 @@ def _ready_file() -> Path | None:
     return Path(path) if path else None
 
 
-def _heartbeat(loop: asyncio.AbstractEventLoop, ready_file: Path) -> None:
-    """Touch the file now and every second. If the event loop hangs, the file goes stale."""
-    ready_file.touch()
-    loop.call_later(_HEARTBEAT_S, _heartbeat, loop, ready_file)
+def _heartbeat(loop: asyncio.AbstractEventLoop, ready_file: Path | None, due_s: float) -> None:
+    """Touch the file now and every second, and log if the event loop has stalled in between."""
+    if (stalled_s := loop.time() - due_s) >= _STALL_S:
+        _log.warning(
+            "This process stalled for at least %d s. Check whether it was paused, or lacks CPU or"
+            " memory.",
+            stalled_s,
+            extra={"fields": {"event": "stalled", "away_s": int(stalled_s)}},
+        )
+    if ready_file:
+        ready_file.touch()
+    loop.call_later(_HEARTBEAT_S, _heartbeat, loop, ready_file, loop.time() + _HEARTBEAT_S)
 
 
 async def run_until(stop: asyncio.Event, *works: Coroutine[Any, Any, None]) -> None:
@@ -228,12 +241,17 @@ def _handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any])
         loop.default_exception_handler(context)
 
 
+def _request_stop(stop: asyncio.Event, number: signal.Signals) -> None:
+    _log.info("Stopping on %s.", number.name)
+    stop.set()
+
+
 async def _until_stopped(serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(_handle_loop_error)
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+        loop.add_signal_handler(number, _request_stop, stop, number)
     ready_file = _ready_file()
     try:
         if ready_file:

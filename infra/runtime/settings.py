@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import format_ranges, parse_ranges
 from infra.broker.archive import Archive
+from infra.runtime.logs import LOG_FORMATS
 from infra.runtime.process import FatalError
 
 SNAPSHOT_EVENTS_DEFAULT: Final = 100_000
@@ -199,6 +200,13 @@ class ServiceSettings(ServerSettings):
         default=None,
     )
     """Read by `infra.runtime.process` before the settings are loaded."""
+    log_format: str = setting(
+        "EWALLET_LOG_FORMAT",
+        "Format of the log: text, or json for one JSON object per line.",
+        one_of(*LOG_FORMATS),
+        default="text",
+    )
+    """Also read earlier, so that errors in other settings are logged in this format."""
 
 
 @dataclass(frozen=True, kw_only=True)

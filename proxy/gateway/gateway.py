@@ -65,6 +65,7 @@ from proxy.gateway.closed_timestamps import ClosedTimestamps, Cut
 from proxy.gateway.commands import Commands
 from proxy.gateway.feed import EventFeed
 from proxy.gateway.openings import OpeningSender
+from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
@@ -82,7 +83,7 @@ _REPLAY_LOOKUP_S: Final = 0.5
 
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
-"""Interval between the status requests that feed admission control."""
+"""Interval between the status requests that feed admission control and the log of outages."""
 
 PAYMENTS: Final = (Transfer, Transaction)
 """The commands that move money. Their outcomes are recorded under an idempotency key."""
@@ -124,11 +125,12 @@ class Gateway:
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
+        self._roster: Roster = {}
 
     async def run(self) -> None:
         """Receive results and send commands until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._refresh_admission())
+            tasks.create_task(self._poll_status())
             tasks.create_task(self.assets.run())
             await self._commands.run()
 
@@ -345,11 +347,15 @@ class Gateway:
             proxies=[status for status in found if isinstance(status, ProxyStatus)],
         )
         self._commands.admission = Admission(status.writers, is_full=status.is_full)
+        self._roster = enrol(self._roster, status, self._loop.time())
         return status
 
-    async def _refresh_admission(self) -> None:
+    async def _poll_status(self) -> None:
         while True:
-            await self.status()
+            status = await self.status()
+            self._roster, lines = observe(self._roster, status, self._loop.time())
+            for line in lines:
+                _log.log(line.level, "%s", line.message, extra={"fields": line.fields})
             await asyncio.sleep(_STATUS_EVERY_S)  # noqa: TID251  # poll: outages are not announced
 
 

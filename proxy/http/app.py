@@ -14,6 +14,7 @@ from proxy.access.callers import Callers
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.gateway.gateway import Gateway
+from proxy.http.request_log import RequestLog
 from proxy.live.watches import Watches
 from proxy.live.websocket import WebSocketListener
 from proxy.requests.fields import CHOICES_DEFAULT
@@ -43,6 +44,7 @@ class App(Struct, eq=False):
     now_ms: Callable[[], int] = unix_ms
     """Returns the current time in Unix milliseconds."""
     meter: MetricsSampler = field(default_factory=MetricsSampler)
+    request_log: RequestLog = field(default_factory=RequestLog)
     json_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 16))
     """Limits concurrent JSON batches, each of which uses up to 20 MB of memory."""
     arrow_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))

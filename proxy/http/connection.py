@@ -10,9 +10,11 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
+from infra.runtime.logs import REQUEST_ID
 from proxy.access.quota import Quota
 from proxy.http.app import App
 from proxy.http.cors import cors_headers
+from proxy.http.request_log import LOGGED_STATUSES, request_fields
 from proxy.http.whole_response import WholeResponse, header_lines, problem_response
 from proxy.live.websocket import WebSocketListener
 from proxy.problems import (
@@ -39,6 +41,7 @@ class Connection(web.RequestHandler):
         "_task",
         "app",
         "listener",
+        "route",
     )
 
     def __init__(self, server: web.Server, app: App, **options: Any) -> None:
@@ -46,6 +49,8 @@ class Connection(web.RequestHandler):
         self.app = app
         self.listener: WebSocketListener | None = None
         """The WebSocket client, once the connection has been upgraded."""
+        self.route: str | None = None
+        """The path template of the request in progress, once it has matched an endpoint."""
         self._quota: Quota | None = None
         """The quota that this connection counts against; None before the first valid request."""
         self._metered: Quota | None = None
@@ -56,8 +61,14 @@ class Connection(web.RequestHandler):
         self._responses = 0
         self._is_half_closed = False
 
+    async def start(self) -> None:
+        """Serve requests, unless the connection was rejected: aiohttp would log a traceback."""
+        if self.transport is not None:
+            await super().start()
+
     def begin(self, request: web.BaseRequest) -> None:
-        """Record the request that is about to be handled."""
+        """Record the request that is about to be handled, and give its task the request id."""
+        REQUEST_ID.set(self.app.request_log.id_of(request))
         self._request, self._task = request, request.task
         if self._is_half_closed and self._awaits_body():
             self.force_close()
@@ -118,12 +129,21 @@ class Connection(web.RequestHandler):
             resp.add_lines(self._metered.rate_headers())
         if self.app.origins and isinstance(resp, WholeResponse):
             resp.add_lines(header_lines(cors_headers(request, self.app.origins)))
-        self._request = self._task = self._metered = None
+        if isinstance(resp, WholeResponse):
+            # A request that could not be parsed has no id yet.
+            resp.add_request_id(REQUEST_ID.get() or self.app.request_log.new_id())
+            if resp.status in LOGGED_STATUSES:
+                self._log_response(request, resp)
+        self._request = self._task = self._metered = self.route = None
         finished = await super().finish_response(request, resp, start_time)
         self._responses += 1
         if self._is_half_closed and not self._pending_requests():
             self.close()
         return finished
+
+    def _log_response(self, request: web.BaseRequest, response: WholeResponse) -> None:
+        fields = request_fields(request, self.route) | {"location": response.location}
+        self.app.request_log.record(response.status, response.problem, fields)
 
     def pause_writing(self) -> None:
         """Apply backpressure to the WebSocket outbox, because the client reads too slowly."""

@@ -21,8 +21,9 @@ _REF: Final = "#/components/schemas/{name}"
 
 _ABOUT: Final = (
     "Moves money between accounts. Amounts are decimal strings. Timestamps are RFC 3339, in UTC."
-    " Errors are problem documents (RFC 9457) with a stable [code](/docs/errors). The wallet's"
-    " [console](/console) shows accounts and transfers in a browser."
+    " Errors are problem documents (RFC 9457) with a stable [code](/docs/errors). Every"
+    " response has an `X-Request-Id`, which identifies it in the logs; send that header to choose"
+    " the id. The wallet's [console](/console) shows accounts and transfers in a browser."
 )
 
 _HEADERS: Final = {

@@ -88,6 +88,7 @@ class Routes:
         if request.method not in methods:
             raise Problem(METHOD_NOT_ALLOWED, headers=[("Allow", ", ".join(sorted(methods)))])
         endpoint = methods[request.method]
+        connection.route = endpoint.path
         identity = await app.authenticator.authorize(request, endpoint.scope)
         quota = app.callers.anonymous if endpoint.scope is None else connection.admit(identity.name)
         values, errors = (

@@ -88,6 +88,7 @@ class HttpServer(web.Server):
         self._app.gateway.stop_waiting()
         self.pre_shutdown()  # closes idle connections
         await self.shutdown(_DRAIN_RESPONSES_S)
+        self._app.request_log.flush()
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Register a connection.
@@ -98,9 +99,16 @@ class HttpServer(web.Server):
         self._open_connections += 1
         is_full = self._open_connections > self._app.connections_max
         if is_full and not self._app.callers.evict_oldest():
-            transport.write(problem_response(Problem(TOO_MANY_CONNECTIONS)).serialize_with_close())
-            transport.close()
+            self._reject(transport)
         self._app.callers.unidentified[handler] = None
+
+    def _reject(self, transport: asyncio.Transport) -> None:
+        log, problem = self._app.request_log, Problem(TOO_MANY_CONNECTIONS)
+        request_id, response = log.new_id(), problem_response(problem)
+        response.add_request_id(request_id)
+        log.record(response.status, problem, {"request_id": request_id})
+        transport.write(response.serialize_with_close())
+        transport.close()
 
     def connection_lost(
         self, handler: web.RequestHandler, exc: BaseException | None = None

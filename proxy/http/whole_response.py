@@ -68,6 +68,9 @@ class WholeResponse(web.StreamResponse):
     financial data.
     """
 
+    problem: Problem | None = None
+    """The error that this response reports, for the log."""
+
     def __init__(
         self,
         status: int,
@@ -93,6 +96,16 @@ class WholeResponse(web.StreamResponse):
     def add_lines(self, lines: bytes) -> None:
         """Append raw header lines, each terminated by CRLF."""
         self._head += lines
+
+    def add_request_id(self, request_id: str) -> None:
+        """Append `X-Request-Id`. The id must be well-formed."""
+        self._head += b"X-Request-Id: %b\r\n" % request_id.encode()
+
+    @property
+    def location(self) -> str | None:
+        """The value of the `Location` header, if there is one."""
+        _, found, rest = self._head.partition(b"\r\nLocation: ")
+        return rest.partition(b"\r\n")[0].decode() if found else None
 
     async def prepare(self, request: web.BaseRequest) -> None:
         """Send the whole response, disconnecting a client that does not read it in time.
@@ -185,4 +198,6 @@ def problem_response(problem: Problem) -> WholeResponse:
         headers.append(("Retry-After", str(problem.retry_after_s)))
     if status == HTTPStatus.UNAUTHORIZED:
         headers.append(("WWW-Authenticate", "Bearer"))
-    return WholeResponse(status, PROBLEM_JSON, orjson.dumps(document(problem)), headers)
+    response = WholeResponse(status, PROBLEM_JSON, orjson.dumps(document(problem)), headers)
+    response.problem = problem
+    return response

@@ -11,6 +11,7 @@ import click
 from contracts.limits import PARTITION_COUNT_MAX
 from ewallet.cli.options import ARCHIVE, COORDINATION, setting
 from ewallet.embedded.up import UpSettings, run_up
+from infra.runtime.logs import LOG_FORMATS
 
 PROXIES_MAX = 64
 WRITERS_MAX = 16
@@ -64,6 +65,7 @@ WRITERS_MAX = 16
 )
 @setting("--tls-cert", help="PEM file with the HTTPS certificate and its chain.")
 @setting("--tls-key", help="PEM file with the unencrypted private key for --tls-cert.")
+@setting("--log-format", type=click.Choice(LOG_FORMATS), default="text", help="Format of the logs.")
 @ARCHIVE
 @setting("--nats-server", help="Path of the nats-server program, if not the installed one.")
 def up(**options: Any) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from contextlib import suppress
 from functools import partial
 from random import shuffle
@@ -77,6 +78,9 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         self._reconnected = asyncio.Event()
         self._last_logged = ""
         """The last client error that was logged."""
+        self._server = ""
+        """Host and port of the server that the client is or was last connected to."""
+        self._lost_s = 0.0
         self._queue_configs: dict[str, dict[str, Any]] = {}
 
     @classmethod
@@ -138,6 +142,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
                 " the wallet or its NATS servers, or correct EWALLET_NATS_URL."
             ) from error
         check_version(client.connected_server_version)
+        broker._note_server()
         await broker._appends.start()
         await client.subscribe(f"{LEADER_ELECTED}.*", cb=broker._on_leader_elected)
         return broker
@@ -305,13 +310,29 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             self._last_logged = repr(error)
             _log.warning("the NATS client reports %s", self._last_logged)
 
+    def _note_server(self) -> None:
+        if url := self._client.connected_url:
+            self._server = url.netloc.rpartition("@")[2]
+
     async def _on_disconnected(self) -> None:
         if not self._client.is_closed:
-            _log.warning("the connection to NATS is lost, and is made again as soon as possible")
+            self._lost_s = time.monotonic()
+            _log.warning(
+                "the connection to NATS at %s is lost, and is made again as soon as possible",
+                self._server,
+                extra={"fields": {"event": "disconnected", "component": self._server}},
+            )
         self._appends.fail_all("the connection was lost")
 
     async def _on_reconnected(self) -> None:
-        _log.warning("connected to NATS again")
+        self._note_server()
+        away_s = round(time.monotonic() - self._lost_s, 1)
+        _log.info(
+            "connected to NATS again after %s s, at %s",
+            away_s,
+            self._server,
+            extra={"fields": {"event": "reconnected", "component": self._server, "away_s": away_s}},
+        )
         self._reconnected.set()
         self._reset_memory_consumers(None)
 

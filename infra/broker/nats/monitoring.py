@@ -12,6 +12,7 @@ import asyncio
 import http.client
 import json
 import logging
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Collection, MutableMapping
@@ -98,14 +99,26 @@ async def watch_health(
 
 
 async def _watch(url: str, problems: MutableMapping[str, str], *, syncs: bool) -> None:
+    healthy_s = time.monotonic()
+    fields = {"role": "nats", "component": url}
     while True:
         syncs = syncs or await _syncs_always(url)
         problem = await asyncio.to_thread(_diagnose, url.rstrip("/"))
+        if problem is not None and url not in problems:  # one late response is no outage
+            problem = await asyncio.to_thread(_diagnose, url.rstrip("/"))
         if problem is not None and problem != problems.get(url):
-            _log.warning("%s", problem)
+            _log.warning("%s", problem, extra={"fields": {"event": "missing", **fields}})
             problems[url] = problem
         elif problem is None and problems.pop(url, None) is not None:
-            _log.warning("The NATS server at %s works again.", url)
+            away_s = round(time.monotonic() - healthy_s)
+            _log.info(
+                "The NATS server at %s works again after %d s.",
+                url,
+                away_s,
+                extra={"fields": {"event": "returned", **fields, "away_s": away_s}},
+            )
+        if problem is None:
+            healthy_s = time.monotonic()
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 

@@ -6,6 +6,7 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from contracts.limits import WAIT_MS_DEFAULT
+from infra.runtime.logs import REQUEST_ID
 from proxy.access.authentication import subprotocols_of
 from proxy.access.hosts import is_same_origin
 from proxy.access.identity import Identity, Scope
@@ -13,6 +14,7 @@ from proxy.access.quota import Quota
 from proxy.http.app import App, Request
 from proxy.http.connection import Connection
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.request_log import REQUEST_ID_HEADER
 from proxy.live.messages import (
     ChangeMessage,
     LiveError,
@@ -62,6 +64,7 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
     )
     if http.method != hdrs.METH_GET or not websocket.can_prepare(http).ok:
         raise Problem(UPGRADE_REQUIRED, headers=_UPGRADE)
+    websocket.headers[REQUEST_ID_HEADER] = REQUEST_ID.get() or ""
     await websocket.prepare(http)
     if http.transport is None:
         return websocket

@@ -180,7 +180,8 @@ async def ask(
     async with session.request(
         method or endpoint.method, path, json=body, headers=headers
     ) as response:
-        response_headers = [each for each in response.raw_headers if each[0] != b"Date"]
+        varying = (b"Date", b"X-Request-Id")
+        response_headers = [each for each in response.raw_headers if each[0] not in varying]
         part = b"" if response.status == 101 else await response.read()
         hang_up(response)
         return Response(response.status, response_headers, part)

@@ -243,7 +243,8 @@ async def test_head_is_get_without_the_body(wallet: Wallet) -> None:
     bare = read(await wallet.exchange(get(b"/wallet/accounts/ann", method=b"HEAD")))
     assert bare[0] == full[0] == 200
     assert bare[2] == b""
-    assert bare[1] | {"Date": ""} == full[1] | {"Date": ""}
+    varying = {"Date": "", "X-Request-Id": ""}
+    assert bare[1] | varying == full[1] | varying
 
 
 async def test_an_http_1_0_client_is_served_and_may_keep_its_connection(wallet: Wallet) -> None:

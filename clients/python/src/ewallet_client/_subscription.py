@@ -17,7 +17,7 @@ import msgspec
 from aiohttp import ClientWebSocketResponse, ClientWSTimeout, WSMessage, WSMsgType
 
 from ewallet_client._retries import Backoff, is_retryable
-from ewallet_client._transport import Transport
+from ewallet_client._transport import REQUEST_ID, Transport
 from ewallet_client._watched_accounts import WatchedAccounts
 from ewallet_client.errors import RejectedError, UnavailableError
 from ewallet_client.types import AccountUpdate
@@ -119,7 +119,8 @@ class AsyncSubscription:
         except aiohttp.WSServerHandshakeError as error:
             kind = UnavailableError if is_retryable(error.status) else RejectedError
             text = f"{self._url} did not accept the subscription: HTTP status {error.status}"
-            raise kind(text, status=error.status) from error
+            request_id = error.headers.get(REQUEST_ID) if error.headers else None
+            raise kind(text, status=error.status, request_id=request_id) from error
         except (aiohttp.ClientError, TimeoutError) as error:
             raise self._transport.unreachable(error) from error
         except asyncio.CancelledError:

@@ -23,6 +23,8 @@ from ewallet_client.types import Problem
 WAIT_S_MAX: Final = 60
 """The longest `Prefer: wait` that the API accepts."""
 
+REQUEST_ID: Final = "X-Request-Id"
+
 CLOSED: Final = "This client is closed. Create a new one."
 
 _ACCESS_DENIED: Final = frozenset(
@@ -48,6 +50,7 @@ class Response(Struct, frozen=True):
     content_type: str
     body: bytes
     retry_after_s: float | None
+    request_id: str | None = None
 
     def json(self) -> Any:
         """Return the body's JSON document, or None if it has none."""
@@ -133,7 +136,8 @@ class Transport:
                 self.url + path, params=parameters, timeout=timeout
             ) as response:
                 if (response.status, response.content_type) != (HTTPStatus.OK, content_type):
-                    failed = Response(response.status, "", await response.read(), None)
+                    body, request_id = await response.read(), response.headers.get(REQUEST_ID)
+                    failed = Response(response.status, "", body, None, request_id)
                     _result(failed, lambda _: None)  # raises the matching error
                 async for chunk in response.content.iter_any():
                     yield chunk
@@ -189,6 +193,7 @@ class Transport:
                     content_type=response.content_type,
                     body=await response.read(),
                     retry_after_s=float(retry_after) if retry_after.isdecimal() else None,
+                    request_id=response.headers.get(REQUEST_ID),
                 )
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise self.unreachable(error) from error
@@ -236,21 +241,23 @@ def _ssl_context(ca_file: str) -> ssl.SSLContext | bool:
 def _result(response: Response, parse: Parser) -> Any:
     """Return the document of a successful response. Raise RejectedError or UnavailableError."""
     status = response.status
+    origin: dict[str, Any] = {"status": status, "request_id": response.request_id}
     if status == HTTPStatus.ACCEPTED:
-        raise UnavailableError("the wallet does not know the outcome yet", status=status)
+        raise UnavailableError("the wallet does not know the outcome yet", **origin)
     if status >= HTTPStatus.BAD_REQUEST:
         kind = UnavailableError if is_retryable(status) else RejectedError
         if problem := document_with("code")(response):
-            raise kind(describe_problem(problem), status=status, problem=cast("Problem", problem))
-        raise kind(f"HTTP status {status}, without a problem document", status=status)
+            raise kind(describe_problem(problem), problem=cast("Problem", problem), **origin)
+        raise kind(f"HTTP status {status}, without a problem document", **origin)
     if (document := parse(response)) is None:
-        raise UnavailableError(
-            "The response does not come from a wallet. Check the URL", status=status
-        )
+        raise UnavailableError("The response does not come from a wallet. Check the URL", **origin)
     return document
 
 
 def _unknown_outcome(when: str, last: RejectedError | UnavailableError) -> UnknownOutcomeError:
     return UnknownOutcomeError(
-        f"The outcome is not known{when}: {last}", status=last.status, problem=last.problem
+        f"The outcome is not known{when}: {last}",
+        status=last.status,
+        problem=last.problem,
+        request_id=last.request_id,
     )

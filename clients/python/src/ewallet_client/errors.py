@@ -19,13 +19,21 @@ class WalletError(Exception):
     """HTTP status of the last response, or None if there was none."""
     problem: Problem | None
     """The problem document (RFC 9457) of that response, if it had one."""
+    request_id: str | None
+    """The `X-Request-Id` of that response, by which an operator finds it in the wallet's logs."""
 
     def __init__(
-        self, message: str, *, status: int | None = None, problem: Problem | None = None
+        self,
+        message: str,
+        *,
+        status: int | None = None,
+        problem: Problem | None = None,
+        request_id: str | None = None,
     ) -> None:
         super().__init__(message)
         self.status = status
         self.problem = problem
+        self.request_id = request_id
 
     @property
     def code(self) -> str | None:

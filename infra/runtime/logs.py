@@ -1,0 +1,128 @@
+"""A process's log on standard error, as text or as one JSON object per line.
+
+Every record passes through one formatter, including Python's warnings, uncaught exceptions and the
+records of libraries. The formatter adds the request id, redacts credentials, and keeps
+client-supplied text from forging a line (CWE-117). To attach structured fields to a record, log it
+with `extra={"fields": {...}}`.
+"""
+
+import json
+import logging
+import re
+import sys
+import threading
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from types import TracebackType
+from typing import Any, Final
+
+LOG_FORMATS: Final = ("text", "json")
+
+REQUEST_ID: Final = ContextVar[str | None]("request_id", default=None)
+"""The id of the HTTP request that the current task works for."""
+
+_CREDENTIALS: Final = re.compile(
+    r"""
+      ewk_[\w-]+                    # an API key
+    | \beyJ[\w-]+\.[\w.-]+          # a JSON Web Token
+    | (?<=://)[^/@\s]+(?=@)         # the user and password in a URL
+    """,
+    re.VERBOSE | re.ASCII,
+)
+"""Defence in depth: our own records hold no credentials, but an exception's text might."""
+
+_CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u2028\u2029]")
+
+_log = logging.getLogger(__name__)
+
+
+class LogFormatter(logging.Formatter):
+    """Formats the records of one process. docs/operate/logs-and-traces.md lists the fields."""
+
+    def __init__(self, service: str, *, is_json: bool) -> None:
+        super().__init__()
+        self._service = service
+        self._is_json = is_json
+        self.process_id: str | None = None
+        """The process's id in the status and in metrics, once it has one."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return a record as one line. In text, further lines such as a traceback are indented."""
+        message = _redact(record.getMessage())
+        exception = _redact(self.formatException(record.exc_info)) if record.exc_info else None
+        fields = {"request_id": REQUEST_ID.get(), **getattr(record, "fields", {})}
+        fields = {name: _redact(each) for name, each in fields.items() if each is not None}
+        if self._is_json:
+            return self._json(record, message, exception, fields)
+        text = f"{self.formatTime(record)} {self._service} {record.levelname} {record.name}: "
+        text += " ".join([message, *(f"{name}={json.dumps(fields[name])}" for name in fields)])
+        text += f"\n{exception}" if exception else ""
+        escaped = _CONTROL_CHARACTERS.sub(lambda found: ascii(found[0])[1:-1], text.rstrip())
+        return escaped.replace("\n", "\n    ")
+
+    def _json(
+        self, record: logging.LogRecord, message: str, exception: str | None, fields: dict[str, Any]
+    ) -> str:
+        time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
+        line = {
+            "time": time.replace("+00:00", "Z"),
+            "level": record.levelname.lower(),
+            "service": self._service,
+            "process": self.process_id,
+            "logger": record.name,
+            "message": message,
+            **fields,
+            "exception": exception,
+        }
+        present = {name: each for name, each in line.items() if each is not None}
+        return json.dumps(present, separators=(",", ":"))
+
+
+def _redact(value: Any) -> Any:
+    return _CREDENTIALS.sub("[redacted]", value) if isinstance(value, str) else value
+
+
+def set_up_logs(service: str, log_format: str | None) -> None:
+    """Send all records, warnings and uncaught exceptions to stderr. The default format is text.
+
+    Like `logging.basicConfig`, do nothing if logging is already set up.
+    """
+    if logging.getLogger().handlers:
+        return
+    handler = logging.StreamHandler()
+    handler.setFormatter(LogFormatter(service, is_json=log_format == "json"))
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    logging.captureWarnings(capture=True)
+    sys.excepthook = _log_uncaught
+    threading.excepthook = lambda hook: _log_uncaught(hook.exc_type, hook.exc_value, None)
+    sys.unraisablehook = lambda hook: _log_uncaught(hook.exc_type, hook.exc_value, None)
+
+
+def _log_uncaught(
+    kind: type[BaseException], error: BaseException | None, _: TracebackType | None
+) -> None:
+    _log.critical("Uncaught %s.", kind.__name__, exc_info=error)
+
+
+def name_process(process_id: str) -> None:
+    """Log the id that this process has in the status and in metrics, and add it to JSON lines."""
+    for handler in logging.getLogger().handlers:
+        if isinstance(handler.formatter, LogFormatter):
+            handler.formatter.process_id = process_id
+    _log.info("Starting as %s.", process_id)
+
+
+def report_fatal(service: str, message: str, log_format: str | None) -> None:
+    """Say why the process must not run. In text, this last line has no timestamp or level."""
+    if log_format == "json":
+        _log.critical("%s", message)
+    else:
+        sys.stderr.write(f"{service}: {_redact(message)}\n")
+
+
+def message_of(line: str) -> str:
+    """Return the message of a JSON line, or any other line as it is."""
+    try:
+        return str(json.loads(line)["message"])
+    except (ValueError, KeyError, TypeError):
+        return line
