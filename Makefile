@@ -9,6 +9,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 RUN    := $(VENV)/.installed
 DEV    := $(VENV)/.installed-dev
+SITE   := .tools/site/.installed
 
 # Allow bytecode caching, or every test and wallet process would recompile its modules.
 export PYTHONDONTWRITEBYTECODE =
@@ -22,6 +23,7 @@ IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 
 # Server tests are idle a third of the time, so they run with more workers than cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 
+.PHONY: install site workflow
 .PHONY: up test pytest unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
@@ -43,6 +45,13 @@ $(DEV): PINNED = requirements/dev.txt
 $(DEV): $(RUN) requirements/dev.txt
 	$(PIP) --require-hashes -r $(PINNED)
 	touch $@
+
+$(SITE): requirements/site.txt | $(RUN)
+	$(PYTHON) -m venv --without-pip $(@D)
+	$(BIN)/pip --python $(@D)/bin/python --disable-pip-version-check --quiet install --no-compile --require-hashes -r $<
+	touch $@
+
+install: $(DEV)         ## only install what the tests need
 
 up: $(RUN)              ## install and run the whole wallet on this machine, until Ctrl-C
 	$(BIN)/ewallet up
@@ -83,6 +92,9 @@ monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real 
 docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate
 
+site: $(SITE)         ## build the documentation as a searchable site in site/; fails on a broken link
+	$(dir $(SITE))bin/mkdocs build
+
 screenshots: $(DEV)   ## regenerate the screenshots in docs/images
 	tests/browser/provide-chromium
 	$(BIN)/python -m tests.browser.screenshots
@@ -98,6 +110,10 @@ lint: $(DEV)          ## style, types, layers
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+
+workflow:             ## lint the GitHub Actions workflows
+	tests/provide-program actionlint actionlint
+	actionlint .github/workflows/*.yml
 
 format: $(DEV)
 	$(BIN)/ruff format .
@@ -121,9 +137,10 @@ requirements: $(DEV)  ## regenerate the lock files, with hashes and without inde
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --output-file requirements/base.txt pyproject.toml
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra dev --constraint requirements/base.txt --output-file requirements/dev.txt pyproject.toml
 	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/arrow.txt -
+	echo mkdocs-material | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --output-file requirements/site.txt -
 
 wheels:                 ## for `docker compose build` without access to a package index
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt
 
 clean:                  ## remove everything installed or cached, but never the data
-	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools
+	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Replace the containers one at a time, without downtime: deploy/rolling-restart.sh [SERVICE...]
 #
-# Run it in the folder of docker-compose.yml. It is not for a new version of the wallet, because
-# all services must run the same one.
+# Run it in the folder of docker-compose.yml. Not every new version of the wallet can roll: see
+# docs/reference/compatibility.md.
 set -eu
 [ $# -gt 0 ] || set -- nats-1 nats-2 nats-3 reader-1 reader-2 writer-1 writer-2 proxy-1 proxy-2 entry
 for service; do

@@ -1,0 +1,44 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    name: Python ${{ matrix.python }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.13"]
+    env:
+      EWALLET_PYTHON_IMAGE: python:${{ matrix.python }}-slim
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      # tests/provide-program installs the programs that are not on PATH with it.
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      # Ubuntu has no package of the headless shell, so the tests get Playwright's build.
+      - name: Install Chromium
+        run: |
+          make install
+          .venv/bin/playwright install --with-deps --only-shell chromium
+          shell=$(find ~/.cache/ms-playwright -type f \( -name chrome-headless-shell -o -name headless_shell \))
+          sudo ln -s "$shell" /usr/local/bin/chromium-headless-shell
+      - run: .ci/run

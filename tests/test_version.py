@@ -1,0 +1,37 @@
+"""Everything that is released has the version in `pyproject.toml`, and the changelog has it too."""
+
+import json
+import re
+import tomllib
+from pathlib import Path
+from typing import Final
+
+from click.testing import CliRunner
+
+from ewallet.cli.main import main
+
+ROOT: Final = Path(__file__).parents[1]
+VERSION: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+
+
+def test_the_command_line_shows_the_version() -> None:
+    assert CliRunner().invoke(main, ["--version"]).output.split()[-1] == VERSION
+
+
+def test_the_clients_and_the_chart_have_the_servers_version() -> None:
+    found = {}
+    for path in ROOT.glob("clients/*/pyproject.toml"):
+        found[str(path)] = tomllib.loads(path.read_text())["project"]["version"]
+    for path in ROOT.glob("clients/*/package*.json"):
+        found[str(path)] = json.loads(path.read_text())["version"]
+    for path in ROOT.glob("deploy/helm/*/Chart.yaml"):
+        for field in ("version", "appVersion"):
+            (found[f"{path}: {field}"],) = re.findall(
+                rf'(?m)^{field}: "?([^"\s]+)', path.read_text()
+            )
+    assert found
+    assert found == dict.fromkeys(found, VERSION)
+
+
+def test_the_newest_release_in_the_changelog_is_this_version() -> None:
+    assert re.findall(r"(?m)^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text())[0] == VERSION
