@@ -127,11 +127,12 @@ async def test_only_the_writer_can_rule_out_a_transfer_permanently(world: World)
             await submit(gateway, opening("a"), opening("b"))
         assert await gateway.submit(transfer("t1"), wait_ms=50) is None
         await asyncio.sleep(1)
-        transfer_query = TransferQuery("a", "t1", at_ms=world.now_ms())
         with pytest.raises(Problem):
-            await gateway.query(transfer_query)
+            await gateway.query(TransferQuery("a", "t1", at_ms=world.now_ms()))
         async with world.writer():
-            assert isinstance(await gateway.query(transfer_query), TransferResponse)
+            # The command has not expired, so an earlier time, which the new epoch closes, won't do.
+            decided = await gateway.query(TransferQuery("a", "t1", at_ms=world.now_ms()))
+            assert isinstance(decided, TransferResponse)
             never = await gateway.query(TransferQuery("a", "t2", at_ms=world.now_ms()))
     assert isinstance(never, NotFound)
     assert never.missing is Missing.TRANSFER
