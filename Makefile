@@ -105,6 +105,11 @@ e2e: $(DEV)           ## a whole cluster under docker compose, its containers ki
 chaos: $(DEV)         ## random fault injection on such a cluster: make chaos MINUTES=<at most> SEED=<number>
 	$(BIN)/python -m tests.e2e.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
+.PHONY: s3
+s3: $(DEV)            ## the archive and backups against a real S3 server, which is installed if missing
+	tests/provide-program weed seaweedfs=4.18
+	$(BIN)/pytest -m external tests/s3
+
 lint: $(DEV)          ## style, types, layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .

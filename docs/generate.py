@@ -36,7 +36,7 @@ SETTINGS: Final = """\
 
 Services are configured only through environment variables. Other commands also accept each setting
 as an option: `EWALLET_HTTP_PORT` is `--http-port`. This page is generated from the code
-by `make docs`.
+by `make docs`. Buckets use the standard [`AWS_*` variables](../operate/object-storage.md#settings).
 
 """
 

@@ -38,6 +38,7 @@ async def serve(stop: asyncio.Event) -> None:
     raise_open_file_limit(FILES_MAX * len(settings.served))
     name_process(_process_name())
     broker = await unless_stopped(stop, connect(settings, name=_process_name(), role=ROLE))
+    broker.waits_for_archive = True
     try:
         await serve_on(broker, settings, stop, signal_ready)
     finally:

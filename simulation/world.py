@@ -22,6 +22,7 @@ from contracts.subjects import (
     step_subject,
 )
 from infra.broker.archive import Archive
+from infra.broker.archive_locations import Folder
 from infra.broker.memory.broker import MemoryServer
 from infra.broker.memory.jetstream import Stream
 from infra.broker.port import BrokerError, StoredMessage
@@ -260,7 +261,7 @@ class World:
 
     def damage_file(self, rng: Random) -> None:
         """Corrupt an archive file and a writer's or reader's file; usually crash that process."""
-        self._damage_archive(self._archive.folders[0], rng)
+        self._damage_archive(self._archive_folder, rng)
         process = rng.choice((*self.writers, *self.readers))
         damaged = damage(process.settings.data_dir / "history", rng)
         if damaged is None:
@@ -278,9 +279,10 @@ class World:
         folders = folder / "archive-1", folder / "archive-2"
         for copy in folders:
             copy.mkdir()
+        self._archive_folder = folders[0]
         part_bytes = rng.choice((300, 1_000))
         return _WatchedArchive(
-            folders,
+            tuple(map(Folder, folders)),
             keep_bytes=2 * part_bytes,
             part_bytes=part_bytes,
             cases=self.cases,

@@ -132,6 +132,7 @@ async def _connect(settings: WriterSettings, writer_id: str) -> tuple[NatsBroker
     """
     silent = await check_sync_always(settings.nats_monitor_url, settings.replicas)
     broker = await connect(settings, name=writer_id, role="writer", replicas=settings.replicas)
+    broker.waits_for_archive = True
     await serve_reader_consumers(broker, settings.served)
     return broker, silent
 

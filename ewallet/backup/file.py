@@ -9,9 +9,10 @@ others are journal frames exactly as stored, each prefixed with a 2-byte partiti
 journal is in order. Integers are big-endian.
 """
 
+import os
 import struct
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from hashlib import blake2b
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, TypeVar
@@ -25,6 +26,7 @@ from contracts.messages.frames import DECODE_ERRORS
 from contracts.partitions import all_partitions, partition_name, partition_title
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
 from infra.runtime.process import FatalError
+from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import parse_timestamp
 
 VERSION: Final = 1
@@ -107,18 +109,21 @@ class BackupWriter:
 
 
 class Backup(History):
-    """A backup file whose hash chains and checksum have been verified."""
+    """A backup file or object whose hash chains and checksum have been verified."""
 
     header: Header
     end: End
     checksum: bytes
 
-    def __init__(self, path: Path, progress: Progress = no_progress) -> None:
+    def __init__(self, path: Path | S3Path, progress: Progress = no_progress) -> None:
         """Check the whole file, so that no frame of a damaged one is ever used.
 
         Raise DamagedHistoryError, NotABackupError, UnsupportedFormatError or OSError.
         """
         self._path = path
+        self._open: Callable[[], BinaryIO] = (
+            path.opener() if isinstance(path, S3Path) else lambda: path.open("rb", _READ_BYTES)
+        )
         try:
             for _ in self._checked_frames(progress):
                 pass
@@ -142,8 +147,8 @@ class Backup(History):
         """Yield all frames. A backup holds only chained frames, so none may be skipped."""
         self._position: tuple[int | None, int] = None, 0
         """The partition that is being read, and the sequence that its chain has reached."""
-        size = self._path.stat().st_size
-        with self._path.open("rb", buffering=_READ_BYTES) as file:
+        with self._open() as file:
+            size = _size_of(file)
             self._check_magic(file.readline(_MAGIC_BYTES_MAX))
             kind, body = self._record(file)
             self.header = self._decoded(body if kind == _HEADER else b"", Header)
@@ -190,8 +195,8 @@ class Backup(History):
     def _matching_checksum(self) -> bytes | None:
         """Return the file's checksum, or None if it is wrong."""
         checksum = blake2b(digest_size=CHECKSUM_BYTES)
-        left = self._path.stat().st_size - CHECKSUM_BYTES
-        with self._path.open("rb") as file:
+        with self._open() as file:
+            left = _size_of(file) - CHECKSUM_BYTES
             while left > 0 and (data := file.read(min(left, _READ_BYTES))):
                 checksum.update(data)
                 left -= len(data)
@@ -216,3 +221,10 @@ class Backup(History):
             return DamagedHistoryError(None, None, evidence, f"{evidence.capitalize()}. {advice}")
         message = f"{partition_title(partition)}, sequence {sequence}: {evidence}. {advice}"
         return DamagedHistoryError(partition, sequence, evidence, message)
+
+
+def _size_of(file: BinaryIO) -> int:
+    """Return the size of a file that is at offset 0."""
+    size = file.seek(0, os.SEEK_END)
+    file.seek(0)
+    return size

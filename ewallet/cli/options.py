@@ -52,5 +52,5 @@ def setting(flag: str, **attributes: Any) -> Callable[[Function], Function]:
 
 ARCHIVE: Final = setting(
     "--archive",
-    help="Two folders on different disks for the journal archive: /mnt/a:/mnt/b.",
+    help="The journal archive: s3://bucket/prefix, or folders on two disks: /mnt/a,/mnt/b.",
 )

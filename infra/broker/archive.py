@@ -1,25 +1,27 @@
 """The archive: old parts of journals, stored in files so that NATS can truncate them.
 
-    <folder>/EVT_0-1766520000123456789/1        a journal's first messages
-    <folder>/EVT_0-1766520000123456789/48214    its messages from stream sequence 48,214 on
+    <location>/EVT_0-1766520000123456789/1        a journal's first messages
+    <location>/EVT_0-1766520000123456789/48214    its messages from stream sequence 48,214 on
 
-The long number is the journal's creation time, so wallets that share folders never collide.
+The long number is the journal's creation time, so wallets that share a location never collide.
 
-Each part is mirrored in two folders on different disks. Its content depends only on the journal, so
-every writer would store the same bytes. It names its journal, so a misplaced file counts as
-corrupt. Minor corruption is repaired on read (`infra.storage.checked_file`); beyond that, the part
-is read from the other folder and rewritten. Every read compares both copies, and writers scrub all
-parts in rotation, verifying their hash chain, so that damage is found before it reaches both
-copies.
+Each part is in a bucket, or mirrored in two locations (`infra.broker.archive_locations`). Its
+content depends only on the journal, so every writer would store the same bytes. It names its
+journal, so a misplaced file counts as corrupt. Minor corruption is repaired on read
+(`infra.storage.checked_file`); beyond that, the part is read from the other location and rewritten.
+Every read compares the copies, and writers scrub all parts in rotation, verifying their hash chain,
+so that damage is found before it reaches both copies.
 """
 
+import asyncio
 import logging
-import os
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
-from typing import Final
+from contextvars import copy_context
+from functools import partial
+from typing import Final, TypeVar, TypeVarTuple
 
 import msgspec
 from msgspec import Struct
@@ -29,9 +31,10 @@ from contracts.legacy_formats import name_archived_part
 from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
 from contracts.subjects import JOURNAL_STREAM_PREFIX
-from infra.broker.port import FatalBrokerError, StoredMessage
+from infra.broker.archive_locations import Location
+from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
-from infra.storage.checked_file import CheckedFile, CorruptFileError, sync_folder, write_file
+from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
 
 _log = logging.getLogger(__name__)
 
@@ -43,7 +46,16 @@ part concurrently.
 _MONTH_MINUTES: Final = 30 * 24 * 60
 """Length of the scrub cycle: each part is checked in one minute of each month."""
 
+_LISTING_MINUTES: Final = 60
+"""How often a scrub lists a bucket again, to learn of the parts that other writers stored."""
+
 _SIZE_BYTES: Final = 8
+
+_THREADS: Final = ThreadPoolExecutor(4, thread_name_prefix="archive")
+"""A bulkhead: a bucket that hangs must not occupy the threads that write snapshots."""
+
+_T = TypeVar("_T")
+_Ts = TypeVarTuple("_Ts")
 
 
 class _Part(Struct, frozen=True):
@@ -60,8 +72,8 @@ _PART: Final = msgspec.msgpack.Decoder(_Part)
 class Archive(Struct, frozen=True):
     """The archived parts of journals. A journal is identified by its `Extent.archived_as`."""
 
-    folders: tuple[Path, ...]
-    """Two folders on different disks. Readers may lack one of them."""
+    locations: tuple[Location, ...]
+    """A bucket, or two locations that don't fail together. Readers may lack one of two."""
     keep_bytes: int = 2 * PART_BYTES
     """Minimum number of bytes of each journal that stay in NATS."""
     keep_days: int = 0
@@ -72,53 +84,60 @@ class Archive(Struct, frozen=True):
         """Return the messages from stream sequence `first` to the end of their part.
 
         The result is empty if the archive ends before `first`. Raise FatalBrokerError if all copies
-        are corrupt or the copies differ.
+        are corrupt or the copies differ, and ArchiveUnavailableError instead of either outcome if a
+        location that may have the messages can't be asked.
         """
-        parts = self._parts(journal)
-        at = bisect_right(parts, first) - 1
-        return self._read(journal, parts[at])[first - parts[at] :] if at >= 0 else ()
+        tried, failure = None, None
+        for refresh in (False, True):  # a cached listing usually suffices, but proves no loss
+            parts, outage = self._parts(journal, refresh=refresh)
+            at = bisect_right(parts, first) - 1
+            if at >= 0 and parts[at] != tried:
+                tried, failure = parts[at], None
+                try:
+                    if messages := self._read(journal, tried)[first - tried :]:
+                        return messages
+                except FatalBrokerError as error:
+                    failure = error
+        if reason := outage or failure:
+            raise reason
+        return ()
 
-    def store(self, folder: Path, journal: str, messages: Sequence[StoredMessage]) -> None:
-        """Store a part in one folder and read it back from disk. Never overwrite an intact part.
+    def store(self, location: Location, journal: str, messages: Sequence[StoredMessage]) -> None:
+        """Store a part in one location and read it back. Never overwrite an intact part.
 
-        Raise OSError or CorruptFileError, or FatalBrokerError if the folder lacks the journal's
-        older parts or holds a different part under this name.
+        Raise OSError, CorruptFileError or ArchiveUnavailableError, or FatalBrokerError if the
+        location lacks the journal's older parts or holds a different part under this name.
         """
         first = messages[0].sequence
-        path = folder / journal / str(first)
-        if first > 1 and not path.parent.is_dir():
-            raise FatalBrokerError(
-                f"{path.parent} is missing. Mount its disk. If that disk is new, first copy all"
-                " files of the other folder to it"
-            )
-        path.parent.mkdir(exist_ok=True)
-        sync_folder(folder)
+        location.prepare(journal, first)
         try:
-            stored = _read(path)  # a writer may have stored it and died before truncating
-        except CorruptFileError:
-            with suppress(FileNotFoundError):  # another writer stored it at the same time
-                _write(path, messages)
-            _drop_page_cache(path)
-            stored = _read(path)
+            # A writer may have stored it and died before truncating.
+            stored = _read(location, journal, first)
+        except CorruptFileError as loss:
+            _write(location, journal, messages, loss)
+            location.drop_cache(journal, first)
+            stored = _read(location, journal, first)
         if stored != list(messages):
             raise FatalBrokerError(
-                f"{path} has other messages than NATS, whose store seems to be an older copy. Take"
-                " a backup, and restore it"
+                f"{location}/{journal}/{first} has other messages than NATS, whose store seems to"
+                " be an older copy. Take a backup, and restore it"
             )
 
     def check(self, journal: str, minute: int) -> StoredMessage | None:
-        """Scrub the parts due in this minute: read both copies, repair them, verify the chain.
+        """Scrub the parts due in this minute: read all copies, repair them, verify the chain.
 
         If the newest part was due, return its last message. No later part vouches for that message,
-        so the caller compares it with NATS. Raise UnsupportedFormatError, or FatalBrokerError if
-        all copies of a part are corrupt or missing, the copies differ, or the chain is broken.
+        so the caller compares it with NATS. Raise UnsupportedFormatError, ArchiveUnavailableError,
+        or FatalBrokerError if all copies of a part are corrupt or missing, the copies differ, or
+        the chain is broken.
         """
-        parts, newest = self._parts(journal), None
+        parts, _ = self._parts(journal, refresh=minute % _LISTING_MINUTES == 0)
+        newest = None
         for at in range(minute % _MONTH_MINUTES, len(parts), _MONTH_MINUTES):
             first = parts[at]
-            for folder in self.folders:
+            for location in self.locations:
                 with suppress(OSError):
-                    _drop_page_cache(folder / journal / str(first))
+                    location.drop_cache(journal, first)
             before = self._read(journal, parts[at - 1])[-1] if at else None
             expected = 1 if before is None else before.sequence + 1
             messages = self._read(journal, expected)  # raises FatalBrokerError if a part is missing
@@ -127,44 +146,56 @@ class Archive(Struct, frozen=True):
                 newest = messages[-1]
         return newest
 
-    def _parts(self, journal: str) -> list[int]:
-        """Return the first sequences of a journal's parts. A folder may be missing."""
-        found = set[int]()
-        for folder in self.folders:
-            with suppress(OSError):
-                paths = (folder / journal).iterdir()
-                found.update(int(path.name) for path in paths if path.name.isdecimal())
-        return sorted(found)
+    def _parts(
+        self, journal: str, *, refresh: bool
+    ) -> tuple[list[int], ArchiveUnavailableError | None]:
+        """Return the first sequences of a journal's parts, and the reason if there may be more."""
+        found, outage = set[int](), None
+        for location in self.locations:
+            try:
+                found |= location.parts(journal, refresh=refresh)
+            except ArchiveUnavailableError as error:
+                outage = error
+        return sorted(found), outage
 
     def _read(self, journal: str, first: int) -> list[StoredMessage]:
         """Read and compare all copies of a part, rewrite the corrupt ones, and return it."""
-        found, lost = dict[Path, list[StoredMessage]](), list[Path]()
-        for folder in self.folders:
-            path = folder / journal / str(first)
+        found, lost = dict[str, list[StoredMessage]](), list[tuple[Location, Exception]]()
+        outage = None
+        for location in self.locations:
             try:
-                found[path] = _read(path)
-            except (CorruptFileError, OSError) as error:
-                if path.parent.is_dir():  # otherwise its disk may not be mounted here
-                    _log.warning("%s. Using another copy. Check this disk.", error)
-                    lost.append(path)
+                try:
+                    found[f"{location}/{journal}/{first}"] = _read(location, journal, first)
+                except (CorruptFileError, OSError) as error:
+                    if location.has_journal(journal):  # otherwise its disk may not be mounted here
+                        _log.warning("%s. Looking for another copy. Check this disk.", error)
+                        lost.append((location, error))
+            except ArchiveUnavailableError as error:
+                outage = error
         if not found:
-            raise FatalBrokerError(
+            raise outage or FatalBrokerError(
                 f"{partition_title(_partition_of(journal))}: its journal is unreadable from stream"
                 f" sequence {first} on. {journal}/{first}"
-                " can't be read from any folder of EWALLET_ARCHIVE"
-                f" ({', '.join(map(str, self.folders))}). Mount both disks, or restore that file"
-                " from a copy."
+                " can't be read from any location of EWALLET_ARCHIVE"
+                f" ({', '.join(map(str, self.locations))}). Mount its disks, or restore that file"
+                " from a copy or an earlier version."
             )
         messages, *others = found.values()
         if any(other != messages for other in others):
             raise FatalBrokerError(
-                f"{' and '.join(map(str, found))} have different events, so one of them was"
+                f"{' and '.join(found)} have different events, so one of them was"
                 " changed. Move that one away. It will be rewritten from the other one"
             )
-        for path in lost:
-            with suppress(OSError):
-                _write(path, messages)
+        for location, loss in lost:
+            with suppress(OSError, ArchiveUnavailableError):
+                _write(location, journal, messages, loss)
         return messages
+
+
+async def in_archive_thread(work: Callable[[*_Ts], _T], *arguments: *_Ts) -> _T:
+    """Call a method of `Archive` outside the event loop, like `asyncio.to_thread`."""
+    call = partial(copy_context().run, work, *arguments)
+    return await asyncio.get_running_loop().run_in_executor(_THREADS, call)
 
 
 def _partition_of(journal: str) -> int:
@@ -190,25 +221,24 @@ def _verify(partition: int, before: StoredMessage | None, part: Sequence[StoredM
         raise BrokenChainError(partition, chain.tip.sequence, evidence)
 
 
-def _write(path: Path, messages: Sequence[StoredMessage]) -> None:
-    content = msgspec.msgpack.encode(_Part(path.parent.name, messages))
-    write_file(path, [len(content).to_bytes(_SIZE_BYTES), content])
+def _write(
+    location: Location, journal: str, messages: Sequence[StoredMessage], loss: Exception
+) -> None:
+    """Store a part whose read failed with `loss`."""
+    content = msgspec.msgpack.encode(_Part(journal, messages))
+    chunks = len(content).to_bytes(_SIZE_BYTES), content
+    replace = not isinstance(loss, MissingFileError)
+    location.write(journal, messages[0].sequence, chunks, replace=replace)
 
 
-def _read(path: Path) -> list[StoredMessage]:
-    file, journal = CheckedFile(path), path.parent.name
-    size = int.from_bytes(file.read(0, _SIZE_BYTES))
-    part = _PART.decode(name_archived_part(file.read(_SIZE_BYTES, size), journal))
-    messages = list(part.messages)
-    if part.journal != journal:
-        raise CorruptFileError(f"{path} is a part of another journal")
-    if str(messages[0].sequence) != path.name:
-        raise CorruptFileError(f"{path} has the content of another file")
-    return messages
+def _read(location: Location, journal: str, first: int) -> list[StoredMessage]:
+    def decode(file: CheckedContent) -> list[StoredMessage]:
+        size = int.from_bytes(file.read(0, _SIZE_BYTES))
+        part = _PART.decode(name_archived_part(file.read(_SIZE_BYTES, size), journal))
+        if part.journal != journal:
+            raise CorruptFileError(f"{file.name} is a part of another journal")
+        if part.messages[0].sequence != first:
+            raise CorruptFileError(f"{file.name} has the content of another file")
+        return list(part.messages)
 
-
-def _drop_page_cache(path: Path) -> None:
-    """Evict a synced file from the page cache, so that the next read comes from disk."""
-    if hasattr(os, "posix_fadvise"):
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    return location.read(journal, first, decode)

@@ -12,8 +12,9 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
-from infra.broker.archive import Archive
+from infra.broker.archive import Archive, in_archive_thread
 from infra.broker.port import (
+    ArchiveUnavailableError,
     Consumer,
     Extent,
     FatalBrokerError,
@@ -22,6 +23,7 @@ from infra.broker.port import (
 )
 
 _GROUP_MESSAGES: Final = 64
+_RETRY_S: Final = 1.0
 
 _PIPELINED_MESSAGES: Final = 8
 """Messages that one read requests from NATS, if the first one is small. Any may have 1 MiB."""
@@ -32,6 +34,10 @@ class ArchivedJournals(ABC):
     """The journal-reading half of a broker, which falls back to the archive."""
 
     archive: Archive | None = None
+    waits_for_archive = False
+    """Whether reads retry instead of raising ArchiveUnavailableError. Services wait, so that their
+    other partitions go on; commands fail.
+    """
 
     @abstractmethod
     async def extent(self, stream: str) -> Extent:
@@ -93,7 +99,13 @@ class ArchivedJournals(ABC):
         extent = await self.extent(stream)
         if self.archive is None or first > extent.first:
             return ()
-        return await asyncio.to_thread(self.archive.messages, extent.archived_as, first)
+        while True:
+            try:
+                return await in_archive_thread(self.archive.messages, extent.archived_as, first)
+            except ArchiveUnavailableError:  # the location has logged it
+                if not self.waits_for_archive:
+                    raise
+            await asyncio.sleep(_RETRY_S)
 
 
 class _ArchivedConsumer:

@@ -6,6 +6,7 @@ BrokerError
 ├── AppendTimeoutError   the append may or may not be stored; read the stream to find out
 ├── NotAcceptedError     nothing was stored: no stream currently accepts the subject
 ├── NoResponseError      a request got no response in time
+├── ArchiveUnavailableError  the archive's bucket can't be used now; nothing is known to be lost
 └── FatalBrokerError     the server can't be trusted with a journal; a restart won't help
     ├── JournalLostError       a journal of an existing wallet is gone
     └── JournalTruncatedError  NATS no longer has the messages, and no archive is known
@@ -48,6 +49,10 @@ class NoResponseError(BrokerError):
     """A request timed out or has no subscriber."""
 
 
+class ArchiveUnavailableError(BrokerError):
+    """A bucket of the archive is unreachable, slow or forbidden. The message says what to do."""
+
+
 class FatalBrokerError(BrokerError):
     """The server or its streams are unsafe for a ledger. The message says what to do."""
 
@@ -82,7 +87,7 @@ class JournalTruncatedError(FatalBrokerError):
     def __init__(self, stream: str) -> None:
         super().__init__(
             f"NATS no longer has the beginning of the journal {stream}, and no archive that can be"
-            " read here has it. Set EWALLET_ARCHIVE to its two folders, and mount their disks."
+            " read here has it. Set EWALLET_ARCHIVE to its bucket or folders, and mount any disks."
         )
 
 

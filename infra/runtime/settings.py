@@ -16,8 +16,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 from contracts.limits import PARTITION_COUNT_MAX
 from contracts.partitions import format_ranges, parse_ranges
 from infra.broker.archive import Archive
+from infra.broker.archive_locations import Bucket, Folder, Location
 from infra.runtime.logs import LOG_FORMATS
 from infra.runtime.process import FatalError
+from infra.storage.s3 import S3Path
 
 SNAPSHOT_EVENTS_DEFAULT: Final = 100_000
 """A recovery replays this many events in one to two seconds."""
@@ -147,11 +149,25 @@ def _secret(path: str) -> str:
 
 
 def _archive(text: str) -> Archive:
-    folders = tuple(map(Path, text.split(":")))
-    disks = {folder.stat().st_dev if folder.is_dir() else folder for folder in folders}
-    if not len(folders) == len(disks) == _COPIES:
-        raise ValueError("name two folders on different disks, such as /mnt/a:/mnt/b")
-    return Archive(folders)
+    locations, disks = list[Location](), set[object]()
+    for address in map(str.strip, text.split(",")):
+        if "://" in address:
+            if "@" in address:  # don't echo the value
+                raise FatalError("EWALLET_ARCHIVE must not hold credentials. Use AWS_* variables.")
+            prefix = S3Path.parse(address)
+            locations.append(Bucket(prefix))
+            disks.add(prefix.bucket)
+        elif address:
+            folder = Path(address)
+            locations.append(Folder(folder))
+            disks.add(folder.stat().st_dev if folder.is_dir() else folder)
+    is_bucket = len(locations) == 1 and isinstance(locations[0], Bucket)
+    if not (is_bucket or len(locations) == len(disks) == _COPIES):
+        raise ValueError(
+            "name a bucket (s3://bucket/prefix), or two different disks or buckets, separated by a"
+            " comma (/mnt/a,/mnt/b)"
+        )
+    return Archive(tuple(locations))
 
 
 # --- the settings that all services share ---
@@ -178,7 +194,8 @@ class ServerSettings:
     )
     archive: Archive | None = setting(
         "EWALLET_ARCHIVE",
-        "Two folders on different disks for archived parts of the journals: /mnt/a:/mnt/b.",
+        "Where old parts of the journals are archived: s3://bucket/prefix, or two folders on"
+        " different disks (/mnt/a,/mnt/b), or a folder and a bucket, or two buckets.",
         _archive,
         default=None,
     )

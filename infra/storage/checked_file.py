@@ -13,6 +13,7 @@ with the file's salt, derived from its first block, so a block of another file c
 import logging
 import os
 import zlib
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from errno import EACCES, EROFS
@@ -46,6 +47,10 @@ class CorruptFileError(Exception):
     """Part of a file is lost and can't be reconstructed from parity. The message names the file."""
 
 
+class MissingFileError(CorruptFileError):
+    """The whole file is lost, or was never written."""
+
+
 @contextmanager
 def new_file(path: Path) -> Iterator[BinaryIO]:
     """Write a file atomically: it is renamed to `path` once all of it is durable."""
@@ -64,56 +69,51 @@ def new_file(path: Path) -> Iterator[BinaryIO]:
 
 def write_file(path: Path, content: Iterable[bytes]) -> None:
     """Write a new file with checksums and parity."""
-    salt, buffer = 0, np.empty((_STRIPE_BLOCKS, _BLOCK_BYTES), np.uint8)
     with new_file(path) as file:
-        for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * _CONTENT_BYTES)):
-            if number == 0:
-                salt = zlib.crc32(bytes(part[:_CONTENT_BYTES]).ljust(_CONTENT_BYTES, b"\0"))
-            file.write(_stripe(part, number * _CONTENT_BLOCKS, salt, buffer))
+        for stripe in stripes(content):
+            file.write(stripe)
             file.flush()
             os.fsync(file.fileno())  # per stripe, because NATS may be waiting for the same disk
 
 
-class CheckedFile:
-    """A file written by `write_file`, open for reading. Thread-safe.
+def stripes(content: Iterable[bytes]) -> Iterator[memoryview]:
+    """Yield the content with checksums and parity. Each stripe is valid only until the next."""
+    salt, buffer = 0, np.empty((_STRIPE_BLOCKS, _BLOCK_BYTES), np.uint8)
+    for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * _CONTENT_BYTES)):
+        if number == 0:
+            salt = zlib.crc32(bytes(part[:_CONTENT_BYTES]).ljust(_CONTENT_BYTES, b"\0"))
+        yield _stripe(part, number * _CONTENT_BLOCKS, salt, buffer)
 
-    It stays readable after it is deleted, and is closed when its last reference is dropped.
-    """
 
-    def __init__(self, path: Path) -> None:
-        """Open the file. Raise CorruptFileError if it is missing or unreadable."""
-        self.path = path
-        try:
-            self._descriptor = _open(path)
-        except FileNotFoundError as error:
-            raise CorruptFileError(f"{path} is missing") from error
-        self.size = os.fstat(self._descriptor).st_size
-        stripes, rest = divmod(self.size // _BLOCK_BYTES, _STRIPE_BLOCKS)
-        self._block_count = stripes * _CONTENT_BLOCKS + max(rest - _PARITY_BLOCKS, 0)
+class CheckedContent(ABC):
+    """Reads what `stripes` made, from wherever it is stored."""
+
+    def __init__(self, name: str, size: int) -> None:
+        """`size` is the stored size in bytes. Raise CorruptFileError."""
+        self.name = name
+        self.size = size
+        full, rest = divmod(size // _BLOCK_BYTES, _STRIPE_BLOCKS)
+        self._block_count = full * _CONTENT_BLOCKS + max(rest - _PARITY_BLOCKS, 0)
         self.salt = 0
         """Distinguishes this file from others. The first block's checksum is unsalted."""
         self.salt = zlib.crc32(self.read(0, _CONTENT_BYTES))
 
-    def __del__(self) -> None:
-        with suppress(AttributeError):  # it was never opened
-            os.close(self._descriptor)
+    @abstractmethod
+    def _pread(self, position: int, count: int) -> bytes:
+        """Return `count` stored blocks from block `position` on, with zeros for unreadable ones."""
+
+    @abstractmethod
+    def _write_back(self, position: int, block: bytes) -> None:
+        """Replace a stored block with its repaired content, if possible."""
 
     def read(self, at: int, size: int) -> bytes:
         """Return `size` bytes of content from offset `at`. Raise CorruptFileError."""
         first, end = at // _CONTENT_BYTES, -(-(at + size) // _CONTENT_BYTES)
         if end > self._block_count:
-            raise CorruptFileError(f"{self.path} is truncated")
+            raise CorruptFileError(f"{self.name} is truncated")
         content = b"".join(self._contents(first, end))
         start = at - first * _CONTENT_BYTES
         return content[start : start + size]
-
-    def prefetch(self, at: int, size: int) -> None:
-        """Advise the kernel to read a range of content ahead, where that is supported."""
-        if hasattr(os, "posix_fadvise"):
-            stripe, position = divmod(at // _CONTENT_BYTES, _CONTENT_BLOCKS)
-            start = (stripe * _STRIPE_BLOCKS + position) * _BLOCK_BYTES
-            size += _BLOCK_BYTES  # it may begin at the end of a block
-            os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
 
     def _contents(self, first: int, end: int) -> Iterator[bytes | memoryview]:
         """Yield the verified content of the blocks in [first, end)."""
@@ -133,16 +133,6 @@ class CheckedFile:
         stripe, position = divmod(number, _CONTENT_BLOCKS)
         return self._pread(stripe * _STRIPE_BLOCKS + position, count)
 
-    def _pread(self, position: int, count: int) -> bytes:
-        try:
-            blocks = os.pread(self._descriptor, count * _BLOCK_BYTES, position * _BLOCK_BYTES)
-        except OSError as error:
-            _log.warning("%s can't be read in full: %s", self.path, error)
-            if count > 1:  # one bad sector must not hide the others
-                return b"".join(self._pread(position + number, 1) for number in range(count))
-            blocks = b""
-        return blocks.ljust(count * _BLOCK_BYTES, b"\0")
-
     def _repair(self, number: int) -> bytes:
         """Reconstruct a block, write it back, and return its content. Raise CorruptFileError."""
         stripe, position = divmod(number, _CONTENT_BLOCKS)
@@ -157,16 +147,74 @@ class CheckedFile:
         content = block[:_CONTENT_BYTES]
         if _checksum(content, number, self.salt) != block[_CONTENT_BYTES:]:
             raise CorruptFileError(
-                f"{self.path} is damaged at byte {(start + position) * _BLOCK_BYTES}"
+                f"{self.name} is damaged at byte {(start + position) * _BLOCK_BYTES}"
             )
-        with suppress(OSError):
-            os.pwrite(self._descriptor, block, (start + position) * _BLOCK_BYTES)
+        self._write_back(start + position, block)
         _log.warning(
             "%s was damaged at byte %s and has been repaired. Check this disk.",
-            self.path,
+            self.name,
             (start + position) * _BLOCK_BYTES,
         )
         return content
+
+
+class CheckedFile(CheckedContent):
+    """A file written by `write_file`, open for reading. Thread-safe.
+
+    It stays readable after it is deleted, and is closed when its last reference is dropped.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Open the file. Raise CorruptFileError if it is missing or unreadable."""
+        self.path = path
+        try:
+            self._descriptor = _open(path)
+        except FileNotFoundError as error:
+            raise MissingFileError(f"{path} is missing") from error
+        super().__init__(str(path), os.fstat(self._descriptor).st_size)
+
+    def __del__(self) -> None:
+        with suppress(AttributeError):  # it was never opened
+            os.close(self._descriptor)
+
+    def prefetch(self, at: int, size: int) -> None:
+        """Advise the kernel to read a range of content ahead, where that is supported."""
+        if hasattr(os, "posix_fadvise"):
+            stripe, position = divmod(at // _CONTENT_BYTES, _CONTENT_BLOCKS)
+            start = (stripe * _STRIPE_BLOCKS + position) * _BLOCK_BYTES
+            size += _BLOCK_BYTES  # it may begin at the end of a block
+            os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
+
+    def _pread(self, position: int, count: int) -> bytes:
+        try:
+            blocks = os.pread(self._descriptor, count * _BLOCK_BYTES, position * _BLOCK_BYTES)
+        except OSError as error:
+            _log.warning("%s can't be read in full: %s", self.path, error)
+            if count > 1:  # one bad sector must not hide the others
+                return b"".join(self._pread(position + number, 1) for number in range(count))
+            blocks = b""
+        return blocks.ljust(count * _BLOCK_BYTES, b"\0")
+
+    def _write_back(self, position: int, block: bytes) -> None:
+        with suppress(OSError):
+            os.pwrite(self._descriptor, block, position * _BLOCK_BYTES)
+
+
+class CheckedBytes(CheckedContent):
+    """A downloaded copy of such a file. Reads repair `data`, and then set `is_repaired`."""
+
+    def __init__(self, name: str, data: bytes) -> None:
+        self.data = bytearray(data)
+        self.is_repaired = False
+        super().__init__(name, len(data))
+
+    def _pread(self, position: int, count: int) -> bytes:
+        blocks = memoryview(self.data)[position * _BLOCK_BYTES : (position + count) * _BLOCK_BYTES]
+        return bytes(blocks).ljust(count * _BLOCK_BYTES, b"\0")
+
+    def _write_back(self, position: int, block: bytes) -> None:
+        self.data[position * _BLOCK_BYTES : (position + 1) * _BLOCK_BYTES] = block
+        self.is_repaired = True
 
 
 def _open(path: Path) -> int:

@@ -14,6 +14,7 @@ from contracts.messages.events import AccountOpened, EpochOpened, Event
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
+from infra.broker.archive_locations import Folder
 from infra.broker.archived import ArchivedJournals
 from infra.broker.port import Broker, FatalBrokerError, JournalTruncatedError, StoredMessage
 from infra.broker.verifier import BrokenChainError
@@ -53,7 +54,7 @@ def archive(tmp_path: Path) -> Archive:
     folders = tmp_path / "a", tmp_path / "b"
     for folder in folders:
         folder.mkdir()
-    return Archive(folders, keep_bytes=1_400, part_bytes=700)
+    return Archive(tuple(map(Folder, folders)), keep_bytes=1_400, part_bytes=700)
 
 
 @pytest.fixture(
@@ -66,6 +67,10 @@ def archive(tmp_path: Path) -> Archive:
 async def connect(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Connect]:
     async with IMPLEMENTATIONS[request.param](tmp_path / "store") as connect:
         yield connect
+
+
+def folders_of(archive: Archive) -> list[Path]:
+    return [Path(str(location)) for location in archive.locations]
 
 
 async def wallet(connect: Connect, archive: Archive | None) -> Broker:
@@ -108,7 +113,7 @@ async def test_a_truncated_journal_is_read_whole_by_those_who_have_the_archive(
     for message in before:
         assert await broker.stored_message(JOURNAL, message.sequence) == message
     other = await connect()
-    with pytest.raises(JournalTruncatedError, match="Set EWALLET_ARCHIVE to its two folders"):
+    with pytest.raises(JournalTruncatedError, match="Set EWALLET_ARCHIVE to its bucket or folders"):
         await other.consume(JOURNAL, after=None)
     assert await other.stored_message(JOURNAL, length) == before[-1]
     await other.close()
@@ -164,8 +169,8 @@ async def test_a_deletion_that_a_nats_crash_interrupted_is_completed(
     broker = await wallet(connect, archive)
     length = await fill(broker)
     before = await read(broker, length)
-    for folder in archive.folders:
-        archive.store(folder, JOURNAL, before[:7])
+    for folder in folders_of(archive):
+        archive.store(Folder(folder), JOURNAL, before[:7])
     await broker.truncate(JOURNAL, 3)
     assert await Archiver(broker, archive, {}).truncate_if_due(0)
     assert (await broker.extent(JOURNAL)).first > 7
@@ -177,7 +182,7 @@ async def test_a_deletion_that_a_nats_crash_interrupted_is_completed(
 async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
     connect: Connect, archive: Archive
 ) -> None:
-    broker, (folder, other) = await wallet(connect, archive), archive.folders
+    broker, (folder, other) = await wallet(connect, archive), folders_of(archive)
     await fill(broker)
     faults = dict[str, str]()
     archiver = Archiver(broker, archive, faults)
@@ -202,7 +207,7 @@ async def test_nothing_is_deleted_while_a_folder_is_missing_or_full(
     (folder / JOURNAL / "1").write_bytes((other / JOURNAL / "1").read_bytes()[:100])
     (other / JOURNAL / "1").unlink()
     assert not await archiver.truncate_if_due(0)
-    assert "can't be read from any folder" in faults[JOURNAL]
+    assert "can't be read from any location" in faults[JOURNAL]
     assert (await broker.extent(JOURNAL)).first == first
     await broker.close()
 
@@ -233,7 +238,7 @@ async def test_a_damaged_part_is_read_from_the_other_folder_and_written_again(
     before = await read(broker, length)
     while await Archiver(broker, archive, {}).truncate_if_due(0):
         pass
-    part, other, *_ = sorted((archive.folders[0] / JOURNAL).iterdir())
+    part, other, *_ = sorted((folders_of(archive)[0] / JOURNAL).iterdir())
     content = part.read_bytes()
     for damaged in (content[:5_000], b"", bytes(len(content)), other.read_bytes()):
         part.write_bytes(damaged)
@@ -260,7 +265,7 @@ async def test_damage_to_one_copy_is_repaired_before_anything_reads_it(
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(archiver.check(lambda: next(months)), timeout=61)
 
-    copies = [folder / JOURNAL / "1" for folder in archive.folders]
+    copies = [folder / JOURNAL / "1" for folder in folders_of(archive)]
     content = copies[0].read_bytes()
     flipped = content[:500] + bytes([content[500] ^ 1]) + content[501:]
     for copy in copies:
@@ -275,7 +280,7 @@ async def test_damage_to_one_copy_is_repaired_before_anything_reads_it(
     for copy in copies:
         copy.write_bytes(b"")
     await pass_a_month()
-    assert f"{JOURNAL}/1 can't be read from any folder" in "".join(faults)
+    assert f"{JOURNAL}/1 can't be read from any location" in "".join(faults)
     await broker.close()
 
 
@@ -287,11 +292,11 @@ def check_all(archive: Archive) -> None:
 @pytest.mark.parametrize("lost", [0, 1, 2])
 def test_a_part_that_is_missing_in_both_folders_is_named(archive: Archive, lost: int) -> None:
     messages = MESSAGES
-    for folder in archive.folders:
+    for folder in folders_of(archive):
         for first in range(0, 12, 3):
-            archive.store(folder, JOURNAL, messages[first : first + 3])
+            archive.store(Folder(folder), JOURNAL, messages[first : first + 3])
     check_all(archive)
-    for folder in archive.folders:
+    for folder in folders_of(archive):
         (folder / JOURNAL / str(3 * lost + 1)).unlink()
     with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/{3 * lost + 1} can't be read"):
         check_all(archive)
@@ -306,9 +311,9 @@ def test_the_periodic_check_finds_a_frame_that_was_changed_in_both_copies(
     archive: Archive, at: int
 ) -> None:
     messages = [*MESSAGES[:at], changed(MESSAGES[at]), *MESSAGES[at + 1 :]]
-    for folder in archive.folders:
+    for folder in folders_of(archive):
         for first in range(0, 12, 3):
-            archive.store(folder, JOURNAL, messages[first : first + 3])
+            archive.store(Folder(folder), JOURNAL, messages[first : first + 3])
     sequence = tip_after(MESSAGES[at].data).sequence
     with pytest.raises(BrokenChainError, match=f"Partition 0: .* broken at sequence {sequence}:"):
         check_all(archive)
@@ -324,9 +329,9 @@ async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
     archiver = Archiver(broker, archive, faults)
     assert await archiver.truncate_if_due(0)
     *part, last = archive.messages(JOURNAL, 1)
-    for folder in archive.folders:
+    for folder in folders_of(archive):
         (folder / JOURNAL / "1").unlink()
-        archive.store(folder, JOURNAL, [*part, changed(last)])
+        archive.store(Folder(folder), JOURNAL, [*part, changed(last)])
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(archiver.check(lambda: 0), timeout=61)
     assert f"message {last.sequence} differs between the archive and NATS" in "".join(faults)
@@ -335,11 +340,11 @@ async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
 
 @pytest.mark.parametrize("other", ["EVT_1-100", "EVT_0-200"], ids=["partition", "wallet"])
 def test_a_part_of_another_journal_counts_as_damaged(archive: Archive, other: str) -> None:
-    first, second = (folder / "EVT_0-100" / "1" for folder in archive.folders)
-    for folder in archive.folders:
-        archive.store(folder, "EVT_0-100", MESSAGES[:3])
-    archive.store(archive.folders[0], other, MESSAGES[:4])
-    foreign = (archive.folders[0] / other / "1").read_bytes()
+    first, second = (folder / "EVT_0-100" / "1" for folder in folders_of(archive))
+    for folder in folders_of(archive):
+        archive.store(Folder(folder), "EVT_0-100", MESSAGES[:3])
+    archive.store(archive.locations[0], other, MESSAGES[:4])
+    foreign = (folders_of(archive)[0] / other / "1").read_bytes()
     first.write_bytes(foreign)
     assert archive.messages("EVT_0-100", 1) == MESSAGES[:3]
     assert first.read_bytes() == second.read_bytes()
@@ -354,8 +359,8 @@ def test_an_early_part_without_a_name_is_read_and_its_chain_shows_if_it_is_mispl
 ) -> None:
     content = msgspec.msgpack.encode(MESSAGES)
     for journal in (JOURNAL, "EVT_1"):
-        (archive.folders[0] / journal).mkdir()
-        write_file(archive.folders[0] / journal / "1", [len(content).to_bytes(8), content])
+        (folders_of(archive)[0] / journal).mkdir()
+        write_file(folders_of(archive)[0] / journal / "1", [len(content).to_bytes(8), content])
     assert archive.messages(JOURNAL, 1) == MESSAGES
     archive.check(JOURNAL, 0)
     with pytest.raises(BrokenChainError, match="Partition 1"):
@@ -364,12 +369,12 @@ def test_an_early_part_without_a_name_is_read_and_its_chain_shows_if_it_is_mispl
 
 def test_a_part_that_differs_from_nats_is_never_replaced(archive: Archive) -> None:
     ours, theirs = ([StoredMessage(1, 5, "", frame)] for frame in FRAMES[:2])
-    folder = archive.folders[0]
-    archive.store(folder, JOURNAL, theirs)
+    folder = folders_of(archive)[0]
+    archive.store(Folder(folder), JOURNAL, theirs)
     with pytest.raises(FatalBrokerError, match="has other messages than NATS"):
-        archive.store(folder, JOURNAL, ours)
+        archive.store(Folder(folder), JOURNAL, ours)
     assert archive.messages(JOURNAL, 1) == theirs
-    archive.store(archive.folders[1], JOURNAL, ours)
+    archive.store(archive.locations[1], JOURNAL, ours)
     with pytest.raises(FatalBrokerError, match="have different events"):
         archive.messages(JOURNAL, 1)
 

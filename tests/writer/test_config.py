@@ -42,7 +42,7 @@ def test_one_copy_is_kept_unless_more_are_requested() -> None:
 
 
 def test_what_nats_keeps_of_a_journal_can_be_chosen_by_size_or_by_days() -> None:
-    chosen = LEAST | {"EWALLET_ARCHIVE": "/not/mounted:/dev/shm", "EWALLET_JOURNAL_KEEP": "10GB"}
+    chosen = LEAST | {"EWALLET_ARCHIVE": "/not/mounted,/dev/shm", "EWALLET_JOURNAL_KEEP": "10GB"}
     archive = read_writer_settings(chosen).archive
     assert archive is not None
     assert (archive.keep_bytes, archive.keep_days) == (10 * 10**9, 0)

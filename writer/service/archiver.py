@@ -1,6 +1,6 @@
 """Journal archiving: moves the oldest part of each journal from NATS to the archive.
 
-    retention exceeded ─▶ read the oldest part ─▶ store it in both folders ─▶ truncate the stream
+    retention exceeded ─▶ read the oldest part ─▶ store it in each location ─▶ truncate the stream
 
 Only a partition's leader archives. The procedure is idempotent, so it may crash at any point: the
 next leader reads the same part and finds it already stored. NATS keeps the part's last message,
@@ -15,7 +15,7 @@ from typing import Final
 from contracts.chain import UnsupportedFormatError, genesis, tip_after
 from contracts.partitions import partition_title
 from contracts.subjects import journal_stream
-from infra.broker.archive import PART_BYTES, Archive
+from infra.broker.archive import PART_BYTES, Archive, in_archive_thread
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CorruptFileError
@@ -64,10 +64,10 @@ class Archiver:
                     _log.error("%s", loss)
                     self._faults[str(loss)] = str(loss)  # until this process ends
                 except BrokerError as error:
-                    _log.warning("%s: skipped the comparison with NATS: %s", journal, error)
+                    _log.warning("%s: skipped a check of the archive: %s", journal, error)
 
     async def _check(self, partition: int, journal: str, minute: int) -> None:
-        newest = await asyncio.to_thread(self._archive.check, journal, minute)
+        newest = await in_archive_thread(self._archive.check, journal, minute)
         if newest is not None:
             in_nats = await self._broker.stored_message(journal_stream(partition), newest.sequence)
             if in_nats not in (None, newest):
@@ -111,20 +111,20 @@ class Archiver:
         archive, before = self._archive, None
         if extent.first > 1:
             # After a NATS crash the stream may begin in the middle of an archived part.
-            archived = await asyncio.to_thread(archive.messages, extent.archived_as, extent.first)
+            archived = await in_archive_thread(archive.messages, extent.archived_as, extent.first)
             if not archived:
                 raise FatalBrokerError(
-                    f"the archive lacks message {extent.first}, with which NATS begins. Mount the"
-                    " disks of EWALLET_ARCHIVE"
+                    f"the archive lacks message {extent.first}, with which NATS begins. Check"
+                    " EWALLET_ARCHIVE, and mount its disks"
                 )
             before = archived[-1]
         part = await self._next_part(partition, stream, before, extent.last)
-        for folder in archive.folders:
+        for location in archive.locations:
             try:
-                await asyncio.to_thread(archive.store, folder, extent.archived_as, part)
+                await in_archive_thread(archive.store, location, extent.archived_as, part)
             except OSError as error:
                 raise BrokerError(
-                    f"{folder} can't be used ({error.strerror}). Mount its disk, or free up space"
+                    f"{location} can't be used ({error.strerror}). Mount its disk, or free up space"
                 ) from error
         await self._broker.truncate(stream, part[-1].sequence)
         _log.info(

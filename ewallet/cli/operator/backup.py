@@ -17,10 +17,18 @@ from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup, BackupWriter, End, Header
 from ewallet.backup.restore import APPEND_TIMEOUT_S, check_restorable, restore_into
 from ewallet.cli.operator.connection import connected, exit_fatal, nats_options, run_command
-from ewallet.cli.operator.history import TIMESTAMP, checked_backup, opened_history, shown_progress
+from ewallet.cli.operator.history import (
+    BACKUP,
+    TIMESTAMP,
+    PathOrS3,
+    checked_backup,
+    opened_history,
+    shown_progress,
+)
 from ewallet.cli.options import setting
 from ewallet.embedded.data_folder import new_private_file
 from infra.runtime.process import FatalError
+from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import format_timestamp
 from writer.config import REPLICAS_MAX
 
@@ -28,18 +36,19 @@ _MIB: Final = 1_024 * 1_024
 
 
 @click.command()
-@click.argument("target", type=click.Path(path_type=Path, allow_dash=True))
+@click.argument("target", type=PathOrS3(path_type=Path, allow_dash=True))
 @nats_options
-def backup(target: Path, **servers: Any) -> None:
+def backup(target: Path | S3Path, **servers: Any) -> None:
     """Back up a wallet to TARGET, while it runs or while it is stopped.
 
-    TARGET is a new file, a folder, or - for stdout.
+    TARGET is a new file, s3://bucket/key, or - for stdout. In a folder, or below
+    s3://bucket/prefix/ with its final slash, the backup is named after the time.
     """
     run_command(_back_up(target, servers))
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
+@click.argument("file", type=BACKUP)
 @click.option("--check", "only_check", is_flag=True, help="Only check FILE; restore nothing.")
 @click.option(
     "--until",
@@ -56,7 +65,7 @@ def backup(target: Path, **servers: Any) -> None:
 )
 @setting("--nats-server", help="The nats-server to run, instead of one on the PATH.")
 def restore(
-    file: Path,
+    file: Path | S3Path,
     *,
     only_check: bool,
     until_ms: int | None,
@@ -66,7 +75,8 @@ def restore(
 ) -> None:
     """Restore the backup FILE, whole or up to a point in time.
 
-    It needs a new data folder (--data-dir), or empty servers (--nats-url).
+    FILE may be s3://bucket/key. It needs a new data folder (--data-dir), or empty servers
+    (--nats-url).
     """
     found = _checked(file)
     if until_ms is not None:
@@ -80,13 +90,15 @@ def restore(
 # --- backup ---
 
 
-async def _back_up(target: Path, servers: Mapping[str, Any]) -> None:
+async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
     started_s = time.monotonic()
     is_stdout = str(target) == "-"
     path = target if is_stdout else _target_path(target)
-    opened: AbstractContextManager[BinaryIO] = (
-        nullcontext(sys.stdout.buffer) if is_stdout else new_backup(path)
-    )
+    opened: AbstractContextManager[BinaryIO]
+    if isinstance(path, S3Path):
+        opened = path.upload()
+    else:
+        opened = nullcontext(sys.stdout.buffer) if is_stdout else new_backup(path)
     async with opened_history("backup", servers) as history:
         begun_at = datetime.now(UTC).isoformat(timespec="seconds")
         with opened as file, shown_progress("backing up") as progress:
@@ -97,13 +109,14 @@ async def _back_up(target: Path, servers: Mapping[str, Any]) -> None:
     _print_summary("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
 
 
-def _target_path(target: Path) -> Path:
-    """Return `target`, or a new file in it if it is a folder. Raise FatalError."""
+def _target_path(target: Path | S3Path) -> Path | S3Path:
+    """Return `target`, or a new file in it if it is a folder. Raise FatalError or S3Error."""
     name = f"ewallet-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.backup"
-    path = target / name if target.is_dir() else target
+    is_folder = target.is_prefix if isinstance(target, S3Path) else target.is_dir()
+    path = target / name if is_folder else target
     if path.exists():
         raise FatalError(f"{path} exists already: a backup replaces nothing. Name another file.")
-    if not path.parent.is_dir():
+    if isinstance(path, Path) and not path.parent.is_dir():
         raise FatalError(f"There is no folder {path.parent}.")
     return path
 
@@ -136,13 +149,15 @@ def _print_summary(where: str, end: End, byte_count: int, elapsed_s: float) -> N
 # --- restore ---
 
 
-def _checked(file: Path) -> Backup:
-    """Return the verified backup. Exit if the file is corrupt."""
+def _checked(file: Path | S3Path) -> Backup:
+    """Return the verified backup. Exit if it is corrupt or unreadable."""
     started_s = time.monotonic()
     try:
         found = checked_backup(file)
     except (FatalError, UnsupportedFormatError) as why:
         exit_fatal(f"{file} can't be restored, and nothing was changed. {why}")
+    except OSError as error:
+        sys.exit(f"ewallet: {error}")
     click.echo(
         f"checked: {found.partition_count} partitions, complete through"
         f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"

@@ -18,6 +18,7 @@ from ewallet.cli.operator.connection import connected, marks_folder, nats_option
 from ewallet.cli.options import Function
 from ewallet.embedded.data_folder import DataFolder, is_locked
 from infra.broker.slot_map import read_slot_map
+from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import parse_timestamp
 
 _REDRAW_S: Final = 0.1
@@ -39,12 +40,31 @@ TIMESTAMP: Final = _TimestampType()
 """An RFC 3339 timestamp, which the command receives as Unix ms."""
 
 
+class PathOrS3(click.Path):
+    """A local path, which is checked like a `click.Path`, or an s3:// address."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return a Path or an S3Path."""
+        if "://" not in str(value):
+            return super().convert(value, param, ctx)
+        try:
+            path = S3Path.parse(str(value))
+        except ValueError as error:
+            self.fail(f"An address must {error}", param, ctx)
+        if path.is_prefix and not self.dir_okay:
+            self.fail(f"{path} is a prefix. Name an object.", param, ctx)
+        return path
+
+
+BACKUP: Final = PathOrS3(path_type=Path, exists=True, dir_okay=False)
+
+
 def history_options(command: Function) -> Function:
     """Add `--backup` and the options that locate NATS. Pass their values to `opened_history`."""
     add_backup = click.option(
         "--backup",
-        type=click.Path(path_type=Path, exists=True, dir_okay=False),
-        help="Read this backup file instead of a running wallet. No server is needed.",
+        type=BACKUP,
+        help="Read this backup (a file, or s3://bucket/key) instead of a running wallet.",
     )
     return add_backup(nats_options(command))
 
@@ -86,7 +106,7 @@ def _folder_of(source: Mapping[str, Any]) -> DataFolder:
     return DataFolder(source["data_dir"].expanduser().absolute())
 
 
-def checked_backup(path: Path) -> Backup:
+def checked_backup(path: Path | S3Path) -> Backup:
     """Return a backup after checking all of it, with progress. Raise the errors of `Backup`."""
     with shown_progress("checking the file") as progress:
         return Backup(path, progress)

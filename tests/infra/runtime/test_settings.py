@@ -5,8 +5,10 @@ from pathlib import Path
 import pytest
 
 from infra.broker.archive import Archive
+from infra.broker.archive_locations import Bucket, Folder
 from infra.runtime.process import FatalError
 from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
+from infra.storage.s3 import S3Path
 
 
 def read(**variables: str) -> JournalSettings:
@@ -69,8 +71,29 @@ def test_an_archive_has_two_folders_on_different_disks(tmp_path: Path) -> None:
     there = next(each for each in disks if each.stat().st_dev != here.stat().st_dev)
     assert read_archive("") is None
     for pair in ((here, there), (there, Path("/not/mounted"))):
-        assert read_archive("{}:{}".format(*pair)) == Archive(pair)
-    same = f"{here}:{here}", f"{here}:{tmp_path.parent}", "/not/mounted:/not/mounted"
-    for folders in (f"{here}", "/a:/b:/c", *same):
-        with pytest.raises(FatalError, match="two folders on different disks"):
+        assert read_archive("{},{}".format(*pair)) == Archive(tuple(map(Folder, pair)))
+    same = f"{here},{here}", f"{here},{tmp_path.parent}", "/not/mounted,/not/mounted"
+    for folders in (f"{here}", "/a:/b", "/a,/b,/c", "/a,", "s3://one/a,s3://one/b", *same):
+        with pytest.raises(FatalError, match="two different disks or buckets"):
             read_archive(folders)
+
+
+def test_an_archive_may_be_one_bucket_or_a_bucket_and_another_location() -> None:
+    one, two = Bucket(S3Path("one", "a/b")), Bucket(S3Path("two", ""))
+    assert read_archive("s3://one/a/b") == Archive((one,))
+    assert read_archive("s3://one/a/b, s3://two") == Archive((one, two))
+    assert read_archive("/mnt/a,s3://two/") == Archive((Folder(Path("/mnt/a")), two))
+
+
+@pytest.mark.parametrize(
+    "address", ["s3://", "s3://One/a", "s3://one//a", "s3://one/../a", "gs://one", "/a:s3://one"]
+)
+def test_a_malformed_bucket_address_is_never_taken_for_a_folder(address: str) -> None:
+    with pytest.raises(FatalError, match="EWALLET_ARCHIVE must look like s3://bucket/prefix"):
+        read_archive(f"/mnt/a,{address}")
+
+
+def test_credentials_in_a_bucket_address_are_rejected_without_being_shown() -> None:
+    with pytest.raises(FatalError, match="must not hold credentials") as caught:
+        read_archive("s3://key:hunter2@one/a")
+    assert "hunter2" not in str(caught.value)

@@ -23,6 +23,7 @@ from contracts.messages.feed import FeedQuery, FeedRecord, FeedResponse, Positio
 from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
+from infra.broker.archive_locations import Folder
 from infra.broker.memory.broker import MemoryServer
 from reader.core.feed import Publisher
 from reader.core.rows import Cursor
@@ -157,10 +158,10 @@ async def test_a_frame_that_was_modified_later_is_never_reported(changed: int) -
 async def test_a_truncated_journal_is_read_through_the_archive(tmp_path: Path) -> None:
     messages, opened = turbulent()
     journal, stream = Journal(messages), journal_stream(0)
-    stored, archive = list(journal.server.streams[stream].messages), Archive((tmp_path,))
+    stored, archive = list(journal.server.streams[stream].messages), Archive((Folder(tmp_path),))
     name = (await journal.broker.extent(stream)).archived_as
-    archive.store(tmp_path, name, stored[:30])
-    archive.store(tmp_path, name, stored[30:60])
+    archive.store(Folder(tmp_path), name, stored[:30])
+    archive.store(Folder(tmp_path), name, stored[30:60])
     await journal.broker.truncate(stream, 60)
     assert await journal.respond(START) is Missing.JOURNAL
     journal.broker.archive = archive

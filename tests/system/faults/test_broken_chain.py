@@ -16,6 +16,7 @@ from contracts.messages.frames import EVENT_FRAME, decode_event_frame
 from contracts.slot_map import SlotMap
 from ewallet_client import AsyncWalletClient, UnavailableError
 from infra.broker.archive import Archive
+from infra.broker.archive_locations import Folder
 from tests.system.bank import PATIENT, STALL_S_MAX
 from tests.system.commands import run
 from tests.system.embedded_stack import Stack
@@ -37,7 +38,7 @@ ACCOUNTS: Final = [
 async def test_no_program_reads_past_a_changed_or_misplaced_part(
     stack: Stack, disks: tuple[Path, Path], tmp_path: Path
 ) -> None:
-    archive = {"EWALLET_ARCHIVE": ":".join(map(str, disks)), "EWALLET_JOURNAL_KEEP": "1MB"}
+    archive = {"EWALLET_ARCHIVE": ",".join(map(str, disks)), "EWALLET_JOURNAL_KEEP": "1MB"}
     stack.configure(**archive, EWALLET_PARTITIONS="2", EWALLET_SNAPSHOT_EVENTS="300").start()
     async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
         await asyncio.gather(*(pay(client, *accounts) for accounts in ACCOUNTS))
@@ -45,7 +46,7 @@ async def test_no_program_reads_past_a_changed_or_misplaced_part(
     copies, sound = [disk / ours.relative_to(disks[1]) for disk in disks], ours.read_bytes()
     await asyncio.to_thread(await_deletions, stack)
 
-    sequence = change_an_amount(Archive(disks), copies)
+    sequence = change_an_amount(Archive(tuple(map(Folder, disks))), copies)
     broken = f"Partition 0: the hash chain of the journal EVT_0 is broken at sequence {sequence}:"
     commands = [
         ("backup", tmp_path / "wallet.backup"),
@@ -104,9 +105,9 @@ def change_an_amount(archive: Archive, copies: list[Path]) -> int:
     at, frame = next(each for each in enumerate(frames) if hasattr(each[1].events[0], "reference"))
     changed = structs.replace(frame, events=[structs.replace(frame.events[0], amount_minor=1)])
     messages[at] = structs.replace(messages[at], data=EVENT_FRAME.encode(changed))
-    for folder, copy in zip(archive.folders, copies, strict=True):
+    for location, copy in zip(archive.locations, copies, strict=True):
         copy.unlink()
-        archive.store(folder, journal, messages)
+        archive.store(location, journal, messages)
     return frame.first_sequence
 
 

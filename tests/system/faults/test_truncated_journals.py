@@ -27,7 +27,7 @@ async def test_a_wallet_works_with_a_truncated_journal_and_an_archive(
     stack: Stack, disks: tuple[Path, Path], tmp_path: Path
 ) -> None:
     first, second = disks
-    archive = {"EWALLET_ARCHIVE": f"{first}:{second}", "EWALLET_JOURNAL_KEEP": "1MB"}
+    archive = {"EWALLET_ARCHIVE": f"{first},{second}", "EWALLET_JOURNAL_KEEP": "1MB"}
     stack.configure(**archive).start()
     async with AsyncWalletClient(stack.url, timeout_s=STALL_S_MAX) as client:
         for account_id in ("a", "b"):

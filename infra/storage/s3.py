@@ -1,0 +1,230 @@
+"""Objects in S3 or a compatible store, through obstore. All calls block, for a bounded time.
+
+The standard AWS_* variables give the endpoint, the region and the credentials. Nothing is loaded or
+requested before the first call, so a process that only knows an address needs no credentials.
+"""
+
+import io
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import cache
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, Self, cast
+
+if TYPE_CHECKING:
+    from obstore import GetOptions, ObjectMeta, WritableFile
+    from obstore.store import S3Store
+
+SCHEME: Final = "s3://"
+
+_ADDRESS: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]+[a-z0-9])((?:/[\w.=:+-]+)*/?)", re.ASCII)
+_ENDPOINT: Final = re.compile(r"https?://[\w.\[\]:-]+(/[\w./-]*)?", re.ASCII)
+
+_TIMEOUT: Final = "20s"
+"""Default of AWS_TIMEOUT, which limits each request, including its body."""
+_RETRIES: Final = 4
+_RETRY_WINDOW: Final = timedelta(seconds=10)
+"""No retry begins later than this after the first attempt."""
+
+_RANGE_BYTES: Final = 8 * 1_024 * 1_024
+_UPLOAD_PART_BYTES: Final = 16 * 1_024 * 1_024
+"""S3 allows 10,000 parts, so an upload may have 156 GiB."""
+_UPLOADS_IN_FLIGHT: Final = 2
+
+_CREDENTIALS: Final = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the process's IAM role"
+_ADVICE: Final = {
+    "NoSuchBucket": "Create the bucket, or correct its name",
+    "AccessDenied": "Allow s3:ListBucket and s3:GetObject, and s3:PutObject for writing",
+    "InvalidAccessKeyId": _CREDENTIALS,
+    "SignatureDoesNotMatch": _CREDENTIALS,
+    "ExpiredToken": _CREDENTIALS,
+    "RequestTimeTooSkewed": "Correct this machine's clock",
+    "InvalidObjectState": "Restore the object to a storage class that can be read at once",
+    "PreconditionFailed": "The object was replaced while it was being read. Try again",
+}
+"""S3's error code → what to do."""
+
+
+class S3Error(OSError):
+    """A request failed, which says nothing about the object. The message has no secrets."""
+
+
+@dataclass(frozen=True)
+class S3Path:
+    """The address of an object, or of a prefix that is used like a folder.
+
+    Its methods raise S3Error, and FileNotFoundError only if S3 itself says that there is no such
+    key in an existing bucket.
+    """
+
+    bucket: str
+    key: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse s3://bucket/key. Raise ValueError with a phrase that completes "it must …"."""
+        match = _ADDRESS.fullmatch(text)
+        if match is None or {".", ".."} & set(match[2].split("/")):
+            raise ValueError("look like s3://bucket/prefix, with letters, digits and . _ - = : +")
+        return cls(match[1], match[2].removeprefix("/"))
+
+    def __str__(self) -> str:
+        return f"{SCHEME}{self.bucket}/{self.key}"
+
+    def __truediv__(self, name: str) -> "S3Path":
+        return S3Path(self.bucket, f"{self.key.removesuffix('/')}/{name}".removeprefix("/"))
+
+    @property
+    def is_prefix(self) -> bool:
+        """Whether the address names a whole bucket or ends with a slash."""
+        return not self.key or self.key.endswith("/")
+
+    def names(self) -> list[str]:
+        """Return the keys below this prefix, relative to it. It takes a request per 1,000 keys."""
+        prefix = (self / "").key
+        with _request(self) as store:
+            return [each["path"].removeprefix(prefix) for each in store.list(prefix).collect()]
+
+    def exists(self) -> bool:
+        """Return whether there is an object at this address."""
+        try:
+            self._meta()
+        except FileNotFoundError:
+            return False
+        return True
+
+    def read_bytes(self) -> bytes:
+        """Return the whole object."""
+        with _request(self) as store:
+            return bytes(store.get(self.key).bytes())
+
+    def write_bytes(self, data: bytes, *, replace: bool) -> None:
+        """Store the object atomically. Unless `replace`, raise FileExistsError if there is one."""
+        with _request(self) as store:
+            store.put(
+                self.key, data, mode="overwrite" if replace else "create", use_multipart=False
+            )
+
+    def opener(self) -> Callable[[], BinaryIO]:
+        """Return a function that opens the object as a seekable file, in bounded memory.
+
+        All those files have the object's present content. If it is replaced, reads raise S3Error.
+        """
+        meta = self._meta()
+        return lambda: io.BufferedReader(_Download(self, meta), _RANGE_BYTES)
+
+    @contextmanager
+    def upload(self) -> Iterator[BinaryIO]:
+        """Stream a new object in bounded memory. It appears only if the block ends without error.
+
+        Raise FileExistsError if there is one by then. obstore can't complete a multipart upload
+        conditionally, so of two that end at the same instant, the later one wins.
+        """
+        import obstore  # noqa: PLC0415  # see client
+
+        with _request(self) as store:
+            writer = obstore.open_writer(
+                store, self.key, buffer_size=_UPLOAD_PART_BYTES, max_concurrency=_UPLOADS_IN_FLIGHT
+            )
+        yield cast("BinaryIO", _Upload(self, writer))
+        if self.exists():
+            raise FileExistsError(f"{self} exists already")
+        with _request(self):
+            writer.close()
+
+    def _meta(self) -> "ObjectMeta":
+        with _request(self) as store:
+            return store.get(self.key).meta  # unlike HEAD, a failed GET has an error code
+
+
+class _Download(io.RawIOBase):
+    """Reads one version of an object by ranges, so that each request is short."""
+
+    def __init__(self, path: S3Path, meta: "ObjectMeta") -> None:
+        self._path = path
+        self._meta = meta
+        self._at = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        self._at = offset + (0, self._at, self._meta["size"])[whence]
+        return self._at
+
+    def readinto(self, buffer: Any) -> int:
+        end = min(self._at + len(buffer), self._meta["size"])
+        if end <= self._at:
+            return 0
+        options: GetOptions = {"range": (self._at, end), "if_match": self._meta["e_tag"]}
+        with _request(self._path) as store:
+            data = memoryview(store.get(self._path.key, options=options).bytes())
+        buffer[: len(data)] = data
+        self._at += len(data)
+        return len(data)
+
+
+class _Upload(io.RawIOBase):
+    """The writing end of a multipart upload. Closing it does not complete the upload."""
+
+    def __init__(self, path: S3Path, writer: "WritableFile") -> None:
+        self._path = path
+        self._writer = writer
+
+    def write(self, data: Any) -> int:
+        with _request(self._path):
+            self._writer.write(data)
+        return len(data)
+
+
+@contextmanager
+def _request(path: S3Path) -> Iterator["S3Store"]:
+    """Yield the bucket's client, and translate its errors."""
+    from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  # see client
+
+    endpoint = os.environ.get("AWS_ENDPOINT_URL") or os.environ.get("AWS_ENDPOINT", "")
+    if endpoint and not _ENDPOINT.fullmatch(endpoint):  # obstore would panic
+        raise S3Error(f"{path} can't be used: AWS_ENDPOINT_URL must look like https://host:port")
+    try:
+        yield client(path.bucket, endpoint, os.environ.get("AWS_TIMEOUT") or _TIMEOUT)
+    except AlreadyExistsError:
+        raise FileExistsError(f"{path} exists already") from None
+    except (BaseError, OSError, ValueError) as error:
+        # Never chain or quote the error: a response may repeat the request's session token.
+        if "<Code>NoSuchKey</Code>" in str(error):
+            raise FileNotFoundError(f"{path} does not exist") from None
+        raise S3Error(f"{SCHEME}{path.bucket} can't be used: {_explain(str(error))}") from None
+
+
+def _explain(error: str) -> str:
+    """Say why a request failed and what to do, in the same words each time."""
+    other = "Check AWS_ENDPOINT_URL, AWS_REGION and the service's health"
+    if code := re.search(r"<Code>(\w+)</Code>", error):
+        return f"it responds with {code[1]}. {_ADVICE.get(code[1], other)}"
+    if re.search("/latest/api/token|/latest/meta-data|Missing(AccessKeyId|SecretAccessKey)", error):
+        return f"there are no credentials. {_CREDENTIALS}"
+    if status := re.search(r"status code: (\d+)", error):
+        return f"it responds with status {status[1]}. {other}"
+    if re.search("TimedOut|kind: Timeout|timed out", error):
+        return "it does not respond in time. Check the service's health, or raise AWS_TIMEOUT"
+    if "InvalidCertificate" in error:
+        return "its certificate is not trusted. Name a PEM file with its CA in SSL_CERT_FILE"
+    return "it can't be reached. Check the network, AWS_ENDPOINT_URL and the other AWS_* variables"
+
+
+@cache
+def client(bucket: str, endpoint: str, timeout: str) -> "S3Store":
+    """Return a client, which keeps its connections and refreshes temporary credentials."""
+    from obstore.store import S3Store  # noqa: PLC0415  # most processes never need its 16 MB
+
+    return S3Store(
+        bucket,
+        client_options={"allow_http": endpoint.startswith("http://"), "timeout": timeout},
+        retry_config={"max_retries": _RETRIES, "retry_timeout": _RETRY_WINDOW},
+    )

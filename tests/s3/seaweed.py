@@ -1,0 +1,108 @@
+"""A real S3-compatible server on loopback: SeaweedFS, with authentication."""
+
+import json
+import secrets
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+from urllib.request import urlopen
+
+from obstore.store import S3Store
+
+from ewallet.embedded.ports import free_loopback_ports
+from infra.storage.s3 import S3Path
+
+SECRET: Final = "never-in-a-log"  # noqa: S105  # of a throwaway server
+WAIT_S_MAX: Final = 120.0
+"""Hang guard."""
+
+BUCKETS: Final = ("one", "two")
+_ACTIONS: Final = {"writer": ["Read", "List", "Write"], "reader": ["Read", "List"]}
+"""Access key → its permissions."""
+_SERVICES: Final = ("master", "volume", "filer", "s3")
+
+
+class Seaweed:
+    """One `weed server`, which keeps its data and its ports across restarts."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        names = [f"{service}.port{kind}" for service in _SERVICES for kind in ("", ".grpc")]
+        self._ports = dict(zip(names, free_loopback_ports(len(names)), strict=True))
+        self.variables = {
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self._ports['s3.port']}",
+            "AWS_ACCESS_KEY_ID": "writer",
+            "AWS_SECRET_ACCESS_KEY": SECRET,
+        }
+        identities = [
+            {"name": key, "credentials": [{"accessKey": key, "secretKey": SECRET}], "actions": may}
+            for key, may in _ACTIONS.items()
+        ]
+        (folder / "s3.json").write_text(json.dumps({"identities": identities}))
+
+    def start(self) -> None:
+        """Start the server, and return when all its buckets store objects."""
+        options = self._ports | {
+            "dir": ".",
+            "ip": "127.0.0.1",
+            "ip.bind": "127.0.0.1",
+            "master.peers": "none",
+            "master.telemetry": "false",
+            "master.volumeSizeLimitMB": 256,
+            "volume.max": 100,
+            "filer.localSocket": "filer.sock",
+            "s3": "true",
+            "s3.config": "s3.json",
+            "s3.localSocket": "s3.sock",
+            "s3.port.iceberg": 0,
+        }
+        command = ["weed", "server", *(f"-{name}={value}" for name, value in options.items())]
+        with (self._folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(command, cwd=self._folder, stdout=log, stderr=log)
+        wait_until(self._is_ready, (self._folder / "log").read_text)
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Accept connections, but respond to nothing."""
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
+    def _is_ready(self) -> bool:
+        assert self._process.poll() is None, (self._folder / "log").read_text()
+        with suppress(OSError):
+            for bucket in BUCKETS:
+                filer = f"http://127.0.0.1:{self._ports['filer.port']}"
+                with suppress(OSError):  # it exists after a restart
+                    urlopen(f"{filer}/buckets/{bucket}/", b"", WAIT_S_MAX).close()  # noqa: S310
+                new_prefix(bucket).write_bytes(b"ready", replace=True)
+            return True
+        return False
+
+
+def new_prefix(bucket: str = BUCKETS[0]) -> S3Path:
+    """Return an address that no other test uses."""
+    return S3Path(bucket, f"tests/{secrets.token_hex(4)}")
+
+
+def delete(path: S3Path) -> None:
+    """Delete an object, which the wallet itself never does."""
+    S3Store(path.bucket, client_options={"allow_http": True}).delete(path.key)
+
+
+def wait_until(is_done: Callable[[], object], last_seen: Callable[[], str]) -> None:
+    deadline_s = time.monotonic() + WAIT_S_MAX
+    while not is_done():
+        if time.monotonic() > deadline_s:
+            raise TimeoutError(last_seen()[-3_000:])
+        time.sleep(0.1)

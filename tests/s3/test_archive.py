@@ -1,0 +1,277 @@
+"""Folders and buckets keep an archive alike, and an outage is never taken for a loss."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from infra.broker.archive import Archive
+from infra.broker.archive_locations import Bucket, Folder, Location
+from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
+from infra.storage.s3 import S3Path
+from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
+from tests.infra.broker.sample_journal import read
+from tests.s3.seaweed import SECRET, Seaweed, delete, new_prefix
+from tests.writer.test_archiver import JOURNAL, MESSAGES, changed, fill, wallet
+from writer.service.archiver import Archiver
+
+pytestmark = pytest.mark.external
+
+SetAws = Callable[..., None]
+
+PARTS: Final = [MESSAGES[first : first + 3] for first in range(0, 12, 3)]
+PAIRS: Final = ["folder folder", "folder one", "one folder", "one two"]
+"""Each word is a folder or a bucket."""
+
+every_archive = pytest.mark.parametrize("archive", ["folder", "one", *PAIRS], indirect=True)
+every_pair = pytest.mark.parametrize("archive", PAIRS, indirect=True)
+
+
+@pytest.fixture
+def archive(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Archive:
+    """An empty archive for tiny parts, by default in one bucket."""
+    locations = tuple(
+        Folder(tmp_path_factory.mktemp("archive")) if word == "folder" else Bucket(new_prefix(word))
+        for word in getattr(request, "param", "one").split()
+    )
+    return Archive(locations, keep_bytes=1_400, part_bytes=700)
+
+
+@pytest.fixture
+async def connect(tmp_path: Path) -> AsyncIterator[Connect]:
+    async with IMPLEMENTATIONS["memory"](tmp_path / "store") as connect:
+        yield connect
+
+
+def in_another_process(archive: Archive) -> Archive:
+    """Return the same archive without its cached listings."""
+    fresh = (
+        Bucket(each.prefix) if isinstance(each, Bucket) else each for each in archive.locations
+    )
+    return Archive(tuple(fresh), archive.keep_bytes, part_bytes=archive.part_bytes)
+
+
+def store(archive: Archive, parts: slice = slice(None)) -> None:
+    for part in PARTS[parts]:
+        for location in archive.locations:
+            archive.store(location, JOURNAL, part)
+
+
+def file_of(location: Location, first: int) -> Path | S3Path:
+    root = location.prefix if isinstance(location, Bucket) else Path(str(location))
+    return root / JOURNAL / str(first)
+
+
+def overwrite(file: Path | S3Path, data: bytes | None) -> None:
+    """Replace a file's content, or delete it."""
+    if isinstance(file, S3Path):
+        delete(file) if data is None else file.write_bytes(data, replace=True)
+    else:
+        file.unlink() if data is None else file.write_bytes(data)
+
+
+# --- conformance ---
+
+
+@every_archive
+async def test_two_writers_truncate_a_journal_and_it_is_still_read_whole(
+    connect: Connect, archive: Archive
+) -> None:
+    archives = [in_another_process(archive) for _ in range(2)]
+    brokers = [await wallet(connect, each) for each in archives]
+    length = await fill(brokers[0])
+    before = await read(brokers[0], length)
+    writers = [Archiver(*each, {}) for each in zip(brokers, archives, strict=True)]
+    for turn in range(length):
+        await writers[turn % 2].truncate_if_due(0)
+    assert (await brokers[0].extent(JOURNAL)).byte_count <= 2_100
+    for broker in (*brokers, await wallet(connect, archive)):
+        assert await read(broker, length) == before
+        assert await broker.stored_message(JOURNAL, 5) == before[4]
+
+
+@every_archive
+def test_a_part_that_another_process_stored_later_is_found(archive: Archive) -> None:
+    assert not archive.messages(JOURNAL, 1)
+    store(in_another_process(archive), slice(1))
+    assert archive.messages(JOURNAL, 2) == MESSAGES[1:3]
+    store(in_another_process(archive))
+    for location in archive.locations:
+        overwrite(file_of(location, 1), b"")  # the last part that this process knows
+    assert archive.messages(JOURNAL, 11) == MESSAGES[10:]
+    assert not archive.messages(JOURNAL, 13)
+
+
+@every_archive
+def test_an_intact_part_is_never_replaced(archive: Archive) -> None:
+    store(archive, slice(1))
+    for location in archive.locations:
+        with pytest.raises(FatalBrokerError, match="has other messages than NATS"):
+            archive.store(location, JOURNAL, [changed(each) for each in PARTS[0]])
+    assert archive.messages(JOURNAL, 1) == PARTS[0]
+
+
+@every_archive
+def test_a_damaged_part_that_nats_still_has_is_stored_again(archive: Archive) -> None:
+    store(archive, slice(1))
+    for location in archive.locations:
+        overwrite(file_of(location, 1), b"rubbish")
+    store(archive, slice(1))
+    assert archive.messages(JOURNAL, 1) == PARTS[0]
+
+
+@every_archive
+def test_a_location_without_the_older_parts_takes_no_new_one(archive: Archive) -> None:
+    for location in archive.locations:
+        with pytest.raises(FatalBrokerError, match=f"{location}/{JOURNAL} is missing"):
+            archive.store(location, JOURNAL, PARTS[1])
+
+
+@every_archive
+def test_the_scrub_repairs_a_flipped_bit_from_parity(archive: Archive) -> None:
+    store(archive, slice(1))
+    files = [file_of(location, 1) for location in archive.locations]
+    content = files[0].read_bytes()
+    for file in files:
+        overwrite(file, content[:50] + bytes([content[50] ^ 1]) + content[51:])
+    assert archive.check(JOURNAL, 0) == PARTS[0][-1]
+    assert {file.read_bytes() for file in files} == {content}
+
+
+@every_pair
+def test_a_damaged_or_deleted_copy_is_rewritten_from_the_other(archive: Archive) -> None:
+    store(archive, slice(2))
+    file = file_of(archive.locations[0], 1)
+    content = file.read_bytes()
+    for damaged in (content[:5_000], b"", file_of(archive.locations[0], 4).read_bytes(), None):
+        overwrite(file, damaged)
+        assert in_another_process(archive).messages(JOURNAL, 1) == PARTS[0]
+        assert file.read_bytes() == content
+
+
+@every_archive
+@pytest.mark.parametrize("damaged", [b"rubbish", None])
+def test_a_part_that_is_lost_everywhere_is_named(archive: Archive, damaged: bytes | None) -> None:
+    store(archive, slice(3))
+    for location in archive.locations:
+        overwrite(file_of(location, 4), damaged)
+    for reader in (archive, in_another_process(archive)):
+        with pytest.raises(FatalBrokerError, match=f"{JOURNAL}/4 can't be read from any location"):
+            reader.check(JOURNAL, 1)
+
+
+# --- buckets ---
+
+
+def test_of_writers_that_find_a_part_missing_only_the_first_stores_it(archive: Archive) -> None:
+    store(archive, slice(1))
+    archive.locations[0].write(JOURNAL, 1, [b"too late"], replace=False)
+    assert archive.messages(JOURNAL, 1) == PARTS[0]
+
+
+def test_writers_may_store_the_same_part_at_once(archive: Archive) -> None:
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(store, [in_another_process(archive), in_another_process(archive)]))
+    assert [archive.messages(JOURNAL, part[0].sequence) for part in PARTS] == PARTS
+
+
+def test_a_scrub_makes_no_request_between_its_hourly_listings(
+    archive: Archive, set_aws: SetAws, caplog: pytest.LogCaptureFixture
+) -> None:
+    store(archive)
+    set_aws(AWS_ACCESS_KEY_ID="unknown")
+    for minute in range(len(PARTS), 60):
+        archive.check(JOURNAL, minute)
+    assert not caplog.text
+    archive.check(JOURNAL, 60)
+    assert "InvalidAccessKeyId" in caplog.text
+
+
+def test_a_reader_needs_no_permission_to_write(archive: Archive, set_aws: SetAws) -> None:
+    store(archive, slice(1))
+    file = file_of(archive.locations[0], 1)
+    overwrite(file, b"x" + file.read_bytes()[1:])
+    set_aws(AWS_ACCESS_KEY_ID="reader")
+    assert archive.messages(JOURNAL, 1) == PARTS[0]
+    with pytest.raises(ArchiveUnavailableError, match=r"AccessDenied.*s3:PutObject"):
+        store(archive)
+
+
+@pytest.mark.parametrize(
+    ("variables", "advice"),
+    [
+        ({"AWS_SECRET_ACCESS_KEY": f"{SECRET}!"}, "SignatureDoesNotMatch. Check AWS_ACCESS_KEY_ID"),
+        ({"AWS_ACCESS_KEY_ID": "unknown"}, "InvalidAccessKeyId. Check AWS_ACCESS_KEY_ID"),
+        ({"AWS_ENDPOINT_URL": f"http://me:{SECRET}@host"}, "AWS_ENDPOINT_URL must look like"),
+    ],
+)
+async def test_with_wrong_settings_nothing_is_truncated_or_taken_for_lost(
+    connect: Connect,
+    archive: Archive,
+    set_aws: SetAws,
+    caplog: pytest.LogCaptureFixture,
+    *,
+    variables: dict[str, str],
+    advice: str,
+) -> None:
+    broker, faults = await wallet(connect, archive), dict[str, str]()
+    await fill(broker)
+    archiver = Archiver(broker, archive, faults)
+    assert await archiver.truncate_if_due(0)
+    first = (await broker.extent(JOURNAL)).first
+    set_aws(**variables)
+    assert not await archiver.truncate_if_due(0)
+    assert (await broker.extent(JOURNAL)).first == first
+    for reader in (broker, await wallet(connect, in_another_process(archive))):
+        with pytest.raises(ArchiveUnavailableError, match=advice):
+            await read(reader, 1)
+    assert advice in faults[JOURNAL]
+    assert SECRET not in caplog.text
+    set_aws()
+    assert await archiver.truncate_if_due(0)
+    assert not faults
+
+
+def test_a_missing_bucket_is_not_an_empty_archive() -> None:
+    archive = Archive((Bucket(S3Path("misspelt", "")),))
+    for use in (lambda: store(archive), lambda: archive.messages(JOURNAL, 1)):
+        with pytest.raises(ArchiveUnavailableError, match=r"NoSuchBucket\. Create the bucket"):
+            use()
+
+
+@pytest.mark.parametrize("archive", ["one folder"], indirect=True)
+def test_the_folder_serves_during_an_outage_and_its_own_loss_is_not_final(
+    archive: Archive, set_aws: SetAws
+) -> None:
+    store(archive, slice(2))
+    set_aws(AWS_ACCESS_KEY_ID="unknown")
+    overwrite(file_of(archive.locations[1], 4), None)
+    for reader in (archive, in_another_process(archive)):
+        assert reader.messages(JOURNAL, 1) == PARTS[0]
+        with pytest.raises(ArchiveUnavailableError):
+            reader.messages(JOURNAL, 4)
+    set_aws()
+    assert archive.messages(JOURNAL, 4) == PARTS[1]
+
+
+async def test_a_bucket_that_hangs_times_out_and_blocks_no_other_work(
+    connect: Connect, archive: Archive, s3: Seaweed, set_aws: SetAws
+) -> None:
+    broker = await wallet(connect, archive)
+    await fill(broker)
+    assert await Archiver(broker, archive, {}).truncate_if_due(0)
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    with s3.paused():
+        set_aws(AWS_TIMEOUT="1h")
+        reading = asyncio.create_task(broker.stored_message(JOURNAL, 1))
+        for _ in range(100):
+            await asyncio.to_thread(int)  # as a snapshot would
+        assert not reading.done()
+    assert await reading
+    with s3.paused():
+        set_aws(AWS_TIMEOUT="50ms")
+        with pytest.raises(ArchiveUnavailableError, match="does not respond in time"):
+            await broker.stored_message(JOURNAL, 1)
