@@ -80,6 +80,13 @@ LegIndex = Annotated[
 ]
 
 
+# The OpenAPI document lists the values of these two, from the catalogue below.
+ErrorCode = Annotated[str, Meta(extra_json_schema={"$ref": "#/components/schemas/ErrorCode"})]
+RejectionCode = Annotated[
+    str, Meta(extra_json_schema={"$ref": "#/components/schemas/RejectionCode"})
+]
+
+
 class ProblemDocument(TypedDict):
     """An error response (RFC 9457)."""
 
@@ -87,7 +94,7 @@ class ProblemDocument(TypedDict):
     title: str
     status: int
     detail: str
-    code: Annotated[str, Meta(description="Stable, machine-readable error code.")]
+    code: Annotated[ErrorCode, Meta(description="Stable, machine-readable error code.")]
     leg: NotRequired[LegIndex]
     errors: NotRequired[
         Annotated[list[FieldProblem], Meta(description="One entry per invalid field.")]

@@ -12,9 +12,9 @@ from msgspec.structs import fields
 
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from proxy.access.authentication import COOKIE
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES, PROBLEM_JSON
-from proxy.problems import ProblemDocument, ProblemKind
+from proxy.problems import ALL_KINDS, BY_REJECTION, ProblemDocument, ProblemKind
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS
 
 _REF: Final = "#/components/schemas/{name}"
@@ -43,6 +43,21 @@ _HEADERS: Final = {
 }
 
 _ALWAYS: Final = frozenset({"Location", COORDINATION_HEADER})
+
+_BYTES: Final = {"type": "string", "format": "binary"}
+
+_CODES: Final = {
+    "ErrorCode": {
+        "description": "A stable [error code](/docs/errors). Later versions may add codes.",
+        "type": "string",
+        "enum": [kind.code for kind in ALL_KINDS],
+    },
+    "RejectionCode": {
+        "description": "The [error codes](/docs/errors) with which the ledger rejects a request.",
+        "type": "string",
+        "enum": [kind.code for kind in BY_REJECTION.values()],
+    },
+}
 
 _SECURITY_SCHEMES: Final = {
     "api-key": {
@@ -84,11 +99,6 @@ _REQUEST_HEADERS: Final = {
 def describe(groups: Sequence[EndpointGroup]) -> dict[str, Any]:
     """Return the OpenAPI document for the given endpoints."""
     endpoints = [endpoint for group in groups for endpoint in group.endpoints]
-    kinds: list[type] = [ProblemDocument]
-    for endpoint in endpoints:
-        kinds += [kind for reply in endpoint.replies for kind in (*reply.kinds, *reply.parts)]
-        kinds += [endpoint.body] if endpoint.body else []
-    _, components = msgspec.json.schema_components(dict.fromkeys(kinds), ref_template=_REF)
     paths: dict[str, dict[str, Any]] = {}
     for group in groups:
         for endpoint in group.endpoints:
@@ -99,13 +109,50 @@ def describe(groups: Sequence[EndpointGroup]) -> dict[str, Any]:
         "info": {"title": "E-wallet", "version": version("ewallet"), "description": _ABOUT},
         "tags": [{"name": item.name, "description": item.introduction} for item in groups],
         "paths": paths,
-        "components": {"schemas": components, "securitySchemes": _SECURITY_SCHEMES},
+        "components": {"schemas": _schemas(endpoints), "securitySchemes": _SECURITY_SCHEMES},
+    }
+
+
+def _schemas(endpoints: Iterable[Endpoint]) -> dict[str, Any]:
+    """Return the named schemas: those of bodies and their parts, unions, and error codes."""
+    named: list[type | OneOf] = [ProblemDocument]
+    for endpoint in endpoints:
+        named += [kind for reply in endpoint.replies for kind in (*reply.kinds, *reply.parts)]
+        named += [endpoint.body] if endpoint.body else []
+    kinds = [kind for each in named for kind in (each.kinds if isinstance(each, OneOf) else [each])]
+    _, schemas = msgspec.json.schema_components(dict.fromkeys(kinds), ref_template=_REF)
+    for schema in schemas.values():
+        for field in schema["properties"].values():
+            _describe_default(field)
+    unions = {each.name: _union(each, schemas) for each in named if isinstance(each, OneOf)}
+    return schemas | unions | _CODES
+
+
+def _describe_default(field: dict[str, Any]) -> None:
+    """Move a default into the description: generators type a field that has one as required."""
+    if default := field.pop("default", None):
+        field["description"] = f"{field.get('description', '')} Defaults to `{default}`.".lstrip()
+
+
+def _union(union: OneOf, schemas: dict[str, Any]) -> dict[str, Any]:
+    mapping = {
+        value: _reference(kind)["$ref"]
+        for kind in union.kinds
+        for value in schemas[kind.__name__]["properties"][union.discriminator]["enum"]
+    }
+    return {
+        "oneOf": [_reference(kind) for kind in union.kinds],
+        "discriminator": {"propertyName": union.discriminator, "mapping": mapping},
     }
 
 
 def _operation(endpoint: Endpoint) -> dict[str, Any]:
     summary, _, description = (getdoc(endpoint.handler) or "").partition("\n\n")
-    described: dict[str, Any] = {"operationId": endpoint.name, "summary": summary.removesuffix(".")}
+    prefix = "get_" if endpoint.method == "GET" else ""
+    described: dict[str, Any] = {
+        "operationId": endpoint.operation_id or prefix + endpoint.name,
+        "summary": summary.removesuffix("."),
+    }
     if description:
         described["description"] = description
     headers = [
@@ -139,12 +186,12 @@ def _request_content(endpoint: Endpoint) -> dict[str, Any]:
     return content
 
 
-def _batches_of(endpoint: Endpoint, kind: type) -> dict[str, Any]:
+def _batches_of(endpoint: Endpoint, kind: type | OneOf) -> dict[str, Any]:
     """Describe the batch formats: a JSON array, newline-delimited JSON, and maybe Arrow."""
     items = _reference(kind)
     array = {"type": "array", "items": items, "maxItems": JSON_BATCH_TRANSFERS_MAX}
     formats = {JSON: {"schema": array}, JSON_LINES: {"schema": items}}
-    return formats | {ARROW: {}} if endpoint.takes_arrow else formats
+    return formats | {ARROW: {"schema": _BYTES}} if endpoint.takes_arrow else formats
 
 
 def _parameters(endpoint: Endpoint) -> list[dict[str, Any]]:
@@ -177,7 +224,7 @@ def _properties(schema: type[Struct]) -> dict[str, Any]:
 
 def _reply(reply: Reply) -> dict[str, Any]:
     references = [_reference(kind) for kind in reply.kinds]
-    media: dict[str, Any] = {}
+    media: dict[str, Any] = {"schema": {"type": "string"}}
     if references:
         media["schema"] = references[0] if len(references) == 1 else {"oneOf": references}
     content = {reply.content_type: media}
@@ -200,10 +247,14 @@ def _problems(kinds: Iterable[ProblemKind]) -> dict[str, Any]:
 
 
 def _problem_response(kinds: list[ProblemKind]) -> dict[str, Any]:
-    codes = {"properties": {"code": {"examples": [kind.code for kind in kinds]}}}
+    codes = {"code": {"type": "string", "examples": [kind.code for kind in kinds]}}
     return {
         "description": " ".join(f"`{kind.code}`: {kind.detail}" for kind in kinds),
-        "content": {PROBLEM_JSON: {"schema": {"allOf": [_reference(ProblemDocument), codes]}}},
+        "content": {
+            PROBLEM_JSON: {
+                "schema": {"allOf": [_reference(ProblemDocument), {"properties": codes}]}
+            }
+        },
     }
 
 
@@ -218,8 +269,8 @@ def _headers(names: Iterable[str]) -> dict[str, Any]:
     }
 
 
-def _reference(kind: type) -> dict[str, Any]:
-    return {"$ref": _REF.format(name=kind.__name__)}
+def _reference(kind: type | OneOf) -> dict[str, Any]:
+    return {"$ref": _REF.format(name=kind.name if isinstance(kind, OneOf) else kind.__name__)}
 
 
 _ANY_PROBLEM: Final = {

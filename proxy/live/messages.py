@@ -11,7 +11,7 @@ from contracts.cursors import EventCursor
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse
 from contracts.money import currency_code, format_amount
-from proxy.problems import FieldProblem, Problem
+from proxy.problems import ErrorCode, FieldProblem, Problem
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.outcomes import TransferOutcome
@@ -124,7 +124,7 @@ class LiveError(TypedDict):
     """An error. The connection stays open."""
 
     type: Literal["error"]
-    code: Annotated[str, Meta(description="Stable error code.")]
+    code: ErrorCode
     title: str
     detail: str
     account_id: NotRequired[

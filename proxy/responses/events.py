@@ -9,7 +9,7 @@ from contracts.messages import events
 from contracts.messages.commands import LinkedTransfer
 from contracts.messages.feed import FeedRecord
 from contracts.money import currency_code, format_amount
-from proxy.problems import BY_REJECTION
+from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
@@ -76,7 +76,7 @@ class EventTransfer(TypedDict):
 class _Outcome(_Event):
     transaction_id: TransactionId
     hold_id: Annotated[str | None, Meta(description="The hold that it names, unless rejected.")]
-    code: Annotated[str | None, Meta(description="The error code, if it was rejected.")]
+    code: Annotated[RejectionCode | None, Meta(description="The error code, if it was rejected.")]
 
 
 class TransferEvent(_Outcome, EventTransfer):
@@ -116,9 +116,7 @@ class HoldEvent(_Event):
 EVENT_TYPES: Final = (AccountEvent, AssetEvent, TransferEvent, TransactionEvent, HoldEvent)
 
 # msgspec can't describe a union of TypedDicts.
-_ANY_EVENT: Final = {
-    "oneOf": [{"$ref": f"#/components/schemas/{kind.__name__}"} for kind in EVENT_TYPES]
-}
+_ANY_EVENT: Final = {"$ref": "#/components/schemas/FeedEvent"}
 
 
 class EventPage(TypedDict):

@@ -7,7 +7,7 @@ from msgspec import Meta
 from contracts.messages.commands import PlaceHold, VoidHold
 from contracts.messages.queries import HoldResponse, HoldsResponse, HoldStatus
 from contracts.money import currency_code, format_amount
-from proxy.problems import BY_REJECTION
+from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Reference
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
@@ -34,7 +34,7 @@ class Hold(TypedDict):
             extra_json_schema={"enum": [status.name.lower() for status in HoldStatus]},
         ),
     ]
-    code: NotRequired[Annotated[str, Meta(description="Why it was rejected.")]]
+    code: NotRequired[Annotated[RejectionCode, Meta(description="Why it was rejected.")]]
     amount: Text
     currency: Currency
     reference: Annotated[Reference, Meta(description="Free text from the request.")]

@@ -10,7 +10,14 @@ from numpy.typing import NDArray
 
 from contracts.messages.batches import COMPLETED
 from contracts.messages.results import Result
-from proxy.problems import BY_REJECTION, INVALID_REQUEST, TOO_MANY_REQUESTS, FieldProblem, Problem
+from proxy.problems import (
+    BY_REJECTION,
+    INVALID_REQUEST,
+    TOO_MANY_REQUESTS,
+    ErrorCode,
+    FieldProblem,
+    Problem,
+)
 from proxy.requests.schemas import TransferRequest
 
 _ERRORS_MAX: Final = len(TransferRequest.__struct_fields__)
@@ -51,7 +58,7 @@ class _Outcome(TypedDict):
         ]
     ]
     code: NotRequired[
-        Annotated[str, Meta(description="Stable error code, if it did not complete.")]
+        Annotated[ErrorCode, Meta(description="Stable error code, if it did not complete.")]
     ]
     detail: NotRequired[str]
     errors: NotRequired[Annotated[list[FieldProblem], Meta(description="The invalid fields.")]]

@@ -1,7 +1,7 @@
 """The status of the wallet: the writer and readers of each partition, and what is missing."""
 
 from collections.abc import Sequence
-from typing import Annotated, Final, TypedDict
+from typing import Annotated, Final, Literal, TypedDict
 
 from msgspec import Meta, Struct
 
@@ -141,13 +141,15 @@ class StatusResponse(Overview):
 class Healthy(TypedDict):
     """The process is running."""
 
-    status: str
+    status: Literal["ok"]
 
 
 class Ready(TypedDict):
     """The wallet accepts transfers, though perhaps not for every partition or protocol."""
 
-    status: Annotated[str, Meta(description="`ready`, or `degraded` if anything is missing.")]
+    status: Annotated[
+        Literal["ready", "degraded"], Meta(description="`degraded` if anything is missing.")
+    ]
     missing: list[FieldProblem]
     without_standby: WithoutStandby
 

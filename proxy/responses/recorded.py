@@ -20,7 +20,7 @@ from contracts.messages.queries import (
 )
 from contracts.money import format_amount
 from contracts.postings import PAYING_STEPS
-from proxy.problems import BY_REJECTION
+from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     CoordinationName,
@@ -47,13 +47,6 @@ StepName = Annotated[
         extra_json_schema={"enum": [_START, *(step.name.lower() for step in Step)]},
     ),
 ]
-Reason = Annotated[
-    str,
-    Meta(
-        description="Error code, as in the response to the transfer.",
-        extra_json_schema={"enum": [kind.code for kind in BY_REJECTION.values()]},
-    ),
-]
 
 
 class TransferStep(TypedDict):
@@ -65,7 +58,8 @@ class TransferStep(TypedDict):
     at: Timestamp
     code: NotRequired[
         Annotated[
-            Reason, Meta(description="Why the step was rejected, or rolled the transfer back.")
+            RejectionCode,
+            Meta(description="Why the step was rejected, or rolled the transfer back."),
         ]
     ]
 
@@ -101,7 +95,7 @@ class RecordedRejected(_Recorded):
     """A transfer that was rejected or rolled back. No money moved."""
 
     status: Literal["rejected"]
-    code: Reason
+    code: RejectionCode
     detail: str
     rejected_at: Timestamp
 
@@ -139,7 +133,9 @@ class TransferSummary(TransferFields):
         list[Leg] | None, Meta(description="All transfers of a transaction; otherwise null.")
     ]
     status: Literal["completed", "rejected"]
-    code: Annotated[Reason | None, Meta(description="Why it was rejected; null if it completed.")]
+    code: Annotated[
+        RejectionCode | None, Meta(description="Why it was rejected; null if it completed.")
+    ]
     partition: PartitionNumber
     sequence: Annotated[
         int, Meta(description="Sequence of the outcome; with choreography, of the debit.")

@@ -13,7 +13,7 @@ from contracts.messages.commands import LinkedTransfer, Transaction, Transfer
 from contracts.messages.queries import TransferRecord, TransferResponse
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
-from proxy.problems import BY_REJECTION, LegIndex
+from proxy.problems import BY_REJECTION, LegIndex, RejectionCode
 from proxy.requests.fields import Reference
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
@@ -91,7 +91,7 @@ class TransactionRejected(_Journaled):
     """A rejected transaction. None of its transfers moved money."""
 
     status: Literal["rejected"]
-    code: Annotated[str, Meta(description="Error code, as in the response to the transaction.")]
+    code: RejectionCode
     detail: str
     leg: LegIndex | None
     rejected_at: Timestamp

@@ -82,6 +82,7 @@ ASSETS: Final = EndpointGroup(
             "/wallet/assets",
             assets,
             Scope.READ,
+            operation_id="list_assets",
             parameters=AssetsParameters,
             replies=(Reply(200, "All custom assets.", (AssetList,)),),
         ),

@@ -15,21 +15,29 @@ from proxy.requests.parameters import NoParameters
 Handler = Callable[[App, Request], Awaitable[web.StreamResponse]]
 
 
+class OneOf(Struct, frozen=True):
+    """A named union of types, which the value of the field `discriminator` tells apart."""
+
+    name: str
+    discriminator: str
+    kinds: tuple[type, ...]
+
+
 class Reply(Struct, frozen=True):
     """A success response of an endpoint, as documented in OpenAPI."""
 
     status: int
     description: str
-    kinds: tuple[type, ...] = ()
+    kinds: tuple[type | OneOf, ...] = ()
     """Possible types of the JSON body."""
     headers: tuple[str, ...] = ()
-    parts: tuple[type, ...] = ()
-    """Types that the schema of the body refers to only by name."""
+    parts: tuple[OneOf, ...] = ()
+    """Unions that the schema of the body refers to only by name."""
     content_type: str = JSON
 
 
 class Endpoint(Struct, frozen=True):
-    """A method and path. The handler's name and docstring appear in the API reference."""
+    """A method and path. The handler's docstring appears in the API reference."""
 
     method: str
     path: str
@@ -54,10 +62,14 @@ class Endpoint(Struct, frozen=True):
     """Example bodies by name, which work on a new wallet. If the path contains an account id, the
     name is used as that id.
     """
+    operation_id: str = ""
+    """The function's name in generated clients, which starts with a verb. The default is the
+    handler's name, after `get_` if the method is GET.
+    """
 
     @property
     def name(self) -> str:
-        """The `operationId`, which generated clients use as a function name."""
+        """The name of the handler."""
         return self.handler.__name__
 
 

@@ -6,7 +6,7 @@ from proxy import problems
 from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import Problem
 from proxy.requests.feed_cursor import NOW
@@ -33,6 +33,8 @@ async def events(app: App, request: Request) -> WholeResponse:
     return json_response(200, body)
 
 
+_FEED_EVENT: Final = OneOf("FeedEvent", "type", EVENT_TYPES)
+
 EVENTS: Final = EndpointGroup(
     "Events",
     "Keep other services in sync with everything that happens in the wallet.",
@@ -42,10 +44,11 @@ EVENTS: Final = EndpointGroup(
             "/wallet/events",
             events,
             Scope.READ,
+            operation_id="list_events",
             parameters=EventsParameters,
             headers=("Prefer",),
             replies=(
-                Reply(200, "The next events, oldest first.", (EventPage,), parts=EVENT_TYPES),
+                Reply(200, "The next events, oldest first.", (EventPage,), parts=(_FEED_EVENT,)),
             ),
             problems=(problems.HISTORY_REPLACED, problems.JOURNAL_UNREADABLE),
         ),

@@ -85,6 +85,7 @@ HEALTH: Final = EndpointGroup(
             "/wallet/transfers/unfinished",
             unfinished_transfers,
             Scope.MONITOR,
+            operation_id="list_unfinished_transfers",
             parameters=UnfinishedParameters,
             replies=(Reply(200, "The oldest across all partitions.", (UnfinishedTransfers,)),),
         ),

@@ -137,6 +137,7 @@ HOLDS: Final = EndpointGroup(
             "/wallet/accounts/{account_id}/holds",
             holds,
             Scope.READ,
+            operation_id="list_holds",
             parameters=HoldsParameters,
             replies=(Reply(200, "A page of open holds.", (HoldPage,)),),
             problems=(problems.ACCOUNT_NOT_FOUND, problems.SEQUENCE_NOT_REACHED),

@@ -12,7 +12,7 @@ from msgspec import Meta
 from contracts.limits import HEADER_BYTES_MAX
 from proxy import problems
 from proxy.access.authentication import COOKIE
-from proxy.access.identity import Identity
+from proxy.access.identity import Identity, Scope
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
@@ -30,7 +30,7 @@ class Session(TypedDict):
     """A client's name and scopes."""
 
     name: Annotated[str | None, Meta(description="Null if the wallet has no authentication.")]
-    scopes: list[str]
+    scopes: list[Annotated[str, Meta(extra_json_schema={"enum": [each.value for each in Scope]})]]
 
 
 async def session(app: App, request: Request) -> WholeResponse:

@@ -89,6 +89,7 @@ DOWNLOAD_STATEMENT: Final = Endpoint(
     "/wallet/accounts/{account_id}/statement",
     download_statement,
     Scope.READ,
+    operation_id="download_statement",
     parameters=StatementParameters,
     replies=(Reply(200, "The statement.", content_type=CSV),),
     problems=(

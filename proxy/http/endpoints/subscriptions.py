@@ -13,7 +13,7 @@ from proxy.access.identity import Identity, Scope
 from proxy.access.quota import Quota
 from proxy.http.app import App, Request
 from proxy.http.connection import Connection
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
 from proxy.http.request_log import REQUEST_ID_HEADER
 from proxy.live.messages import (
     ChangeMessage,
@@ -101,8 +101,12 @@ async def _make_transfer(
     return outcome_of(transfer.transaction_id, result)
 
 
-_FROM_CLIENT: Final = (Subscribe, Unsubscribe, SendTransfer, Ping)
-_FROM_WALLET: Final = (StateMessage, ChangeMessage, Unsubscribed, Transferred, Pong, LiveError)
+_FROM_CLIENT: Final = OneOf("ClientMessage", "op", (Subscribe, Unsubscribe, SendTransfer, Ping))
+_FROM_WALLET: Final = OneOf(
+    "ServerMessage",
+    "type",
+    (StateMessage, ChangeMessage, Unsubscribed, Transferred, Pong, LiveError),
+)
 
 SUBSCRIPTIONS: Final = EndpointGroup(
     "Live balances",
@@ -113,13 +117,14 @@ SUBSCRIPTIONS: Final = EndpointGroup(
             "/wallet/subscribe",
             subscribe,
             Scope.READ,
+            operation_id="subscribe",
             is_websocket=True,
             replies=(
                 Reply(
                     101,
                     "The connection is upgraded to a WebSocket that carries JSON text messages."
                     " Client messages have an `op`, and server messages have a `type`.",
-                    (*_FROM_CLIENT, *_FROM_WALLET),
+                    (_FROM_CLIENT, _FROM_WALLET),
                 ),
             ),
         ),

@@ -27,6 +27,7 @@ from proxy.http.endpoints.endpoint import (
     SUCCESS_HEADERS,
     Endpoint,
     EndpointGroup,
+    OneOf,
     Reply,
 )
 from proxy.http.submission import credit_steps, query_reader, submit
@@ -164,6 +165,15 @@ def _coordination(app: App, request: web.BaseRequest) -> Coordination:
     return choose_coordination(headers.getall(COORDINATION_HEADER), app.choices)
 
 
+_RECORDS: Final = (
+    OneOf("TransferRecord", "status", (RecordedCompleted, RecordedRejected, RecordedPending)),
+    OneOf(
+        "TransactionRecord",
+        "status",
+        (TransactionCompleted, TransactionRejected, TransactionStarted),
+    ),
+)
+
 _REJECTED_TRANSFERS: Final = (
     problems.ACCOUNT_NOT_OWNED,
     problems.FROM_ACCOUNT_NOT_FOUND,
@@ -192,6 +202,7 @@ TRANSFERS: Final = EndpointGroup(
             "/wallet/transfer",
             transfer,
             Scope.TRANSFER,
+            operation_id="create_transfer",
             body=SingleTransferRequest,
             examples={
                 "bank": {
@@ -219,6 +230,7 @@ TRANSFERS: Final = EndpointGroup(
             "/wallet/transactions",
             transaction,
             Scope.TRANSFER,
+            operation_id="create_transaction",
             body=TransactionRequest,
             examples={
                 "top-up with a fee": {
@@ -249,6 +261,7 @@ TRANSFERS: Final = EndpointGroup(
             "/wallet/transfers",
             transfer_batch,
             Scope.TRANSFER,
+            operation_id="create_transfer_batch",
             body=TransferRequest,
             is_batch=True,
             takes_arrow=True,
@@ -271,6 +284,7 @@ TRANSFERS: Final = EndpointGroup(
             "/wallet/transfers",
             transfers,
             Scope.READ,
+            operation_id="list_transfers",
             parameters=TransfersParameters,
             replies=(Reply(200, "A page of transfers.", (TransferPage,)),),
             problems=(problems.SEQUENCE_NOT_REACHED, problems.HISTORY_REPLACED),
@@ -282,14 +296,7 @@ TRANSFERS: Final = EndpointGroup(
             Scope.READ,
             parameters=TransferParameters,
             replies=(
-                Reply(
-                    200,
-                    "The outcome, or `pending`.",
-                    (
-                        *(RecordedCompleted, RecordedRejected, RecordedPending),
-                        *(TransactionCompleted, TransactionRejected, TransactionStarted),
-                    ),
-                ),
+                Reply(200, "The outcome, or `pending`. A transaction has `transfers`.", _RECORDS),
             ),
             problems=(
                 problems.TRANSFER_NOT_FOUND,

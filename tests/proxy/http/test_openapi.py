@@ -16,11 +16,13 @@ from proxy.http.endpoints.table import ENDPOINTS, GROUPS
 from proxy.http.errors_page import errors_page
 from proxy.http.files import read_files
 from proxy.http.openapi import describe
-from proxy.problems import ALL_KINDS
+from proxy.problems import ALL_KINDS, BY_REJECTION
 from proxy.requests.fields import FIELD_ERRORS, JSON_RULES, RULES
 from tests.proxy.conftest import Wallet
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
+SCHEMAS: dict[str, Any] = DOCUMENT["components"]["schemas"]
+OPERATIONS = [each for methods in DOCUMENT["paths"].values() for each in methods.values()]
 FIELDS = [
     field
     for endpoint in ENDPOINTS
@@ -66,6 +68,71 @@ def test_a_body_is_described_by_the_type_that_decodes_it(endpoint: Endpoint) -> 
     assert list(schema["properties"]) == [field.encode_name for field in fields]
     assert schema["required"] == [field.name for field in fields if field.required]
     assert schema["additionalProperties"] is False
+
+
+def _fields_named(*names: str) -> dict[str, Any]:
+    """Return the schemas of the fields with these names, by "Type.field"."""
+    return {
+        f"{kind}.{name}": field
+        for kind, schema in SCHEMAS.items()
+        for name, field in schema.get("properties", {}).items()
+        if not names or name in names
+    }
+
+
+def test_defaults_are_stated_in_words_because_generators_would_require_their_fields() -> None:
+    fields = _fields_named()
+    assert [name for name, field in fields.items() if "default" in field] == []
+    assert fields["OpenAccountRequest.overdraft_limit"]["description"].endswith("Defaults to `0`.")
+
+
+def test_every_body_has_a_schema_in_each_of_its_formats() -> None:
+    untyped = [
+        (operation["operationId"], media_type)
+        for operation in OPERATIONS
+        for body in (operation.get("requestBody", {}), *operation["responses"].values())
+        for media_type, media in body.get("content", {}).items()
+        if not media.get("schema")
+    ]
+    assert untyped == []
+
+
+def test_error_codes_statuses_and_kinds_are_enums() -> None:
+    assert SCHEMAS["ErrorCode"]["enum"] == [kind.code for kind in ALL_KINDS]
+    assert SCHEMAS["RejectionCode"]["enum"] == [kind.code for kind in BY_REJECTION.values()]
+    plain = {
+        name
+        for name, field in _fields_named("code", "status", "type", "kind", "op", "scopes").items()
+        if not re.search(rb'"enum"|Code"', orjson.dumps(field))
+    }
+    assert plain == {
+        *("AssetDefinition.code", "AssetPending.code"),  # chosen by the client
+        *("ProblemDocument.status", "ProblemDocument.type"),  # a number and a URL
+        "FieldProblem.code",
+    }
+
+
+@pytest.mark.parametrize(
+    "name", ["FeedEvent", "TransferRecord", "TransactionRecord", "ClientMessage", "ServerMessage"]
+)
+def test_one_required_field_tells_the_members_of_a_union_apart(name: str) -> None:
+    discriminator = SCHEMAS[name]["discriminator"]
+    field = discriminator["propertyName"]
+    values = []
+    for member in SCHEMAS[name]["oneOf"]:
+        schema = SCHEMAS[member["$ref"].rpartition("/")[2]]
+        assert field in schema["required"]
+        values += [(value, member["$ref"]) for value in schema["properties"][field]["enum"]]
+    assert values == list(discriminator["mapping"].items())
+
+
+def test_operation_ids_are_unique_and_start_with_a_verb() -> None:
+    names = [operation["operationId"] for operation in OPERATIONS]
+    assert len(set(names)) == len(names)
+    assert {name.partition("_")[0] for name in names} == {
+        *("get", "list", "download", "subscribe", "sign"),
+        *("create", "open", "change", "define", "place", "void"),
+    }
 
 
 def test_every_field_of_every_endpoint_has_a_rule() -> None:
