@@ -130,6 +130,10 @@ def query_all_subject(partition: int) -> str:
     return f"wallet.qry.{partition}.all"
 
 
+EXIT_SUBJECT: Final = "wallet.exit"
+"""On this subject a writer or reader tells all proxies that it exits because of damage."""
+
+
 def status_subject(role: str) -> str:
     """Return the subject on which every process of a role reports its status."""
     return f"wallet.status.{role}"

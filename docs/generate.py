@@ -1,4 +1,4 @@
-"""Generate the pages on errors, settings and journals in docs/reference from the code: `make docs`.
+"""Generate the pages on errors, settings, metrics and journals in docs/reference: `make docs`.
 
 A test checks that the committed pages are up to date.
 """
@@ -14,6 +14,7 @@ from docs.journal_format import journal_format_page
 from ewallet.cli.main import COMMANDS, main
 from infra.runtime.settings import JournalSettings, settings_of
 from proxy.config import ProxySettings, TokenSettings
+from proxy.metrics.families import FAULTS, SECTIONS
 from proxy.problems import ALL_KINDS
 from writer.config import WriterSettings
 
@@ -39,6 +40,73 @@ as an option: `EWALLET_HTTP_PORT` is `--http-port`. This page is generated from 
 by `make docs`. Buckets use the standard [`AWS_*` variables](../operate/object-storage.md#settings).
 
 """
+METRICS: Final = """\
+# Metrics
+
+`GET /metrics` on a proxy's port returns Prometheus's text format. With authentication, it needs the
+scope `monitor`. Without it, scrape an IP address, or add the host name to `EWALLET_HTTP_HOSTS`.
+This page is generated from `proxy/metrics/families.py` by `make docs`.
+
+**Every proxy responds for the whole wallet.** At each scrape it asks all processes for their
+counters, and waits half a second for them. If Prometheus scrapes several proxies, remove the
+duplicates before adding anything up:
+
+```promql
+sum by (outcome) (max without (instance, pod) (rate(ewallet_transfers_total[1m])))
+```
+
+- The series of one process have the label `process`. They begin at 0 when it starts, and are absent
+  from a scrape that it doesn't respond to.
+- `partition` is a number or `coordinator`. The series of a partition are 0, not absent, while its
+  processes are missing.
+- A proxy without NATS still responds, with `ewallet_nats_connected 0` and its own counters.
+- Buckets double from 0.25 ms to 65 s.
+
+"""
+METRICS_NOTES: Final = """\
+## What counts as a transfer
+
+`ewallet_transfers_total` counts responses, not movements of money.
+
+- Each transfer of a batch counts, and so does a transfer over a WebSocket. One of a batch that
+  could not be sent is `pending`, as in the response.
+- A transaction counts once, however many transfers it has. So does the capture of a hold. Placing
+  or voiding a hold doesn't count.
+- A retry counts again, with the outcome that is replayed. A `pending` transfer counts as
+  `completed` or `rejected` only if it is retried.
+- A transfer that is invalid, unauthenticated or over its caller's rate limit doesn't count. Its
+  request is in `ewallet_http_requests_total`.
+
+## Hops
+
+Hops are timed once per frame, whether it holds one transfer or thousands.
+
+| hop | process | from | to |
+| --- | --- | --- | --- |
+| `queue` | writer | NATS stores a frame of commands | the writer begins to decide it |
+| `decide` | writer | then | the events are encoded |
+| `append` | writer | then | NATS acknowledges them, after fsync and replication |
+| `project` | reader | NATS stores the events, during `append` | it pushes the results |
+| `push` | proxy | then | the proxy receives them |
+
+`queue`, `project` and `push` compare the clocks of two machines, and include their offset. A
+negative time counts as 0.
+
+## Disks
+
+Writers and readers report the file system of their data folder as `data`, and those of the
+archive's folders as `archive-1` and `archive-2`. With `ewallet up`, NATS's store is on `data` too.
+
+NATS doesn't report its disk. `jetstream` is a server's storage limit (`max_file_store`) and what is
+left of it, with the server's monitoring address as `process`. Other files may fill that disk before
+the limit is reached, so give NATS a disk of its own. A server that can't write is `unhealthy` in
+`ewallet_nats_servers`.
+
+## Kinds of integrity faults
+
+The log of the process names the journal or file, and says what to do.
+
+"""
 
 
 def errors_page() -> str:
@@ -48,6 +116,24 @@ def errors_page() -> str:
         for kind in sorted(ALL_KINDS, key=lambda kind: kind.status)
     ]
     return ERRORS + table(("code", "status", "description"), rows)
+
+
+def metrics_page() -> str:
+    """Return the page of metrics, in the order in which `/metrics` has them."""
+    page = METRICS
+    for title, families in SECTIONS.items():
+        rows = [
+            (
+                f"`{family.name}`",
+                family.kind,
+                ", ".join(f"`{label}`" for label in family.labels),
+                f"{family.summary} {family.details}".strip(),
+            )
+            for family in families
+        ]
+        page += f"## {title}\n\n{table(('metric', 'type', 'labels', 'description'), rows)}\n"
+    kinds = [(f"`{kind}`", description) for kind, description in FAULTS.items()]
+    return page + METRICS_NOTES + table(("kind", "description"), kinds)
 
 
 def settings_page() -> str:
@@ -100,6 +186,7 @@ def table(head: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
 PAGES: Final = {
     "errors.md": errors_page,
     "journal-format.md": journal_format_page,
+    "metrics.md": metrics_page,
     "settings.md": settings_page,
 }
 

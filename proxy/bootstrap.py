@@ -5,12 +5,12 @@ import os
 import secrets
 from functools import partial
 
-from contracts.messages.status import ProxyStatus, encode_status
 from contracts.subjects import status_subject
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
+from infra.runtime.monitor import count_exits
 from infra.runtime.process import (
     FatalError,
     raise_open_file_limit,
@@ -31,6 +31,7 @@ from proxy.http.certificate import read_certificate
 from proxy.http.port import HANDSHAKES_MAX, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
+from proxy.metrics.exporter import Exporter
 
 
 async def serve(stop: asyncio.Event) -> None:
@@ -47,6 +48,7 @@ async def serve(stop: asyncio.Event) -> None:
 
 async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None:
     """Wait for the slot map, then serve until cancelled."""
+    await count_exits(broker)
     slots = await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
     gateway = Gateway(broker, proxy_id, slots)
     watches = Watches(broker, slots, gateway.query_partition)
@@ -65,14 +67,15 @@ async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None
     )
     raise_open_file_limit(app.connections_max + HANDSHAKES_MAX)
     server = HttpServer(app)
-    await _serve_status(broker, proxy_id, gateway)
+    await broker.serve(status_subject("proxy"), app.exporter.respond)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(gateway.run())
+        tasks.create_task(gateway.monitor.probe_loop())
         tasks.create_task(watches.run())
         if not authenticator.is_off:
             tasks.create_task(authenticator.run(broker, server.disconnect_unauthorized))
         # Not a task of the group, because requests still need those tasks during shutdown.
-        await _serve_http(server, settings)
+        await _serve_http(server, settings, app.exporter)
 
 
 async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticator:
@@ -90,20 +93,11 @@ async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticat
     return authenticator
 
 
-async def _serve_status(broker: Broker, proxy_id: str, gateway: Gateway) -> None:
-    """Serve this process's counters on the broker's status subject."""
-    metrics = gateway.metrics
-
-    async def respond(_request: bytes) -> bytes:
-        counts = list(metrics.latency_counts)
-        return encode_status(ProxyStatus(proxy_id, metrics.completed, metrics.rejected, counts))
-
-    await broker.serve(status_subject("proxy"), respond)
-
-
-async def _serve_http(server: HttpServer, settings: ProxySettings) -> None:
+async def _serve_http(server: HttpServer, settings: ProxySettings, exporter: Exporter) -> None:
     """Serve until cancelled, then shut down gracefully, responding to every accepted transfer."""
     certificate = read_certificate(settings.tls_cert, settings.tls_key)
+    if certificate is not None:
+        exporter.certificate_expiry_s = certificate.expiry_s
     try:
         port = await listen(server, host=settings.host, port=settings.port, certificate=certificate)
     except OSError as error:

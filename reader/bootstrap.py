@@ -15,7 +15,8 @@ from infra.broker.port import Broker
 from infra.runtime.coalescer import Coalescer
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
-from infra.runtime.process import raise_open_file_limit, signal_ready, unless_stopped
+from infra.runtime.monitor import Monitor, announce_damage
+from infra.runtime.process import raise_open_file_limit, run_until, signal_ready, unless_stopped
 from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings, read_settings
 from infra.runtime.wall_clock import unix_us
@@ -31,6 +32,8 @@ _MEMTABLE_EVENTS_MAX: Final = 200_000
 twice that during a flush. Four transfers of a batch take as much as one event.
 """
 
+_HOPS: Final = ("project",)
+
 
 async def serve(stop: asyncio.Event) -> None:
     """Run a reader, configured from the environment, until `stop` is set."""
@@ -39,8 +42,15 @@ async def serve(stop: asyncio.Event) -> None:
     name_process(_process_name())
     broker = await unless_stopped(stop, connect(settings, name=_process_name(), role=ROLE))
     broker.waits_for_archive = True
+    monitor = Monitor(_HOPS)
     try:
-        await serve_on(broker, settings, stop, signal_ready)
+        serving = serve_on(broker, settings, stop, signal_ready, monitor=monitor)
+        await run_until(
+            asyncio.Event(), serving, monitor.probe_loop(), monitor.watch_disks(settings)
+        )
+    except Exception as error:
+        await announce_damage(broker, _process_name(), error)
+        raise
     finally:
         await broker.close()
 
@@ -51,6 +61,8 @@ async def serve_on(
     stop: asyncio.Event,
     ready: Callable[[], None],
     quarantine: Quarantine | None = None,
+    *,
+    monitor: Monitor | None = None,
 ) -> None:
     """Consume the served journals, push results and serve queries until `stop` is set.
 
@@ -60,9 +72,10 @@ async def serve_on(
     """
     numbers = settings.served
     quarantine = quarantine or Quarantine(numbers)
+    monitor = monitor or Monitor(_HOPS)
     shared = Shared(
         broker,
-        ResultSender(broker, unix_us),
+        ResultSender(broker, unix_us, monitor.hops["project"]),
         Coalescer(),
         asyncio.Lock(),
         Lookups(ThreadPoolExecutor(1, "past")),
@@ -79,7 +92,8 @@ async def serve_on(
             files.callback(high_water_mark.close)
             folder = history_folder(settings.data_dir, number, ROLE)
             factories[number] = partial(Partition, number, folder, shared, high_water_mark)
-        await ReaderServer(_process_name(), shared, factories, quarantine).run(stop, ready)
+        server = ReaderServer(_process_name(), shared, factories, quarantine, monitor)
+        await server.run(stop, ready)
 
 
 def _process_name() -> str:

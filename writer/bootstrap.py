@@ -9,10 +9,14 @@ from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.messages.status import (
+    WITH_METRICS,
+    NatsServer,
     WriterCoordinator,
+    WriterMetrics,
     WriterPartition,
     WriterStatus,
     encode_status,
@@ -30,6 +34,7 @@ from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.connection import connect
 from infra.runtime.logs import name_process
 from infra.runtime.memory import memory_percent
+from infra.runtime.monitor import announce_damage
 from infra.runtime.process import (
     raise_open_file_limit,
     retry_until_success,
@@ -67,6 +72,7 @@ class Writers(Struct, frozen=True):
     nats_errors: dict[str, str] = {}
     """Problems with the NATS servers and the archive, as messages for the status report."""
     archive: Archive | None = None
+    nats_servers: dict[str, NatsServer] = {}
 
     def works(self) -> list[Coroutine[Any, Any, None]]:
         """Return the process's coroutines. A failing partition is quarantined; the others go on."""
@@ -115,12 +121,19 @@ async def serve(stop: asyncio.Event) -> None:
             await serve_status(broker, writers)
             works = (
                 until_closed(broker),
-                watch_health(settings.nats_monitor_url, writers.nats_errors, silent),
+                watch_health(
+                    settings.nats_monitor_url, writers.nats_errors, writers.nats_servers, silent
+                ),
+                writers.shared.monitor.probe_loop(),
+                writers.shared.monitor.watch_disks(settings),
                 _signal_ready(writers),
                 _leave(stop, writers.election),
                 *writers.works(),
             )
             await run_until(asyncio.Event(), *works)
+    except Exception as error:
+        await announce_damage(broker, writer_id, error)
+        raise
     finally:
         await broker.close()
 
@@ -197,8 +210,14 @@ def make_writers(
 async def serve_status(broker: Broker, writers: Writers) -> None:
     """Serve status requests for this writer."""
 
-    async def respond(_request: bytes) -> bytes:
-        return encode_status(writer_status(writers))
+    async def respond(request: bytes) -> bytes:
+        status = writer_status(writers)
+        if request == WITH_METRICS:
+            process, offset_ms = writers.shared.monitor.report(), writers.election.clock_offset_ms
+            status = replace(
+                status, metrics=WriterMetrics(process, offset_ms, writers.nats_servers)
+            )
+        return encode_status(status)
 
     await broker.serve(status_subject("writer"), respond)
 

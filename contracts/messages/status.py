@@ -1,24 +1,91 @@
-"""Status reports that writers, readers and proxies serve on `subjects.status_subject`."""
+"""Status reports that writers, readers and proxies serve on `subjects.status_subject`.
 
-from typing import Final
+Decoding checks the range of every number, so that no report can break the code that renders it.
+"""
+
+from typing import Annotated, Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
+from contracts.histogram import Count, Histogram
+from contracts.limits import PARTITION_COUNT_MAX
 from contracts.messages.frames import DECODE_ERRORS
+
+WITH_METRICS: Final = b"metrics"
+"""The request of a scrape. Only its responses have `metrics`, so the frequent polls stay small."""
+
+_UnixMs = Annotated[int, Meta(ge=0, le=253_402_300_799_999)]  # to the end of the year 9999
+_Integer = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
+
+
+class Disk(Struct, frozen=True):
+    """The space that a process may use on one disk."""
+
+    free_bytes: Count
+    size_bytes: Count
+
+
+class NatsServer(Struct, frozen=True):
+    """The result of a writer's latest check of a NATS server."""
+
+    is_healthy: bool
+    disk: Disk | None = None
+    """JetStream's storage limit, and what is left of it."""
+
+
+class ProcessMetrics(Struct, frozen=True):
+    """What every process measures. Counts and histograms begin when it starts."""
+
+    version: str
+    hops: dict[str, Histogram]
+    loop_delay: Histogram
+    faults: dict[str, Count]
+    """Integrity faults by kind."""
+    disks: dict[str, Disk]
+
+
+class WriterMetrics(Struct, frozen=True):
+    """A writer's part of a scrape."""
+
+    process: ProcessMetrics
+    clock_offset_ms: _Integer
+    """Its wall clock minus that of NATS."""
+    nats_servers: dict[str, NatsServer]
+    """By the host and port of their monitoring endpoints."""
+
+
+class ReaderMetrics(Struct, frozen=True):
+    """A reader's part of a scrape."""
+
+    process: ProcessMetrics
+
+
+class ProxyMetrics(Struct, frozen=True):
+    """A proxy's part of a scrape."""
+
+    process: ProcessMetrics
+    pending: Count
+    failed: Count
+    rejections: dict[str, Count]
+    """Rejected transfers by error code."""
+    responses: list[tuple[str, Count, Count]]
+    """Route, HTTP status, and number of responses."""
+    memory_percent: Count
+    certificate_expiry_s: _Integer | None
 
 
 class WriterPartition(Struct, frozen=True):
     """A partition that a writer leads."""
 
-    partition: int
-    epoch: int
-    sequence: int
+    partition: Count
+    epoch: Count
+    sequence: Count
     """Sequence of the last event that is known to be durable."""
-    accounts: int
-    unfinished: int
+    accounts: Count
+    unfinished: Count
     """Transfers to other partitions that started here and have no outcome yet."""
-    oldest_started_at_ms: int
+    oldest_started_at_ms: _UnixMs
     """Start of the oldest unfinished transfer, Unix ms; 0 if there is none."""
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
@@ -32,10 +99,10 @@ class WriterCoordinator(Struct, frozen=True):
     """A coordinator that a writer leads."""
 
     name: str
-    epoch: int
-    sequence: int
-    unfinished: int
-    oldest_started_at_ms: int
+    epoch: Count
+    sequence: Count
+    unfinished: Count
+    oldest_started_at_ms: _UnixMs
 
 
 class WriterStatus(Struct, frozen=True, tag="writer"):
@@ -54,25 +121,28 @@ class WriterStatus(Struct, frozen=True, tag="writer"):
     """Faults of NATS servers, one sentence each, for an operator."""
     clock_error: str = ""
     """Fault of the clock that timestamps new events, as a sentence for an operator, or empty."""
-    memory_percent: int = 0
+    memory_percent: Count = 0
     """Memory in use, as a percentage of the process's limit."""
+    metrics: WriterMetrics | None = None
 
 
 class ReaderPartition(Struct, frozen=True):
     """A partition whose journal a reader consumes."""
 
-    partition: int
-    sequence: int
+    partition: Count
+    sequence: Count
     """Sequence of the last event that was projected and pushed."""
-    stored_sequence: int
+    stored_sequence: Count
     """Sequence of the last event in the reader's store."""
-    lag_frames: int
+    lag_frames: Count
     """Frames that were received and are not projected yet."""
-    accounts: int
+    accounts: Count
     tip_hash: str
     """Hash of the frame of `sequence`, hexadecimal."""
-    unchained_frames: int = 0
+    unchained_frames: Count = 0
     """Frames that this reader has skipped since startup because they don't extend the chain."""
+    in_transit_minor: dict[str, int] | None = None
+    """For a scrape: currency → what the partition has sent to others less what it has received."""
 
 
 class ReaderStatus(Struct, frozen=True, tag="reader"):
@@ -80,20 +150,23 @@ class ReaderStatus(Struct, frozen=True, tag="reader"):
 
     id: str
     partitions: list[ReaderPartition]
-    memory_percent: int = 0
+    memory_percent: Count = 0
     """Memory in use, as a percentage of the process's limit."""
     serves: list[int] = []
     """The partitions that it is configured to serve, including those it has not caught up with."""
+    quarantined: list[int] = []
+    """Partitions that the reader can't serve until an operator intervenes. Its log says why."""
+    metrics: ReaderMetrics | None = None
 
 
 class ProxyStatus(Struct, frozen=True, tag="proxy"):
     """A proxy process, and how many transfers it has responded to since startup."""
 
     id: str
-    completed: int
-    rejected: int
-    latency_counts: list[int]
-    """Latency histogram: responses per bucket (`proxy.responses.metrics`)."""
+    completed: Count
+    rejected: Count
+    latency: Histogram
+    metrics: ProxyMetrics | None = None
 
 
 ServiceStatus = WriterStatus | ReaderStatus | ProxyStatus
@@ -106,9 +179,16 @@ def encode_status(status: ServiceStatus) -> bytes:
     return msgspec.json.encode(status)
 
 
-def decode_status(data: bytes) -> ServiceStatus:
-    """Decode a status report. Raise msgspec.DecodeError if it is malformed."""
+def decode_status(data: bytes, partition_count: int = PARTITION_COUNT_MAX) -> ServiceStatus:
+    """Decode a status report.
+
+    Raise msgspec.DecodeError if it is malformed, or describes a partition that the wallet lacks.
+    """
     try:
-        return _DECODER.decode(data)
+        status = _DECODER.decode(data)
     except DECODE_ERRORS as error:
         raise msgspec.DecodeError(str(error)) from error
+    for each in () if isinstance(status, ProxyStatus) else status.partitions:
+        if each.partition >= partition_count:
+            raise msgspec.DecodeError(f"there is no partition {each.partition}")
+    return status

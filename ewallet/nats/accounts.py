@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from contracts.subjects import (
     AUDIT_INBOX,
+    EXIT_SUBJECT,
     LEADER_ELECTED,
     REQUESTERS_INBOXES,
     consumer_subject,
@@ -40,6 +41,7 @@ _TO_REQUESTERS: Final = (
     *(f"{inbox}>" for inbox in REQUESTERS_INBOXES),
     f"{LEADER_ELECTED}.*",
     _QUERIES,
+    EXIT_SUBJECT,
 )
 
 

@@ -99,6 +99,7 @@ def _writer(partitions: Sequence[int], *, may_truncate: bool) -> Permissions:
             subjects.SLOT_MAP_SUBJECT,
             subjects.API_KEYS_SUBJECT,  # `ewallet keys` has the writers' password
             subjects.LEASES_SUBJECTS,
+            subjects.EXIT_SUBJECT,
             *_RESPONSES,
         ),
         subscribe=(
@@ -127,6 +128,7 @@ def _reader(partitions: Sequence[int]) -> Permissions:
             *(f"$JS.FC.{stream}.>" for stream in journals),
             _inbox(Role.PROXY),
             f"{subjects.AUDIT_INBOX}.>",
+            subjects.EXIT_SUBJECT,
         ),
         subscribe=(
             _inbox(Role.READER),
@@ -156,6 +158,7 @@ def _proxy(partitions: Sequence[int]) -> Permissions:
             subjects.result_subject("*"),
             *(subjects.change_subject(partition) for partition in partitions),
             subjects.status_subject(Role.PROXY.value),
+            subjects.EXIT_SUBJECT,
         ),
     )
 

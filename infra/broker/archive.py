@@ -35,6 +35,7 @@ from infra.broker.archive_locations import Location
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
+from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
 
@@ -169,6 +170,7 @@ class Archive(Struct, frozen=True):
                 except (CorruptFileError, OSError) as error:
                     if location.has_journal(journal):  # otherwise its disk may not be mounted here
                         _log.warning("%s. Looking for another copy. Check this disk.", error)
+                        count_fault(Fault.CORRUPT_ARCHIVE_COPY)
                         lost.append((location, error))
             except ArchiveUnavailableError as error:
                 outage = error

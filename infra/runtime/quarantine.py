@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from contracts.partitions import partition_title
 from infra.runtime.process import FATAL_ERRORS, causes
+from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +41,7 @@ class Quarantine:
 
     def note(self, partition: int, error: Exception) -> None:
         """Quarantine a partition and log why. Re-raise `error` if no needed partition is left."""
+        count_fault(Fault.QUARANTINE)
         name, found = partition_title(partition), list(causes(error))
         known = next((cause for cause in found if isinstance(cause, FATAL_ERRORS)), None)
         if known is None:

@@ -23,6 +23,8 @@ from typing import BinaryIO, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from infra.storage.integrity import Fault, count_fault
+
 _log = logging.getLogger(__name__)
 
 _BLOCK_BYTES: Final = 4_096
@@ -150,6 +152,7 @@ class CheckedContent(ABC):
                 f"{self.name} is damaged at byte {(start + position) * _BLOCK_BYTES}"
             )
         self._write_back(start + position, block)
+        count_fault(Fault.REPAIRED_BLOCK)
         _log.warning(
             "%s was damaged at byte %s and has been repaired. Check this disk.",
             self.name,

@@ -14,6 +14,7 @@ from time import perf_counter  # noqa: TID251  # measures durations for the log;
 from typing import Final, Protocol, TypeVar
 
 from infra.storage.checked_file import CorruptFileError
+from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import PartitionStore, StoreInterruptedError
 
 _log = logging.getLogger(__name__)
@@ -49,6 +50,8 @@ def restored(
         if chunks is not None:
             return load_state(chunks)
     except Exception as error:  # noqa: BLE001  # even a bug: the journal is the source of truth
+        if isinstance(error, CorruptFileError):  # not a snapshot of another version
+            count_fault(Fault.CORRUPT_STORE)
         why = f"{type(error).__name__}: {error}"
         _log.warning(
             "%s: its snapshot is not used: %s. Replaying the whole journal instead", name, why

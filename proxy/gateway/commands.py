@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
+from contracts.histogram import Histogram
 from contracts.limits import QUEUE_OUTAGE_MS_MAX
 from contracts.messages.commands import Command
 from contracts.messages.frames import COMMAND_FRAME, RESULT_FRAME, FrameDecodeError
@@ -15,6 +16,7 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, result_subject
 from infra.broker.port import Broker, DisconnectedError, NoResponseError, NotAcceptedError
 from infra.runtime.waits import yield_for_group_commit
+from infra.runtime.wall_clock import unix_us
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import Held, HeldRequests, route_of
 from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
@@ -36,7 +38,9 @@ Waiter = asyncio.Future[Result | None]
 class Commands:
     """Sends the commands of one proxy process: the I/O shell around `HeldRequests`."""
 
-    def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap) -> None:
+    def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap, pushes: Histogram) -> None:
+        """`pushes` gets the time that each frame of results took from its reader."""
+        self._pushes = pushes
         self._broker = broker
         self.proxy_id: Final = proxy_id
         self._slots = slots
@@ -161,6 +165,8 @@ class Commands:
         except FrameDecodeError as error:
             _log.error("Results can't be read: %s. Run all services of one version.", error)
             return
+        if frame.pushed_at_us:
+            self._pushes.observe(unix_us() - frame.pushed_at_us)
         acknowledged = set[int]()
         others: list[Result | BatchResult] = [*frame.batches]
         for result in frame.results:

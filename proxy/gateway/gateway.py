@@ -47,16 +47,14 @@ from contracts.messages.queries import (
 )
 from contracts.messages.results import Result
 from contracts.messages.status import (
-    ProxyStatus,
-    ReaderStatus,
     ServiceStatus,
-    WriterStatus,
     decode_status,
 )
 from contracts.slot_map import SlotMap
 from contracts.subjects import status_subject
 from contracts.totals import Totals, decode_totals, sum_totals
 from infra.broker.port import Broker
+from infra.runtime.monitor import Monitor
 from proxy.gateway.admission import Admission
 from proxy.gateway.assets import AssetCache
 from proxy.gateway.batch_delivery import Delivery
@@ -71,7 +69,7 @@ from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
 from proxy.responses.metrics import TransferMetrics
 from proxy.responses.outcomes import PENDING, BatchResult
-from proxy.responses.overview import GatewayStatus
+from proxy.responses.overview import GatewayStatus, gateway_status
 from proxy.responses.timing import Timing
 
 _log = logging.getLogger(__name__)
@@ -105,12 +103,14 @@ class Gateway:
 
     def __init__(self, broker: Broker, proxy_id: str, slots: SlotMap) -> None:
         self._broker = broker
+        self.proxy_id: Final = proxy_id
         self.slots: Final = slots
         """Maps each account to its partition."""
         self.metrics: Final = TransferMetrics()
         """Counters of the transfers whose outcomes this process has returned."""
+        self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
-        self._commands = Commands(broker, proxy_id, slots)
+        self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"])
         self._readers = Readers(broker)
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
@@ -142,15 +142,23 @@ class Gateway:
         A duplicate transfer or transaction returns its original outcome. `timing` records the
         timestamps of the stages. Raise Problem if nothing was sent.
         """
+        if not isinstance(command, PAYMENTS):
+            return await self._commands.hold(command, wait_ms, timing).waiter
         started_s = perf_counter()
-        held = self._commands.hold(command, wait_ms, timing)
-        result = await held.waiter
-        if result is None or not isinstance(command, PAYMENTS):
-            return result
+        try:
+            held = self._commands.hold(command, wait_ms, timing)
+            result = await held.waiter
+        except Problem:
+            self.metrics.failed += 1
+            raise
+        if result is None:
+            self.metrics.pending += 1
+            return None
         if result.duplicate:
             duplicates = {(command.from_account_id, command.transaction_id): result.sequence}
             found = await self._original_outcomes(duplicates, held.deadline_ms / 1_000)
             if not found:
+                self.metrics.pending += 1
                 return None
             (first,) = found.values()
             result = replace(
@@ -164,10 +172,7 @@ class Gateway:
                 transfer_index=first.transaction.rejected_index if first.transaction else None,
                 sequences=first.sequences,
             )
-        is_rejected = result.rejection is not None
-        self.metrics.record(
-            perf_counter() - started_s, completed=not is_rejected, rejected=is_rejected
-        )
+        self.metrics.record(perf_counter() - started_s, result.rejection)
         return result
 
     async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
@@ -188,9 +193,7 @@ class Gateway:
             codes[duplicate] = [
                 (found[name].rejection or COMPLETED) if name in found else PENDING for name in names
             ]
-        completed = int(np.count_nonzero(codes == COMPLETED))
-        rejected = len(codes) - completed - int(np.count_nonzero(codes == PENDING))
-        self.metrics.record(perf_counter() - started_s, completed=completed, rejected=rejected)
+        self.metrics.record_batch(perf_counter() - started_s, codes)
         return BatchResult(codes, outcomes.replayed & (codes != PENDING))
 
     async def _original_outcomes(
@@ -329,23 +332,22 @@ class Gateway:
             self._status_request = asyncio.create_task(self._collect_status())
         return await asyncio.shield(self._status_request)
 
-    async def _collect_status(self) -> GatewayStatus:
+    async def request_status(self, request: bytes, wait_s: float) -> GatewayStatus:
+        """Send a status request to every process, and return what arrives within `wait_s`."""
         responses = await asyncio.gather(
             *(
-                self._broker.request_all(status_subject(role), b"", timeout_s=_STATUS_WAIT_S)
+                self._broker.request_all(status_subject(role), request, timeout_s=wait_s)
                 for role in ("writer", "reader", "proxy")
             ),
             return_exceptions=True,
         )
-        found = [
-            status for role in responses if isinstance(role, list) for status in _decodable(role)
-        ]
-        status = GatewayStatus(
-            writers=[status for status in found if isinstance(status, WriterStatus)],
-            readers=[status for status in found if isinstance(status, ReaderStatus)],
-            is_connected=self._broker.is_connected,
-            proxies=[status for status in found if isinstance(status, ProxyStatus)],
+        reports = [report for role in responses if isinstance(role, list) for report in role]
+        return gateway_status(
+            _decodable(reports, self.slots.partition_count), is_connected=self._broker.is_connected
         )
+
+    async def _collect_status(self) -> GatewayStatus:
+        status = await self.request_status(b"", _STATUS_WAIT_S)
         self._commands.admission = Admission(status.writers, is_full=status.is_full)
         self._roster = enrol(self._roster, status, self._loop.time())
         return status
@@ -359,10 +361,10 @@ class Gateway:
             await asyncio.sleep(_STATUS_EVERY_S)  # noqa: TID251  # poll: outages are not announced
 
 
-def _decodable(reports: Iterable[bytes]) -> Iterator[ServiceStatus]:
+def _decodable(reports: Iterable[bytes], partition_count: int) -> Iterator[ServiceStatus]:
     """Yield the reports that this version can decode."""
     for report in reports:
         try:
-            yield decode_status(report)
+            yield decode_status(report, partition_count)
         except msgspec.DecodeError as error:
             _log.warning("A status can't be read: %s. Run all services of one version.", error)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection
-from functools import partial
+from functools import cached_property, partial
 
 from aiohttp import web
 from msgspec import Struct, field
@@ -17,12 +17,13 @@ from proxy.gateway.gateway import Gateway
 from proxy.http.request_log import RequestLog
 from proxy.live.watches import Watches
 from proxy.live.websocket import WebSocketListener
+from proxy.metrics.exporter import Exporter
 from proxy.requests.fields import CHOICES_DEFAULT
 from proxy.requests.validation import Values
 from proxy.responses.metrics import MetricsSampler
 
 
-class App(Struct, eq=False):
+class App(Struct, eq=False, dict=True):
     """The components and settings of a proxy process, shared by all handlers."""
 
     gateway: Gateway
@@ -53,6 +54,11 @@ class App(Struct, eq=False):
     """Connected WebSocket clients."""
     is_shutting_down: bool = False
     """Whether the process is shutting down. Each connection then closes after its next response."""
+
+    @cached_property
+    def exporter(self) -> Exporter:
+        """Serves `/metrics`, and this process's part of it."""
+        return Exporter(self.gateway, self.authenticator, self.now_ms)
 
 
 class Request(Struct, frozen=True):

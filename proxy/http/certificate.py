@@ -16,6 +16,7 @@ class Certificate:
     def __init__(self, certificate: str, key: str) -> None:
         self._paths: Final = certificate, key
         self._state = self._files_state()
+        self._expiry_s: int | None = None
         try:
             self._context = self._load()
         except OSError as error:
@@ -39,11 +40,17 @@ class Certificate:
                 _log.info("Reloaded the TLS certificate from %s.", self._paths[0])
         return self._context
 
+    def expiry_s(self) -> int | None:
+        """Return the Unix time at which the certificate in use expires, or None if unknown."""
+        self.context()
+        return self._expiry_s
+
     def _load(self) -> ssl.SSLContext:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         # Without a password, OpenSSL would prompt for one on the terminal.
         context.load_cert_chain(*self._paths, password="")
+        self._expiry_s = _expiry_s(Path(self._paths[0]).read_bytes())
         return context
 
     def _files_state(self) -> object:
@@ -61,6 +68,15 @@ class Certificate:
             "EWALLET_TLS_CERT to a PEM file with the certificate and its chain, and "
             "EWALLET_TLS_KEY to a PEM file with its unencrypted private key."
         )
+
+
+def _expiry_s(pem: bytes) -> int | None:
+    from cryptography import x509  # noqa: PLC0415  # slow to import, and only TLS needs it
+
+    try:
+        return int(x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp())
+    except ValueError:  # OpenSSL is more lenient
+        return None
 
 
 def read_certificate(certificate: str | None, key: str | None) -> Certificate | None:

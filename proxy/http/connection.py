@@ -134,6 +134,7 @@ class Connection(web.RequestHandler):
             resp.add_request_id(REQUEST_ID.get() or self.app.request_log.new_id())
             if resp.status in LOGGED_STATUSES:
                 self._log_response(request, resp)
+        self.app.exporter.responses[self.route, resp.status] += 1
         self._request = self._task = self._metered = self.route = None
         finished = await super().finish_response(request, resp, start_time)
         self._responses += 1

@@ -1,9 +1,8 @@
-"""Transfer throughput and latency, counted by each proxy and aggregated for the console.
+"""Transfer throughput and latency, counted by each proxy for `/metrics` and the console.
 
 The counters are monotonic, so the difference between two samples covers that interval.
 """
 
-from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, TypedDict
 
@@ -11,28 +10,51 @@ import numpy as np
 from msgspec import Meta
 from numpy.typing import NDArray
 
+from contracts.histogram import BOUNDS_US, Histogram
+from contracts.messages.batches import COMPLETED
 from contracts.messages.status import ProxyStatus
-
-LATENCY_BOUNDS_US: Final = tuple(round(250 * 2 ** (step / 4)) for step in range(73))
-"""Upper bounds of the latency histogram's buckets, from 0.25 ms to 65 s, each 19 % above the
-previous one. An overflow bucket holds everything above them.
-"""
-
-_BUCKETS: Final = len(LATENCY_BOUNDS_US) + 1
+from contracts.rejections import Rejection
+from proxy.problems import BY_REJECTION
+from proxy.responses.outcomes import PENDING, Codes
 
 
 class TransferMetrics:
     """Counters of the transfer outcomes that one process has returned since it started."""
 
     def __init__(self) -> None:
-        self.completed = self.rejected = 0
-        self.latency_counts = [0] * _BUCKETS
+        self.completed = 0
+        self.rejections = dict.fromkeys(BY_REJECTION, 0)
+        self.pending = 0
+        """Transfers whose outcome was not known in time."""
+        self.failed = 0
+        """Transfers that could not be sent to a writer."""
+        self.latency = Histogram()
+        """Time from receiving a transfer to knowing that it was completed or rejected."""
 
-    def record(self, elapsed_s: float, *, completed: int, rejected: int) -> None:
-        """Count transfers, with the time from receiving them to knowing their outcome."""
-        self.latency_counts[bisect_left(LATENCY_BOUNDS_US, 1e6 * elapsed_s)] += completed + rejected
-        self.completed += completed
-        self.rejected += rejected
+    @property
+    def rejected(self) -> int:
+        """Rejected transfers, for whatever reason."""
+        return sum(self.rejections.values())
+
+    def record(self, elapsed_s: float, rejection: Rejection | None, count: int = 1) -> None:
+        """Count transfers with the same outcome."""
+        self.latency.observe(1e6 * elapsed_s, count)
+        if rejection is None:
+            self.completed += count
+        else:
+            self.rejections[rejection] = self.rejections.get(rejection, 0) + count
+
+    def record_batch(self, elapsed_s: float, codes: Codes) -> None:
+        """Count each transfer of a batch."""
+        others = codes[codes != COMPLETED]
+        self.record(elapsed_s, None, len(codes) - len(others))
+        if len(others):
+            counts = np.bincount(others)
+            for code in np.flatnonzero(counts).tolist():
+                if code == PENDING:
+                    self.pending += int(counts[code])
+                else:
+                    self.record(elapsed_s, Rejection(code), int(counts[code]))
 
 
 _Latency = Annotated[
@@ -74,7 +96,7 @@ class MetricsSampler:
     def measure(self, proxies: Sequence[ProxyStatus], now_ms: int) -> MetricsSummary | None:
         """Return the metrics since the previous sample, or None if there is no recent one.
 
-        A new process is included from the next sample on. Malformed reports are ignored.
+        A new process is included from the next sample on.
         """
         interval_ms = now_ms - self._before_ms
         if not 0 <= interval_ms < _SHORTEST_MS:
@@ -84,13 +106,12 @@ class MetricsSampler:
     def _measured(
         self, proxies: Sequence[ProxyStatus], now_ms: int, interval_ms: int
     ) -> MetricsSummary | None:
-        proxies = [proxy for proxy in proxies if len(proxy.latency_counts) == _BUCKETS]
         before = self._before
         self._before, self._before_ms = {proxy.id: proxy for proxy in proxies}, now_ms
         pairs = [(before[proxy.id], proxy) for proxy in proxies if proxy.id in before]
         if not pairs or not 0 < interval_ms <= _LONGEST_MS:
             return None
-        growth = [np.subtract(new.latency_counts, old.latency_counts) for old, new in pairs]
+        growth = [np.subtract(new.latency.counts, old.latency.counts) for old, new in pairs]
         cumulative = np.cumsum(np.sum(growth, axis=0))
         completed = sum(new.completed - old.completed for old, new in pairs)
         rejected = sum(new.rejected - old.rejected for old, new in pairs)
@@ -112,4 +133,4 @@ def _latency_ms(cumulative: NDArray[np.int64], percent: int) -> float | None:
     if not cumulative[-1]:
         return None
     index = int(np.searchsorted(cumulative, cumulative[-1] * percent / 100))
-    return LATENCY_BOUNDS_US[min(index, len(LATENCY_BOUNDS_US) - 1)] / 1_000
+    return BOUNDS_US[min(index, len(BOUNDS_US) - 1)] / 1_000

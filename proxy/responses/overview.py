@@ -1,6 +1,6 @@
 """The status of the wallet: the writer and readers of each partition, and what is missing."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Annotated, Final, Literal, TypedDict
 
 from msgspec import Meta, Struct
@@ -8,6 +8,7 @@ from msgspec import Meta, Struct
 from contracts.messages.status import (
     ProxyStatus,
     ReaderStatus,
+    ServiceStatus,
     WriterCoordinator,
     WriterPartition,
     WriterStatus,
@@ -175,6 +176,17 @@ class GatewayStatus(Struct, frozen=True):
         return max(self.memory_percent.values(), default=0) >= MEMORY_PERCENT_MAX
 
 
+def gateway_status(reports: Iterable[ServiceStatus], *, is_connected: bool) -> GatewayStatus:
+    """Sort reports by the role of their senders."""
+    found = list(reports)
+    return GatewayStatus(
+        writers=[status for status in found if isinstance(status, WriterStatus)],
+        readers=[status for status in found if isinstance(status, ReaderStatus)],
+        is_connected=is_connected,
+        proxies=[status for status in found if isinstance(status, ProxyStatus)],
+    )
+
+
 def partition_overviews(
     partition_count: int, writers: Sequence[WriterStatus], readers: Sequence[ReaderStatus]
 ) -> list[PartitionOverview]:
@@ -302,6 +314,16 @@ _DETAILS: Final = {
     "no_reader": "It has no reader. Check that a reader runs, and that it serves this partition.",
     "quarantined": "Its journal is damaged, or a bug stopped it. The writers' logs say what to do.",
 }
+
+PROBLEM_CODES: Final = (
+    *_DETAILS,
+    "server_unhealthy",
+    "clock_skew",
+    "low_memory",
+    "jwks_stale",
+    "jwks_unavailable",
+)
+"""The codes of everything that can be missing."""
 
 _SEE_STATUS: Final = "`ewallet status` says more, with a key that has the scope `monitor`."
 

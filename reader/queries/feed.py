@@ -23,6 +23,7 @@ from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier, Link
+from infra.storage.integrity import Fault, count_fault
 from reader.core.directory import Directory
 from reader.core.feed import Publisher
 from reader.core.rows import Cursor
@@ -82,6 +83,7 @@ class FeedQueryHandler:
                 return await self._read(after, query.limit, end)
         except (FatalBrokerError, UnsupportedFormatError) as error:
             _log.error("The event feed can't be read: %s", error)  # not a bug
+            count_fault(Fault.DAMAGED_JOURNAL)
             self._journal.clear()
             return Missing.JOURNAL
         except (BrokerError, TimeoutError):

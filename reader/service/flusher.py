@@ -17,6 +17,7 @@ from contracts.chain import genesis
 from contracts.partitions import partition_title
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import CorruptFileError
+from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
 from reader.core.projection import Projection
@@ -116,6 +117,7 @@ class Flusher:
         if self._is_damaged.is_set():
             return
         self._is_damaged.set()
+        count_fault(Fault.CORRUPT_STORE)
         _log.error(
             "partition %s: the reader's history is damaged: %s. New transfers and present balances "
             "go on. Statements and retries of old transfers wait until it is built again.",

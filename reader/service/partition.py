@@ -105,17 +105,21 @@ class Partition:
             for each in self._served:
                 await each.end()
 
-    def status(self) -> ReaderPartition:
+    def status(self, *, is_scrape: bool) -> ReaderPartition:
         """Return how far the partition is projected and stored."""
-        tip = self._projection.cursor.tip
+        tip, accounts = self._projection.cursor.tip, self._projection.accounts
+        in_transit_minor = None
+        if is_scrape:
+            in_transit_minor = dict.fromkeys(accounts.currencies, 0) | accounts.in_transit_minor
         return ReaderPartition(
             partition=self.number,
             sequence=tip.sequence,
             stored_sequence=self.flusher.stored_sequence,
             lag_frames=0 if self._consumer is None else self._consumer.backlog,
-            accounts=len(self._projection.accounts),
+            accounts=len(accounts),
             tip_hash=tip.hash.hex(),
             unchained_frames=self._unchained,
+            in_transit_minor=in_transit_minor,
         )
 
     async def _end_now(self, mark: HighWaterMark | None) -> int:

@@ -8,6 +8,7 @@ import logging
 from collections.abc import Callable
 from itertools import islice
 
+from contracts.histogram import Histogram
 from contracts.limits import EVENT_FRAME_EVENTS_MAX
 from contracts.messages.frames import RESULT_FRAME, ResultFrame
 from contracts.messages.results import Result
@@ -22,7 +23,9 @@ _log = logging.getLogger(__name__)
 class ResultSender:
     """Buffers and sends results per proxy. If a result is lost, the proxy resends its request."""
 
-    def __init__(self, broker: Broker, now_us: Callable[[], int]) -> None:
+    def __init__(self, broker: Broker, now_us: Callable[[], int], durations: Histogram) -> None:
+        """`durations` gets the time from storing a frame to pushing its results."""
+        self._durations = durations
         self._broker = broker
         self._now_us = now_us
         self._journaled_us: dict[str, int] = {}
@@ -55,6 +58,8 @@ class ResultSender:
 
     async def _publish(self, proxy_id: str, frames: list[ResultFrame]) -> None:
         for frame in frames:
+            if frame.journaled_at_us:
+                self._durations.observe(frame.pushed_at_us - frame.journaled_at_us)
             try:
                 await self._broker.publish(result_subject(proxy_id), RESULT_FRAME.encode(frame))
             except DisconnectedError:

@@ -4,10 +4,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from contracts.messages.status import ReaderStatus, encode_status
+from contracts.messages.status import WITH_METRICS, ReaderMetrics, ReaderStatus, encode_status
 from contracts.subjects import status_subject
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.runtime.memory import memory_percent
+from infra.runtime.monitor import Monitor
 from infra.runtime.process import TransientError, causes, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
 from reader.service.changes import send_changes
@@ -25,12 +26,14 @@ class ReaderServer:
         shared: Shared,
         factories: Mapping[int, Callable[[], Partition]],
         quarantine: Quarantine,
+        monitor: Monitor,
     ) -> None:
         """Serve the partitions that `factories` create. Each factory runs in a thread."""
         self._name = name
         self._shared = shared
         self._factories = factories
         self._quarantine = quarantine
+        self._monitor = monitor
         self._starting = set(factories)
         self._serving: dict[int, Partition] = {}
         """Partitions that are serving queries."""
@@ -88,10 +91,19 @@ class ReaderServer:
             if not self._starting:
                 ready()
 
-    async def _respond_status(self, _request: bytes) -> bytes:
-        partitions = [each.status() for _, each in sorted(self._serving.items())]
-        serves = sorted(self._factories)
-        return encode_status(ReaderStatus(self._name, partitions, memory_percent(), serves))
+    async def _respond_status(self, request: bytes) -> bytes:
+        is_scrape = request == WITH_METRICS
+        status = ReaderStatus(
+            id=self._name,
+            partitions=[
+                each.status(is_scrape=is_scrape) for _, each in sorted(self._serving.items())
+            ],
+            memory_percent=memory_percent(),
+            serves=sorted(self._factories),
+            quarantined=sorted(self._quarantine.reasons),
+            metrics=ReaderMetrics(self._monitor.report()) if is_scrape else None,
+        )
+        return encode_status(status)
 
 
 def _is_transient(error: Exception) -> bool:

@@ -75,6 +75,8 @@ class QueuedFrame(Struct, frozen=True):
     """Whether it is part of a batch that could not be decided whole."""
     arrived_ms: int | None = None
     """For a message that resumes after a wait, when it last arrived by the writer's clock."""
+    queued_ns: int = 0
+    """When the queue stored it, Unix ns, or 0. Only metrics use it."""
 
     @property
     def weight(self) -> int:
@@ -95,6 +97,8 @@ class QueuedBatch(Struct, frozen=True):
     """Stream sequence in the queue."""
     frame: TransferBatch
     columns: Columns
+    queued_ns: int = 0
+    """See QueuedFrame."""
 
 
 class QueuedCredits(Struct, frozen=True):

@@ -94,6 +94,11 @@ class Election:
         return self._now_ms() - self.leases.own_renewal_ms < QUEUE_OUTAGE_MS_MAX
 
     @property
+    def clock_offset_ms(self) -> int:
+        """This writer's wall clock minus NATS's."""
+        return self._skew.offset_ms
+
+    @property
     def clock_error(self) -> str:
         """A message for the operator if this writer's clock is ahead of NATS's; otherwise empty."""
         if not self._skew.ahead_ms:

@@ -20,6 +20,8 @@ class SkewMonitor:
         self.read = read
         self.ahead_ms = 0
         """How far the event clock is ahead of NATS's; 0 while that is tolerable."""
+        self.offset_ms = 0
+        """The wall clock minus NATS's, as far as the renewal's round trip can't explain it."""
 
     def compare(self, sent: Reading, stored_ms: int) -> None:
         """Take the reading from before a renewal was sent, and NATS's timestamp for it.
@@ -28,8 +30,9 @@ class SkewMonitor:
         agrees with NATS, both were set back together, as on a single machine. The event clock is
         then only slewing towards them from a time that the journals already have.
         """
-        event_ms, wall_ms = sent
-        wall_ms = min(wall_ms, self.read()[1])  # it may have been set back since
+        (event_ms, wall_ms), received_ms = sent, self.read()[1]
+        wall_ms = min(wall_ms, received_ms)  # it may have been set back since
+        self.offset_ms = max(wall_ms - stored_ms, 0) + min(received_ms - stored_ms, 0)
         if event_ms - stored_ms <= AHEAD_MS_MAX:
             self.ahead_ms = 0
         elif self.ahead_ms or wall_ms - stored_ms > AHEAD_MS_MAX:

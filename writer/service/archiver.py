@@ -19,6 +19,7 @@ from infra.broker.archive import PART_BYTES, Archive, in_archive_thread
 from infra.broker.port import Broker, BrokerError, Extent, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CorruptFileError
+from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
 
@@ -62,6 +63,7 @@ class Archiver:
                     await self._check(partition, journal, minute)
                 except (FatalBrokerError, UnsupportedFormatError) as loss:
                     _log.error("%s", loss)
+                    count_fault(Fault.DAMAGED_JOURNAL)
                     self._faults[str(loss)] = str(loss)  # until this process ends
                 except BrokerError as error:
                     _log.warning("%s: skipped a check of the archive: %s", journal, error)

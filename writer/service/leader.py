@@ -12,6 +12,7 @@ withdrawn, the loop exits between two frames.
 import asyncio
 import logging
 from collections import deque
+from time import perf_counter  # noqa: TID251  # times the hops; decides nothing
 from typing import Final
 
 from contracts.limits import TICK_MS
@@ -21,6 +22,7 @@ from contracts.partitions import partition_title
 from contracts.subjects import journal_subject, queue_stream
 from infra.broker.port import BrokerError, Consumer, FatalBrokerError, StoredMessage
 from infra.runtime.waits import yield_for_group_commit
+from infra.runtime.wall_clock import unix_us
 from infra.storage.checked_file import CorruptFileError
 from writer.core.machine import Decision, Machine, Position, QueuedBatch, QueuedFrame
 from writer.core.rules import Outgoing
@@ -31,6 +33,7 @@ from writer.service.queue import (
     parts_of,
     queued_frame,
     queued_frames,
+    queued_since_ns,
     queued_steps,
 )
 from writer.service.shared import PartitionContext
@@ -198,13 +201,20 @@ class Leader:
 
     async def _write(self) -> None:
         """Decide one group at a time, each after the preceding events are durable."""
+        hops = self._shared.monitor.hops
         while group := await self._next_group():
+            if queued_ns := queued_since_ns(group):
+                hops["queue"].observe(unix_us() - queued_ns // 1_000)
+            taken_s = perf_counter()
             decision = self._decide(group)
+            decided_s = perf_counter()
+            hops["decide"].observe(1e6 * (decided_s - taken_s))
             if decision.data is not None:
                 # Nothing else is awaited in between, so frames are appended in decision order.
                 acknowledged = await self._append(decision.data)
                 self._shared.group_commit.sent(acknowledged)
                 self._note_durable(decision, await acknowledged)
+                hops["append"].observe(1e6 * (perf_counter() - decided_s))
                 self._snapshots.take_if_due(self.machine, self.journal_sequence)
             self._steps.send(decision.outgoing, self.machine.timestamp())
             self._buffer.extendleft(reversed(decision.resumed))

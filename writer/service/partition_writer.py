@@ -10,6 +10,7 @@ from typing import Final
 from contracts.partitions import partition_title
 from infra.broker.port import BrokerError, FatalBrokerError
 from infra.storage.checked_file import CorruptFileError
+from infra.storage.integrity import Fault, count_fault
 from writer.service.leader import Leader
 from writer.service.shared import PartitionContext
 from writer.service.standby import Standby
@@ -58,6 +59,8 @@ class PartitionWriter:
         except (BrokerError, CorruptFileError) as error:
             # Logged as text: a retained record would keep the error and the machine alive.
             _log.warning("%s: rebuilding after %s", partition_title(self.partition), repr(error))
+            if isinstance(error, CorruptFileError):
+                count_fault(Fault.CORRUPT_STORE)
             self._leadership.resign()
         else:
             return

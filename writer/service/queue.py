@@ -101,7 +101,7 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
             return None if is_heavy else steps
         frame = decode_commands(message.data)
         if isinstance(frame, TransferBatch):
-            queued = QueuedBatch(message.sequence, frame, columns_of(frame))
+            queued = QueuedBatch(message.sequence, frame, columns_of(frame), message.at_ns)
             is_valid = (
                 has_id_characters(frame.sender_id) and len(message.data) <= BATCH_FRAME_BYTES_MAX
             )
@@ -113,7 +113,7 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         return None
     if not all(map(_is_valid, frame.commands)):
         return None
-    commands = QueuedFrame(message.sequence, frame)
+    commands = QueuedFrame(message.sequence, frame, queued_ns=message.at_ns)
     weight = commands.weight
     bytes_max = weight * COMMAND_BYTES_MAX + ID_LENGTH_MAX + 32
     fits = weight <= COMMAND_FRAME_COMMANDS_MAX and len(message.data) <= bytes_max
@@ -176,6 +176,17 @@ def next_group(frames: deque[Queued]) -> Group:
         group.append(frame)
         frames.popleft()
     return group
+
+
+def queued_since_ns(group: Group) -> int:
+    """Return when the queue stored a group's first frame of commands, Unix ns; 0 if it has none."""
+    if isinstance(group, QueuedBatch):
+        return group.queued_ns
+    if isinstance(group, list):
+        for frame in group:
+            if frame.queued_ns:
+                return frame.queued_ns
+    return 0
 
 
 def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> tuple[QueuedCredits, ...]:

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
 from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.broker.port import Broker
+from infra.runtime.monitor import Monitor
 from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
@@ -31,6 +32,7 @@ class Shared(Struct, frozen=True):
     """Whether authentication is on, in which case client commands must identify their caller."""
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX
     """Unsettled transfers from one partition to another."""
+    monitor: Monitor = field(default_factory=lambda: Monitor(("queue", "decide", "append")))
 
 
 class PartitionContext(Struct, frozen=True):

@@ -14,18 +14,22 @@ import json
 import logging
 import time
 import urllib.error
+import urllib.parse
 import urllib.request
 from collections.abc import Collection, MutableMapping
 from typing import Any, Final
 
+from contracts.messages.status import Disk, NatsServer
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.broker.port import BrokerError, FatalBrokerError
+from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 5.0
 """Time between two checks of a server."""
+_LOST_MESSAGES: Final = "lost messages of"
 _DIRECT_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """Ignores `http_proxy`, which is meant for other hosts and can't reach the wallet's own servers."""
 
@@ -87,18 +91,30 @@ async def _syncs_always(monitor_url: str) -> bool:
 
 
 async def watch_health(
-    monitor_urls: str, problems: MutableMapping[str, str], unreachable: Collection[str] = ()
+    monitor_urls: str,
+    problems: MutableMapping[str, str],
+    servers: MutableMapping[str, NatsServer],
+    unreachable: Collection[str] = (),
 ) -> None:
     """Check all servers until cancelled, keeping a message in `problems` for each unhealthy one.
 
-    Once an `unreachable` server responds, also check that it always syncs, and raise
-    FatalBrokerError if it doesn't.
+    `servers` gets the latest result for each, by host and port. Once an `unreachable` server
+    responds, also check that it always syncs, and raise FatalBrokerError if it doesn't.
     """
     urls = [url.strip() for url in monitor_urls.split(",")]
-    await asyncio.gather(*(_watch(url, problems, syncs=url not in unreachable) for url in urls))
+    await asyncio.gather(
+        *(_watch(url, problems, servers, syncs=url not in unreachable) for url in urls)
+    )
 
 
-async def _watch(url: str, problems: MutableMapping[str, str], *, syncs: bool) -> None:
+async def _watch(
+    url: str,
+    problems: MutableMapping[str, str],
+    servers: MutableMapping[str, NatsServer],
+    *,
+    syncs: bool,
+) -> None:
+    address = urllib.parse.urlsplit(url).netloc
     healthy_s = time.monotonic()
     fields = {"role": "nats", "component": url}
     while True:
@@ -109,6 +125,8 @@ async def _watch(url: str, problems: MutableMapping[str, str], *, syncs: bool) -
         if problem is not None and problem != problems.get(url):
             _log.warning("%s", problem, extra={"fields": {"event": "missing", **fields}})
             problems[url] = problem
+            if _LOST_MESSAGES in problem:
+                count_fault(Fault.LOST_MESSAGES)
         elif problem is None and problems.pop(url, None) is not None:
             away_s = round(time.monotonic() - healthy_s)
             _log.info(
@@ -119,6 +137,8 @@ async def _watch(url: str, problems: MutableMapping[str, str], *, syncs: bool) -
             )
         if problem is None:
             healthy_s = time.monotonic()
+        disk = await asyncio.to_thread(_storage, url.rstrip("/"))
+        servers[address] = NatsServer(problem is None, disk)
         await asyncio.sleep(_CHECK_INTERVAL_S)
 
 
@@ -137,12 +157,25 @@ def _diagnose(url: str) -> str | None:
     if not damaged:
         return None
     return (
-        f"The NATS server at {url} lost messages of {', '.join(damaged)}, though it calls itself"
+        f"The NATS server at {url} {_LOST_MESSAGES} {', '.join(damaged)}, though it calls itself"
         " healthy. While the other servers are intact, nothing is lost: stop it, keep a copy of"
         " its store, empty the store, start it again, and it copies everything from them. Stop or"
         " replace no other server before that. If there is no other server, restore the newest"
         " backup into a new folder."
     )
+
+
+def _storage(url: str) -> Disk | None:
+    """Return a server's storage limit and what is left of it, or None if it doesn't say. Blocks.
+
+    NATS doesn't report its disk. Unless configured, the limit follows from the disk's free space.
+    """
+    try:
+        jetstream = fetch(f"{url}/jsz")
+        size, used = int(jetstream["config"]["max_storage"]), int(jetstream["storage"])
+    except (OSError, KeyError, TypeError, ValueError):
+        return None
+    return Disk(max(size - used, 0), size) if size > 0 else None
 
 
 def damaged_journals(url: str) -> list[str]:

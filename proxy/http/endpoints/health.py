@@ -9,6 +9,7 @@ from proxy.access.identity import Scope
 from proxy.http.app import App, Request
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
 from proxy.http.whole_response import WholeResponse, json_response
+from proxy.metrics.exposition import CONTENT_TYPE
 from proxy.problems import NOT_READY, Problem
 from proxy.requests.parameters import UnfinishedParameters
 from proxy.requests.timestamps import format_timestamp
@@ -46,6 +47,14 @@ async def status(app: App, _: Request) -> WholeResponse:
         "metrics": app.meter.measure(found.proxies, now_ms),
     }
     return json_response(200, body)
+
+
+async def metrics(app: App, _: Request) -> WholeResponse:
+    """Retrieve the metrics of all processes, for Prometheus.
+
+    Every proxy responds for the whole wallet, in about half a second.
+    """
+    return WholeResponse(200, CONTENT_TYPE, await app.exporter.scrape())
 
 
 async def health(_app: App, _: Request) -> WholeResponse:
@@ -95,6 +104,13 @@ HEALTH: Final = EndpointGroup(
             status,
             Scope.MONITOR,
             replies=(Reply(200, "The wallet as this proxy sees it.", (StatusResponse,)),),
+        ),
+        Endpoint(
+            "GET",
+            "/metrics",
+            metrics,
+            Scope.MONITOR,
+            replies=(Reply(200, "Prometheus's text format.", content_type="text/plain"),),
         ),
         Endpoint(
             "GET", "/healthz", health, replies=(Reply(200, "The process is alive.", (Healthy,)),)

@@ -61,6 +61,7 @@ RULES: Final = {
     "subscribe": Rule(Scope.READ, 101, 101, 101),
     "unfinished_transfers": Rule(Scope.MONITOR, "insufficient_scope", "insufficient_scope", 200),
     "status": Rule(Scope.MONITOR, 200, 200, 200),
+    "metrics": Rule(Scope.MONITOR, 200, 200, 200),
     "session": Rule(None, 200, 200, 200),
     "sign_in": Rule(None, 200, 200, 200),
     "sign_out": Rule(None, 200, 200, 200, unknown=200),

@@ -2,6 +2,7 @@
 
 import pytest
 
+from contracts.histogram import Histogram
 from contracts.messages.status import ProxyStatus, ReaderStatus, WriterPartition, WriterStatus
 from proxy.gateway.outages import Roster, observe
 from proxy.responses.overview import GatewayStatus
@@ -23,7 +24,7 @@ def status_of(poll: str) -> GatewayStatus:
         ],
         readers=[ReaderStatus(name, [], serves=[0]) for name in names if name[0] == "R"],
         is_connected=poll != "-",
-        proxies=[] if poll == "?" else [ProxyStatus("proxy", 0, 0, [])],
+        proxies=[] if poll == "?" else [ProxyStatus("proxy", 0, 0, Histogram())],
     )
 
 

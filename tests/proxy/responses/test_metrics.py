@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
 from hypothesis import given
 from hypothesis import strategies as st
 
+from contracts.histogram import BOUNDS_US
 from contracts.messages.status import ProxyStatus
-from proxy.responses.metrics import LATENCY_BOUNDS_US, MetricsSampler, TransferMetrics
+from contracts.rejections import Rejection
+from proxy.responses.metrics import MetricsSampler, TransferMetrics
 
 
 def status(name: str, metrics: TransferMetrics) -> ProxyStatus:
-    return ProxyStatus(name, metrics.completed, metrics.rejected, list(metrics.latency_counts))
+    return ProxyStatus(name, metrics.completed, metrics.rejected, deepcopy(metrics.latency))
 
 
 def test_metrics_cover_all_processes_since_the_last_sample() -> None:
     counters, meter = [TransferMetrics(), TransferMetrics()], MetricsSampler()
-    counters[0].record(1, completed=1, rejected=0)  # before the first call
+    counters[0].record(1, None)  # before the first call
     assert meter.measure([status("a", counters[0]), status("b", counters[1])], 1_000) is None
     for _ in range(30):
-        counters[0].record(0.0009, completed=1, rejected=0)
+        counters[0].record(0.0009, None)
     for _ in range(10):
-        counters[1].record(0.06, completed=0, rejected=1)
+        counters[1].record(0.06, Rejection.INSUFFICIENT_FUNDS)
     shown = meter.measure([status("a", counters[0]), status("b", counters[1])], 3_000)
     assert shown == {
         "interval_ms": 2_000,
@@ -39,7 +43,7 @@ def test_a_call_too_soon_or_after_a_long_time_measures_nothing() -> None:
     metrics, meter = TransferMetrics(), MetricsSampler()
     meter.measure([status("a", metrics)], 1_000)
     first = meter.measure([status("a", metrics)], 2_000)
-    metrics.record(0.0009, completed=1, rejected=0)
+    metrics.record(0.0009, None)
     assert meter.measure([status("a", metrics)], 2_100) is first
     second = meter.measure([status("a", metrics)], 3_000)
     assert second is not None
@@ -50,23 +54,14 @@ def test_a_call_too_soon_or_after_a_long_time_measures_nothing() -> None:
 def test_a_process_that_is_new_counts_from_its_first_call_on() -> None:
     meter, old, new = MetricsSampler(), TransferMetrics(), TransferMetrics()
     meter.measure([status("old", old)], 1_000)
-    new.record(0.0009, completed=1, rejected=0)
+    new.record(0.0009, None)
     first = meter.measure([status("old", old), status("new", new)], 2_000)
     assert first is not None
     assert (first["proxies"], first["completed_per_s"]) == (1, 0.0)
-    new.record(0.0009, completed=1, rejected=0)
+    new.record(0.0009, None)
     second = meter.measure([status("new", new)], 3_000)
     assert second is not None
     assert (second["proxies"], second["completed_per_s"]) == (1, 1.0)
-
-
-def test_a_malformed_report_is_ignored() -> None:
-    meter, strange = MetricsSampler(), ProxyStatus("strange", 1, 1, [1, 1])
-    ours = status("ours", TransferMetrics())
-    meter.measure([ours, strange], 1_000)
-    shown = meter.measure([ours, strange], 2_000)
-    assert shown is not None
-    assert shown["proxies"] == 1
 
 
 @given(st.lists(st.integers(0, 200_000_000), min_size=1))
@@ -74,13 +69,13 @@ def test_half_of_the_latencies_are_within_the_median(elapsed_us: list[int]) -> N
     metrics, meter = TransferMetrics(), MetricsSampler()
     meter.measure([status("a", metrics)], 0)
     for each in elapsed_us:
-        metrics.record(each / 1e6, completed=1, rejected=0)
+        metrics.record(each / 1e6, None)
     shown = meter.measure([status("a", metrics)], 1_000)
     assert shown is not None
     median_ms = shown["latency_p50_ms"]
     assert median_ms is not None
-    most_ms = LATENCY_BOUNDS_US[-1] / 1_000
+    most_ms = BOUNDS_US[-1] / 1_000
     within = [each for each in elapsed_us if each / 1_000 <= median_ms]
     assert median_ms == most_ms or len(within) * 2 >= len(elapsed_us)
     below = [each for each in elapsed_us if each / 1_000 < median_ms / 1.2]
-    assert median_ms == LATENCY_BOUNDS_US[0] / 1_000 or len(below) * 2 <= len(elapsed_us)
+    assert median_ms == BOUNDS_US[0] / 1_000 or len(below) * 2 <= len(elapsed_us)

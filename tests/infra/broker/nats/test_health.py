@@ -27,7 +27,7 @@ async def test_an_unresponsive_server_is_reported_until_it_recovers(
     monkeypatch.setattr(monitoring, "_CHECK_INTERVAL_S", 0.01)
     with server(tmp_path / "store") as (_, url):
         problems = {url: "It was away."}
-        watching = asyncio.create_task(watch_health(url, problems))
+        watching = asyncio.create_task(watch_health(url, problems, {}))
         await until(lambda: not problems)
     await until(lambda: "is not responding" in problems.get(url, ""))
     watching.cancel()
@@ -49,7 +49,7 @@ async def test_a_server_with_jetstream_disabled_is_reported_with_its_error() -> 
     async with listening:
         url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
         problems: dict[str, str] = {}
-        watching = asyncio.create_task(watch_health(url, problems))
+        watching = asyncio.create_task(watch_health(url, problems, {}))
         await until(lambda: bool(problems))
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)

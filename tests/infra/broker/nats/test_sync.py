@@ -53,7 +53,7 @@ async def test_an_unreachable_server_is_checked_when_it_returns(tmp_path: Path) 
             with pytest.raises(
                 FatalBrokerError, match=f"{away} runs without `sync_interval: always`"
             ):
-                await asyncio.wait_for(watch_health(silent[0], {}, silent), DEADLINE_S)
+                await asyncio.wait_for(watch_health(silent[0], {}, {}, silent), DEADLINE_S)
             with pytest.raises(FatalBrokerError, match="runs without"):
                 await check_sync_always(f"{url},http://{away}")
 

@@ -1,0 +1,101 @@
+"""What every service measures about itself for `/metrics`: hops, event loop delay and disks."""
+
+import asyncio
+import logging
+import shutil
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import cache
+from importlib.metadata import version
+from pathlib import Path
+from time import perf_counter
+from typing import Final
+
+from contracts.histogram import Histogram
+from contracts.messages.status import Disk, ProcessMetrics
+from contracts.subjects import EXIT_SUBJECT
+from infra.broker.archive_locations import Folder
+from infra.broker.port import Broker, BrokerError, JournalLostError
+from infra.runtime.process import causes
+from infra.runtime.settings import JournalSettings
+from infra.storage.integrity import Fault, count_fault, fault_counts
+
+_log = logging.getLogger(__name__)
+
+_PROBE_EVERY_S: Final = 0.25
+_DISKS_EVERY_S: Final = 2.0
+_NAME_BYTES_MAX: Final = 100
+
+
+class Monitor:
+    """The measurements of one process."""
+
+    def __init__(self, hops: Iterable[str] = ()) -> None:
+        """`hops` are the stages of a transfer that this process times."""
+        self.hops: Final = {hop: Histogram() for hop in hops}
+        self._loop_delay = Histogram()
+        self._disks: dict[str, Disk] = {}
+
+    def report(self) -> ProcessMetrics:
+        """Return the present measurements. They keep changing, so use them before awaiting."""
+        return ProcessMetrics(_version(), self.hops, self._loop_delay, fault_counts(), self._disks)
+
+    async def probe_loop(self) -> None:
+        """Measure how late the event loop runs a timer, until cancelled."""
+        while True:
+            due_s = perf_counter() + _PROBE_EVERY_S
+            await asyncio.sleep(_PROBE_EVERY_S)
+            self._loop_delay.observe(1e6 * (perf_counter() - due_s))
+
+    async def watch_disks(self, settings: JournalSettings) -> None:
+        """Measure the disks of the data folder and the archive, until cancelled.
+
+        This uses a thread, because a network file system may hang.
+        """
+        archive = settings.archive.locations if settings.archive else ()
+        folders = {
+            f"archive-{number}": each.path
+            for number, each in enumerate(archive, 1)
+            if isinstance(each, Folder)
+        }
+        while True:
+            self._disks = await asyncio.to_thread(_disks, {"data": settings.data_dir} | folders)
+            await asyncio.sleep(_DISKS_EVERY_S)
+
+
+@cache
+def _version() -> str:
+    return version("ewallet")
+
+
+def _disks(folders: Mapping[str, Path]) -> dict[str, Disk]:
+    found = {}
+    for name, folder in folders.items():
+        with suppress(OSError):  # it is not mounted, or not created yet
+            usage = shutil.disk_usage(folder)
+            found[name] = Disk(usage.free, usage.total)
+    return found
+
+
+async def announce_damage(broker: Broker, name: str, error: Exception) -> None:
+    """Tell the proxies if `error` ends this process with a quarantine or a lost journal.
+
+    The process's own counters end with it, usually before a scrape has seen them.
+    """
+    is_lost = any(isinstance(cause, JournalLostError) for cause in causes(error))
+    if is_lost or fault_counts()[Fault.QUARANTINE]:
+        with suppress(BrokerError):
+            await broker.publish(EXIT_SUBJECT, name.encode())
+
+
+async def count_exits(broker: Broker) -> None:
+    """From now on, count and log the exits that `announce_damage` announces."""
+
+    def receive(name: bytes) -> None:
+        count_fault(Fault.PROCESS_EXIT)
+        _log.error(
+            "%r has exited because of a damaged journal or a bug. Its log says what to do.",
+            name[:_NAME_BYTES_MAX].decode(errors="replace"),
+        )
+
+    await broker.subscribe(EXIT_SUBJECT, receive)
