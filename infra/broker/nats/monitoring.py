@@ -123,7 +123,8 @@ async def _watch(
         if problem is not None and url not in problems:  # one late response is no outage
             problem = await asyncio.to_thread(_diagnose, url.rstrip("/"))
         if problem is not None and problem != problems.get(url):
-            _log.warning("%s", problem, extra={"fields": {"event": "missing", **fields}})
+            event = "changed" if url in problems else "missing"
+            _log.warning("%s", problem, extra={"fields": {"event": event, **fields}})
             problems[url] = problem
             if _LOST_MESSAGES in problem:
                 count_fault(Fault.LOST_MESSAGES)
