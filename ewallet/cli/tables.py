@@ -49,3 +49,8 @@ def _is_number_column(rows: Sequence[Sequence[object]], column: int) -> bool:
 
 def _text(cell: object) -> str:
     return "-" if cell is None else escape_line(str(cell))
+
+
+def counted(count: int, noun: str) -> str:
+    """Return, for example, `1 debit` or `1,000 debits`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

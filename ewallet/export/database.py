@@ -61,7 +61,7 @@ LEFT JOIN (
     SELECT account_id, sum(amount) AS balance
     FROM entries WHERE time <= cut::TIMESTAMPTZ GROUP BY account_id
 ) AS posted USING (account_id)
-WHERE opened <= cut::TIMESTAMPTZ
+WHERE opened_at <= cut::TIMESTAMPTZ
 GROUP BY currency ORDER BY currency;
 
 CREATE OR REPLACE VIEW totals AS

@@ -72,6 +72,7 @@ Number = Annotated[int, _NUMBER]
 OptionalNumber = Annotated[int | None, _NUMBER]
 EventSequence = Annotated[int, _Column(pa.int64(), pa.int64())]
 Amount = Annotated[int, _AMOUNT]
+OptionalAmount = Annotated[int | None, _AMOUNT]
 Time = Annotated[int, _TIME]
 OptionalTime = Annotated[int | None, _TIME]
 Currency = Annotated[int, _CURRENCY]
@@ -91,7 +92,7 @@ class AccountRow(Row):
     overdraft_limit: Amount
     owner: Text
     status: Annotated[int, _labelled(AccountStatus)]
-    opened: Time
+    opened_at: Time
     partition: Number
     held: Amount = 0
 
@@ -112,8 +113,9 @@ class TransferRow(Row):
     time: Time
     partition: Number
     sequence: EventSequence
+    transfer_index: OptionalNumber = None
     leg: OptionalNumber = None
-    rejected_leg: OptionalNumber = None
+    """As in the API, the index of the transfer that made the transaction fail."""
     hold_id: OptionalText = None
 
 
@@ -132,7 +134,7 @@ class EntryRow(Row):
     partition: Number
     sequence: EventSequence
     kind: Annotated[int, _labelled(KIND_NAMES)]
-    leg: OptionalNumber = None
+    transfer_index: OptionalNumber = None
 
 
 class ClearingRow(Row):
@@ -153,12 +155,12 @@ class HoldRow(Row):
     currency: Currency
     reference: Text
     status: Annotated[int, _labelled(HoldStatus)]
-    expires: OptionalTime
-    placed: Time
+    expires_at: OptionalTime
+    placed_at: Time
     partition: Number
     sequence: EventSequence
-    closed: OptionalTime = None
-    captured: Amount = 0
+    closed_at: OptionalTime = None
+    captured_amount: OptionalAmount = None
     transaction_id: OptionalText = None
 
 
@@ -167,7 +169,7 @@ class AssetRow(Row):
 
     code: Text
     decimals: Number
-    defined: Time
+    defined_at: Time
 
 
 TABLES: Final[Mapping[str, type[Row]]] = {
@@ -238,7 +240,7 @@ def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) ->
     arrays = []
     for column, array in zip(_columns(kind).values(), raw.columns, strict=True):
         if column is _AMOUNT:
-            arrays.append(_decimals(array.to_numpy(), factors[raw["currency"].to_numpy()]))
+            arrays.append(_amounts(array, factors[raw["currency"].to_numpy()]))
         elif column is _CURRENCY:
             codes = pa.array(map(currency_code, currencies), pa.string()).dictionary_encode()
             indexes = codes.indices.cast(pa.int16()).take(array)
@@ -248,6 +250,13 @@ def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) ->
         else:
             arrays.append(array.view(column.final))
     return pa.RecordBatch.from_arrays(arrays, schema=final_schema(kind))
+
+
+def _amounts(minor: pa.Array, factors: NDArray[np.int64]) -> pa.Array:
+    if not minor.null_count:
+        return _decimals(minor.to_numpy(), factors)
+    present = pa.array(np.arange(len(minor)), mask=minor.is_null().to_numpy(zero_copy_only=False))
+    return _decimals(minor.fill_null(0).to_numpy(), factors).take(present)
 
 
 def _decimals(minor: NDArray[np.int64], factors: NDArray[np.int64]) -> pa.Array:

@@ -320,7 +320,7 @@ def _end_transaction(
     at: _Context,
 ) -> None:
     for row in rows:
-        row.rejected_leg = None if row.leg is None else outcome.transfer_index
+        row.leg = None if row.transfer_index is None else outcome.transfer_index
     _end(state, rows, outcome.reason, at)
 
 
@@ -343,10 +343,10 @@ def _transaction_rows(
             at.at_ms,
             at.partition,
             at.sequence,
-            leg=leg if len(event.transfers) > 1 else None,
+            transfer_index=index if len(event.transfers) > 1 else None,
             hold_id=hold_id or None,
         )
-        for leg, each in enumerate(event.transfers)
+        for index, each in enumerate(event.transfers)
     ]
 
 
@@ -373,7 +373,7 @@ def _share_posted(
         state.entries.rows.append(row)
     if (capture := event.capture) is not None:
         hold = _close_hold(state, event.from_account_id, capture.hold_id, HoldStatus.CAPTURED, at)
-        hold.captured, hold.transaction_id = capture.captured_minor, event.transaction_id
+        hold.captured_amount, hold.transaction_id = capture.captured_minor, event.transaction_id
 
 
 def _hold_and_clear(
@@ -396,8 +396,8 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
         currency=state.currency(event.currency),
         reference=event.reference,
         status=HoldStatus.OPEN,
-        expires=event.expires_at_ms or None,
-        placed=at.at_ms,
+        expires_at=event.expires_at_ms or None,
+        placed_at=at.at_ms,
         partition=at.partition,
         sequence=at.sequence,
     )
@@ -415,7 +415,7 @@ def _close_hold(
     state: State, account_id: str, hold_id: str, status: HoldStatus, at: _Context
 ) -> HoldRow:
     hold = state.holds.pop((at.partition, account_id, hold_id))
-    hold.status, hold.closed = status, at.at_ms
+    hold.status, hold.closed_at, hold.sequence = status, at.at_ms, at.sequence
     state.closed_holds.rows.append(hold)
     return hold
 

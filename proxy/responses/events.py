@@ -59,7 +59,7 @@ class AssetEvent(_Event):
     """The definition of a custom asset."""
 
     type: Literal["asset_defined"]
-    currency: Currency
+    code: Annotated[Currency, Meta(description="The `currency` of the asset's accounts.")]
     decimals: int
 
 
@@ -75,7 +75,7 @@ class EventTransfer(TypedDict):
 
 class _Outcome(_Event):
     transaction_id: TransactionId
-    hold_id: Annotated[str | None, Meta(description="The hold that it names, unless rejected.")]
+    hold_id: Annotated[str | None, Meta(description="The hold that it names, if any.")]
     code: Annotated[RejectionCode | None, Meta(description="The error code, if it was rejected.")]
 
 
@@ -153,7 +153,7 @@ def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
         case events.AccountChanged():
             return _account("account_changed", event, record.currency, event.status.name.lower())
         case events.AssetDefined():
-            return {"type": "asset_defined", "currency": event.code, "decimals": event.decimals}
+            return {"type": "asset_defined", "code": event.code, "decimals": event.decimals}
         case events.TransactionCompleted():
             return _transaction(
                 "completed", event, event.capture.hold_id if event.capture else None
@@ -161,7 +161,7 @@ def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
         case events.TransactionBegun():
             return _transaction("started", event, event.hold_id or None)
         case events.TransactionRejected():
-            return _transaction("rejected", event, None)
+            return _transaction("rejected", event, event.hold_id or None)
         case events.HoldPlaced() | events.HoldVoided() | events.HoldExpired():
             return _hold(event)
         case _:

@@ -45,6 +45,8 @@ class Publisher(Struct, frozen=True):
     """The currency of one of its accounts."""
     transfer_of: Callable[[IdempotencyKey], _Content]
     """A transfer that one of its accounts has started."""
+    hold_of: Callable[[IdempotencyKey], str]
+    """The hold id of a transaction that it drives, or empty."""
 
     def records(self, frame: JournalFrame, rows: range, frame_hash: bytes) -> Iterator[FeedRecord]:
         """Yield the records for the events at these indexes of a frame."""
@@ -89,8 +91,9 @@ class Publisher(Struct, frozen=True):
                 return events.TransactionCompleted(*transaction, event.capture)
             case events.ShareReleased() if self.is_local(event.from_account_id):
                 failure = (event.reason, event.transfer_index, (event.from_account_id,))
+                hold_id = self.hold_of((event.from_account_id, event.transaction_id))
                 return events.TransactionRejected(
-                    event.transaction_id, event.transfers, "", *failure
+                    event.transaction_id, event.transfers, hold_id, *failure
                 )
             # These two are no outcome of their idempotency key, which another request may use.
             case events.TransferRejected() if event.reason in KEY_NOT_CONSUMED:

@@ -56,8 +56,13 @@ def publisher_of(
         assert isinstance(found, TransferResponse), "only a started transfer finishes"
         return found
 
+    def hold_of(key: IdempotencyKey) -> str:
+        transaction = transfer_of(key).transaction
+        assert transaction is not None, "only a begun transaction is aborted"
+        return transaction.hold_id
+
     return Publisher(
-        lambda account: slots.partition_of(account) == partition, currency_of, transfer_of
+        lambda account: slots.partition_of(account) == partition, currency_of, transfer_of, hold_of
     )
 
 

@@ -31,7 +31,7 @@ from ewallet.audit.findings import FindingError
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.backup.history import DamagedHistoryError
-from ewallet.cli.escaping import escape_line, json_line
+from ewallet.cli.escaping import csv_cell, escape_line, json_line
 from ewallet.cli.operator.connection import connected, run_command
 from ewallet.cli.operator.history import (
     TIMESTAMP,
@@ -40,7 +40,7 @@ from ewallet.cli.operator.history import (
     opened_history,
     shown_progress,
 )
-from ewallet.cli.tables import render_documents
+from ewallet.cli.tables import counted, render_documents
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
 
@@ -154,14 +154,15 @@ def _report_text(result: verifier.Verification, report: Mapping[str, Any]) -> st
         render_documents(_TOTAL_FIELDS, report["totals"]),
         "",
         (
-            f"VERIFIED: {report['events']:,} events, {report['accounts']:,} accounts and"
-            f" {report['debits']:,} debits, complete through {report['complete_through']}."
+            f"VERIFIED: {counted(report['events'], 'event')},"
+            f" {counted(report['accounts'], 'account')} and {counted(report['debits'], 'debit')},"
+            f" complete through {report['complete_through']}."
         ),
     ]
     if result.anonymous_count:
         lines.append(
-            f"{result.anonymous_count:,} debits name no caller, as when authentication is off, so"
-            " their authorisation can't be checked."
+            f"No caller is recorded for {counted(result.anonymous_count, 'debit')}, as when"
+            " authentication is off, so authorisation can't be checked."
         )
     if skipped := ", ".join(report["totals_not_compared"]):
         lines.append(
@@ -226,7 +227,7 @@ def replay(*, until_ms: int | None, as_csv: bool, **source: Any) -> None:
     if as_csv:
         rows = csv.DictWriter(sys.stdout, _BALANCE_FIELDS, lineterminator="\n")
         rows.writeheader()
-        rows.writerows(_balance_rows(all_books))
+        rows.writerows(map(_for_spreadsheets, _balance_rows(all_books)))
         return
     click.echo(render_documents(_BALANCE_FIELDS, _balance_rows(all_books)))
     click.echo()
@@ -244,6 +245,11 @@ async def _replay(source: Mapping[str, Any], until_ms: int | None) -> list[Books
             advice = "The history can't be replayed: run `ewallet verify`."
             raise FatalError(f"{escape_line(str(error))}. {advice}") from error
     return replayed.books
+
+
+def _for_spreadsheets(row: dict[str, str]) -> dict[str, str]:
+    """Escape the texts of a row. An id may start with `-`, which also starts a formula."""
+    return row | {name: csv_cell(row[name]) for name in ("account_id", "currency")}
 
 
 def _balance_rows(all_books: Iterable[Books]) -> Iterator[dict[str, str]]:

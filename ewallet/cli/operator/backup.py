@@ -26,6 +26,7 @@ from ewallet.cli.operator.history import (
     shown_progress,
 )
 from ewallet.cli.options import setting
+from ewallet.cli.tables import counted
 from ewallet.embedded.data_folder import new_private_file
 from infra.runtime.process import FatalError
 from infra.storage.s3 import S3Path
@@ -140,8 +141,9 @@ def _print_summary(where: str, end: End, byte_count: int, elapsed_s: float) -> N
         click.echo(f"{title:<15} up to sequence {reached.sequence}", err=True)
     events = sum(reached.sequence for reached in end.journals.values())
     click.echo(
-        f"{where}: {events} events, complete through {format_timestamp(end.complete_ms or 0)},"
-        f" {byte_count / _MIB:.1f} MiB in {elapsed_s:.1f} s",
+        f"{where}: {counted(events, 'event')}, complete through"
+        f" {format_timestamp(end.complete_ms or 0)}, {byte_count / _MIB:.1f} MiB in"
+        f" {elapsed_s:.1f} s",
         err=True,
     )
 
@@ -159,7 +161,7 @@ def _checked(file: Path | S3Path) -> Backup:
     except OSError as error:
         sys.exit(f"ewallet: {error}")
     click.echo(
-        f"checked: {found.partition_count} partitions, complete through"
+        f"checked: {counted(found.partition_count, 'partition')}, complete through"
         f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"
     )
     return found

@@ -95,6 +95,25 @@ def test_the_table_has_totals_that_include_money_in_transit(file: Path) -> None:
     assert lines[-1].split() == ["USD", "12.50", "-14.00", "1.50", "0.00"]
 
 
+def test_an_id_in_the_csv_cannot_run_as_a_formula(file: Path) -> None:
+    world = History(1, now_ms=START_MS)
+    world.command(OpenAccount("-A1-B1", "USD", 100))
+    world.command(OpenAccount("ann", "USD", 0))
+    world.command(transfer("-A1-B1", "ann", 100))
+    lines = run("replay", "--backup", saved(file, world.written, 1), "--csv").stdout.splitlines()
+    assert lines[1:] == ["'-A1-B1,USD,-1.00,0.00", "ann,USD,1.00,0.00"]
+
+
+def test_a_single_debit_is_reported_in_the_singular(file: Path) -> None:
+    world = History(1, now_ms=START_MS)
+    world.command(OpenAccount("bank", "USD", 100))
+    world.command(OpenAccount("ann", "USD", 0))
+    world.command(transfer("bank", "ann", 100))
+    report = run("verify", "--backup", saved(file, world.written, 1)).stdout
+    assert "2 accounts and 1 debit," in report
+    assert "debits" not in report
+
+
 def test_a_time_after_the_backup_is_an_error(file: Path, frames: Frames) -> None:
     until = format_timestamp(START_MS + 3_001)
     result = run("replay", "--backup", saved(file, frames, 1), "--until", until)

@@ -26,6 +26,9 @@ from ewallet.export.rows import TABLES, Row
 from ewallet.export.state import Snapshot, State
 from ewallet.export.tables import add_frame
 from proxy.problems import BY_REJECTION
+from proxy.responses import representations
+from proxy.responses.events import TransactionEvent, TransferEvent
+from proxy.responses.holds import Hold
 from tests.ewallet.backup.backup_world import HEADER, Frames, History, history, sealed
 from tests.journals.recorded import FOLDER, read
 from tests.strategies import examples
@@ -104,9 +107,9 @@ def test_balances_and_outcomes_are_those_of_the_writers(seed: int) -> None:
         assert row["status"] != "pending"
         for account_id, sign in ((row["from_account_id"], -1), (row["to_account_id"], +1)):
             amount = sign * row["amount"] * (row["status"] == "completed")
-            moved[account_id, row["transaction_id"], row["leg"]] += amount
+            moved[account_id, row["transaction_id"], row["transfer_index"]] += amount
     for row in tables["entries"]:
-        moved[row["account_id"], row["transaction_id"], row["leg"]] -= row["amount"]
+        moved[row["account_id"], row["transaction_id"], row["transfer_index"]] -= row["amount"]
     assert not any(moved.values()), "entries add up to the completed transfers"
 
 
@@ -158,15 +161,15 @@ def test_a_transaction_has_a_row_per_transfer_and_a_rejected_one_has_no_entries(
     market.run(market.transaction("ann bob 10, bob cat 1", "paid"))
     market.run(market.transaction("ann bob 10, bob nobody 1", "failed"))
     tables = tables_of(frames_of(market))
-    rows = [row for row in tables["transfers"] if row["leg"] is not None]
-    assert columns(rows, "transaction_id leg status code rejected_leg") == [
+    rows = [row for row in tables["transfers"] if row["transfer_index"] is not None]
+    assert columns(rows, "transaction_id transfer_index status code leg") == [
         ("paid", 0, "completed", None, None),
         ("paid", 1, "completed", None, None),
         ("failed", 0, "rejected", BY_REJECTION[Rejection.TO_ACCOUNT_NOT_FOUND].code, 1),
         ("failed", 1, "rejected", BY_REJECTION[Rejection.TO_ACCOUNT_NOT_FOUND].code, 1),
     ]
     bobs = [row for row in tables["entries"] if row["account_id"] == market.ids["bob"]]
-    assert columns(bobs[1:], "transaction_id leg kind counterparty_id balance") == [
+    assert columns(bobs[1:], "transaction_id transfer_index kind counterparty_id balance") == [
         ("paid", 0, "transaction", market.ids["ann"], Decimal("1.10")),
         ("paid", 1, "transaction", market.ids["cat"], Decimal("1.09")),
     ]
@@ -181,14 +184,14 @@ def test_holds_show_how_they_ended(partitions: int) -> None:
     market.command(VoidHold(market.ids["ann"], "b"))
     market.pass_time(6_000)
     tables = tables_of(frames_of(market))
-    assert columns(tables["holds"], "hold_id status captured transaction_id") == [
+    assert columns(tables["holds"], "hold_id status captured_amount transaction_id") == [
+        ("d", "open", None, None),  # first, because `sequence` is that of the latest status
         ("a", "captured", Decimal("0.15"), "bought"),
-        ("b", "voided", 0, None),
-        ("c", "expired", 0, None),
-        ("d", "open", 0, None),
+        ("b", "voided", None, None),
+        ("c", "expired", None, None),
     ]
     bought = [row for row in tables["entries"] if row["transaction_id"] == "bought"]
-    assert sorted(columns(bought, "kind amount leg")) == [
+    assert sorted(columns(bought, "kind amount transfer_index")) == [
         ("capture", Decimal("-0.15"), None),
         ("transfer", Decimal("0.15"), None),
     ]
@@ -221,3 +224,19 @@ def test_the_command_writes_exact_decimals_and_timestamps_to_private_files(tmp_p
     assert columns(tables["assets"], "code decimals") == [("GAS", 9)]
     assert {each.stat().st_mode & 0o777 for each in folder.iterdir()} == {0o600}
     assert len(exported("--until", "1970-01-01T00:00:01.002Z")["entries"]) == 4
+
+
+@pytest.mark.parametrize(
+    ("table", "responses", "only_in_sql"),
+    [
+        ("accounts", [representations.AccountState, representations.AccountOpened], set()),
+        ("assets", [representations.AssetDefinition], set()),
+        ("holds", [Hold], set()),
+        ("transfers", [TransferEvent, TransactionEvent], {"time", "transfer_index", "status"}),
+    ],
+)
+def test_columns_are_named_like_the_fields_of_the_api(
+    table: str, responses: list[type], only_in_sql: set[str]
+) -> None:
+    fields = {name for response in responses for name in response.__annotations__}
+    assert set(TABLES[table].__struct_fields__) - fields == only_in_sql

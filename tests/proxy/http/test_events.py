@@ -342,7 +342,7 @@ async def test_a_transaction_is_one_event_and_a_rejected_one_moves_nothing(
         1,
     )
     assert balances_of(events) == {"issuer": -2, near(wallet): 2, mint: -1.5, points: 1.5}
-    assert told(await caught_up(wallet.url), "currency", "decimals")["asset_defined", "PTS", 3] == 1
+    assert told(await caught_up(wallet.url), "code", "decimals")["asset_defined", "PTS", 3] == 1
 
 
 async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: Wallet) -> None:
@@ -350,6 +350,8 @@ async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: Wallet)
     for hold_id in ("here", "there", "unused"):
         await wallet.client.put(f"{holds}/{hold_id}", json={"amount": "5"})
     await wallet.transfer("t0", "6.00", to_account_id=far(wallet), hold_id="there")
+    nobody = id_in(wallet, 1 - wallet.world.slots.partition_of("issuer"), "nobody")
+    await wallet.transfer("aborted", "3.00", to_account_id=nobody, hold_id="there")
     await wallet.transfer("t1", "1.00", to_account_id=near(wallet), hold_id="here")
     await wallet.transfer("t2", "2.00", to_account_id=far(wallet), hold_id="there")
     await wallet.client.delete(f"{holds}/unused")
@@ -358,7 +360,8 @@ async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: Wallet)
         ("hold_placed", "here", "5.00", None): 1,
         ("hold_placed", "there", "5.00", None): 1,
         ("hold_placed", "unused", "5.00", None): 1,
-        ("transfer_rejected", None, "6.00", "capture"): 1,
+        ("transfer_rejected", "there", "6.00", "capture"): 1,
+        ("transfer_rejected", "there", "3.00", "capture"): 1,
         ("transfer_completed", "here", "1.00", "capture"): 1,
         ("transfer_completed", "there", "2.00", "capture"): 1,
         ("hold_voided", "unused", "5.00", None): 1,

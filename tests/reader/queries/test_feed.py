@@ -55,7 +55,7 @@ class Journal:
                 self.chained.append(data)
         self.broker = self.server.connect()
         cache = JournalCache(self.broker, bytes_max=4_000)
-        self._feed = FeedQueryHandler(0, cache, Publisher(unused, unused, unused))
+        self._feed = FeedQueryHandler(0, cache, Publisher(unused, unused, unused, unused))
 
     async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:
         return await self._feed.respond(FeedQuery(after, limit), self.end)

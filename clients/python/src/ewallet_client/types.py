@@ -400,7 +400,7 @@ class AssetEvent(_Event):
     """The definition of a custom asset."""
 
     type: Literal["asset_defined"]
-    currency: str
+    code: str
     decimals: int
 
 
