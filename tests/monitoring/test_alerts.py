@@ -5,12 +5,12 @@ fires in the end. Values are in promtool's expanding notation, one sample every 
 1 for five minutes and then 0, and `0+30x24` grows by one each second.
 """
 
+import json
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 import pytest
-import yaml
 
 from tests.monitoring.files import ALERTS, DEPLOY, promtool
 
@@ -293,7 +293,7 @@ def _unit_test(case: Case, end: str = END) -> dict[str, object]:
 def _check(test: dict[str, object], folder: Path) -> None:
     rules = [str(DEPLOY / "alerts.yml")]
     suite = {"rule_files": rules, "evaluation_interval": "30s", "tests": [test]}
-    (folder / "test.yml").write_text(yaml.safe_dump(suite))
+    (folder / "test.yml").write_text(json.dumps(suite))
     promtool("test", "rules", folder / "test.yml")
 
 

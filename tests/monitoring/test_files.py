@@ -4,9 +4,12 @@ import re
 
 import pytest
 
-from tests.monitoring.files import ALERTS, ROOT
+from infra.storage.integrity import Fault
+from proxy.metrics.families import FAMILIES
+from tests.monitoring.files import ALERTS, QUERIES, ROOT
 
 RUNBOOK = "docs/operate/runbook.md"
+RULES = " ".join(rule["expr"] for rule in ALERTS.values())
 
 
 def test_the_runbook_has_one_heading_for_each_alert() -> None:
@@ -23,3 +26,15 @@ def test_the_monitoring_page_lists_each_alert_with_its_severity() -> None:
     page = (ROOT / "docs/operate/monitoring.md").read_text()
     listed = dict(re.findall(r"^\| \[(\w+)\]\S+ \| (\w+) \|", page, re.MULTILINE))
     assert listed == {name: rule["labels"]["severity"] for name, rule in ALERTS.items()}
+
+
+def test_alerts_and_panels_use_only_metrics_that_exist() -> None:
+    used = set(re.findall(r"ewallet_\w+", " ".join([RULES, *(query for _, query in QUERIES)])))
+    exported = {each.name + ("_bucket" if each.kind == "histogram" else "") for each in FAMILIES}
+    assert used
+    assert used - exported == set()
+
+
+def test_every_kind_of_integrity_fault_has_an_alert() -> None:
+    kinds = {kind for each in re.findall(r'kind=~"(.*?)"', RULES) for kind in each.split("|")}
+    assert kinds == set(Fault) - {Fault.QUARANTINE}  # which has a gauge of its own

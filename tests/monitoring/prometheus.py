@@ -1,0 +1,104 @@
+"""A real Prometheus with the configuration in deploy/."""
+
+import json
+import re
+import shutil
+import subprocess
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+import yaml
+
+from tests.monitoring.files import DEPLOY
+
+_WAIT_S_MAX: Final = 120.0
+_POLL_S: Final = 0.25
+_DIRECT: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+T = TypeVar("T")
+
+
+class Sample(NamedTuple):
+    labels: dict[str, str]
+    value: float
+
+
+def get(url: str) -> str:
+    """Return the body of a successful response."""
+    with _DIRECT.open(url, timeout=_WAIT_S_MAX) as response:
+        return str(response.read().decode())
+
+
+def copy_configuration(folder: Path, key: str = "") -> Path:
+    """Lay out the files as the compose profile mounts them, and return the main one."""
+    for name in ("prometheus.yml", "alerts.yml"):
+        shutil.copy(DEPLOY / name, folder)
+    (folder / "monitor-key").write_text(key)
+    return folder / "prometheus.yml"
+
+
+class Prometheus:
+    """The query API of a running server."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+
+    def query(self, expression: str) -> list[Sample]:
+        """Evaluate an instant query, and fail if Prometheus rejects it."""
+        try:
+            body = get(f"{self._url}/api/v1/query?query={urllib.parse.quote(expression)}")
+        except urllib.error.HTTPError as error:
+            with error:
+                raise AssertionError(f"{expression}: {error.read().decode()}") from None
+        result = json.loads(body)["data"]["result"]
+        return [Sample(each["metric"], float(each["value"][1])) for each in result]
+
+    def until(
+        self, expression: str, is_done: Callable[[list[Sample]], object] = bool
+    ) -> list[Sample]:
+        """Repeat a query until `is_done` accepts its result, by default any that is not empty."""
+        return _poll(expression, lambda: self.query(expression), is_done)
+
+
+@contextmanager
+def running_prometheus(folder: Path, targets: Sequence[str], key: str = "") -> Iterator[Prometheus]:
+    """Run Prometheus with other targets than in deploy/, and with shorter intervals."""
+    path, log = copy_configuration(folder, key), folder / "log"
+    configuration = yaml.safe_load(path.read_text())
+    configuration["global"] = {"scrape_interval": "2s", "evaluation_interval": "2s"}
+    configuration["scrape_configs"][0]["static_configs"] = [{"targets": list(targets)}]
+    path.write_text(yaml.safe_dump(configuration))
+    command = [
+        "prometheus",
+        f"--config.file={path}",
+        f"--storage.tsdb.path={folder / 'data'}",
+        "--web.listen-address=127.0.0.1:0",
+    ]
+    with log.open("w") as output, subprocess.Popen(command, stderr=output) as process:
+        try:
+            text = _poll(
+                "Prometheus's log",
+                log.read_text,
+                lambda text: "Server is ready" in text or process.poll() is not None,
+            )
+            address = re.search(r'"Listening on".* address=(\S+)', text)
+            assert address, text
+            assert process.poll() is None, text
+            yield Prometheus(f"http://{address[1]}")
+        finally:
+            process.kill()
+
+
+def _poll(what: str, read: Callable[[], T], is_done: Callable[[T], object]) -> T:
+    deadline = time.monotonic() + _WAIT_S_MAX
+    while not is_done(seen := read()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"{what} is still {seen}")
+        time.sleep(_POLL_S)
+    return seen
