@@ -106,7 +106,7 @@ def test_error_codes_statuses_and_kinds_are_enums() -> None:
         if not re.search(rb'"enum"|Code"', orjson.dumps(field))
     }
     assert plain == {
-        *("AssetDefinition.code", "AssetPending.code"),  # chosen by the client
+        *("AssetDefinition.code", "AssetPending.code", "AssetEvent.code"),  # chosen by the client
         *("ProblemDocument.status", "ProblemDocument.type"),  # a number and a URL
         "FieldProblem.code",
     }
