@@ -24,7 +24,7 @@ from contracts.messages.status import (
     WriterPartition,
 )
 from contracts.money import currency_code, decimals_of
-from contracts.partitions import COORDINATOR, all_partitions
+from contracts.partitions import COORDINATOR
 from proxy.problems import FieldProblem
 from proxy.responses.overview import PROBLEM_CODES, GatewayStatus
 
@@ -33,17 +33,21 @@ Samples = Iterator[tuple[tuple[str, ...], float | Histogram]]
 _NATS_DISK: Final = "jetstream"
 
 
-class Partition(Struct, frozen=True):
+class Partition(Struct):
     """What all processes report about one partition."""
 
     label: str
-    leader: WriterPartition | WriterCoordinator | None
-    """Of two writers that claim to lead, the one with the higher epoch."""
-    standbys: int
-    readers: dict[str, ReaderPartition]
-    is_quarantined: bool
-    tips: set[tuple[int, str]]
+    leaders: list[WriterPartition | WriterCoordinator] = []
+    standbys: int = 0
+    readers: dict[str, ReaderPartition] = {}
+    is_quarantined: bool = False
+    tips: set[tuple[int, str]] = set()
     """The sequence and hash at which each leader and reader is."""
+
+    @property
+    def leader(self) -> WriterPartition | WriterCoordinator | None:
+        """Of the writers that claim to lead, the one with the highest epoch."""
+        return max(self.leaders, key=attrgetter("epoch"), default=None)
 
     @property
     def sequence(self) -> int:
@@ -63,7 +67,7 @@ class Scrape(Struct, frozen=True, dict=True):
     @cached_property
     def partitions(self) -> list[Partition]:
         """The account partitions, followed by the coordinator."""
-        return [_partition(number, self.status) for number in all_partitions(self.partition_count)]
+        return _partitions(self.partition_count, self.status)
 
     @property
     def processes(self) -> list[tuple[str, str, ProcessMetrics]]:
@@ -87,28 +91,25 @@ class Scrape(Struct, frozen=True, dict=True):
         return [(each, each.metrics) for each in self.status.proxies if each.metrics]
 
 
-def _partition(number: int, status: GatewayStatus) -> Partition:
-    writers = status.writers
-    led = [each for writer in writers for each in writer.partitions if each.partition == number]
-    readers = {
-        reader.id: each
-        for reader in status.readers
-        for each in reader.partitions
-        if each.partition == number
-    }
-    leaders: Sequence[WriterPartition | WriterCoordinator] = led
-    if number == COORDINATOR:
-        leaders = [each for writer in writers for each in writer.coordinators]
-    return Partition(
-        label="coordinator" if number == COORDINATOR else str(number),
-        leader=max(leaders, key=attrgetter("epoch"), default=None),
-        standbys=sum(number in writer.standing_by for writer in writers),
-        readers=readers,
-        is_quarantined=any(number in each.quarantined for each in writers)
-        or any(number in each.quarantined for each in status.readers),
-        tips={(each.sequence, each.tip_hash) for each in led}
-        | {(each.sequence, each.tip_hash) for each in readers.values()},
-    )
+def _partitions(partition_count: int, status: GatewayStatus) -> list[Partition]:
+    found = {number: Partition(str(number)) for number in range(partition_count)}
+    found[COORDINATOR] = Partition("coordinator")
+    for writer in status.writers:
+        found[COORDINATOR].leaders += writer.coordinators
+        for led in writer.partitions:
+            found[led.partition].leaders.append(led)
+            found[led.partition].tips.add((led.sequence, led.tip_hash))
+        for number in found.keys() & writer.standing_by:
+            found[number].standbys += 1
+        for number in found.keys() & writer.quarantined:
+            found[number].is_quarantined = True
+    for reader in status.readers:
+        for read in reader.partitions:
+            found[read.partition].readers[reader.id] = read
+            found[read.partition].tips.add((read.sequence, read.tip_hash))
+        for number in found.keys() & reader.quarantined:
+            found[number].is_quarantined = True
+    return list(found.values())
 
 
 # --- traffic ---
