@@ -96,6 +96,7 @@ negative time counts as 0.
 
 Writers and readers report the file system of their data folder as `data`, and those of the
 archive's folders as `archive-1` and `archive-2`. With `ewallet up`, NATS's store is on `data` too.
+A bucket, or a folder that doesn't exist, has no series.
 
 NATS doesn't report its disk. `jetstream` is a server's storage limit (`max_file_store`) and what is
 left of it, with the server's monitoring address as `process`. Other files may fill that disk before

@@ -44,7 +44,12 @@ def hang_up(stream: aiohttp.ClientResponse) -> None:
 
 
 def make_certificate(
-    folder: Path, name: str = "server", *, is_rsa: bool = False, password: bytes = b""
+    folder: Path,
+    name: str = "server",
+    *,
+    is_rsa: bool = False,
+    password: bytes = b"",
+    days: int = 1,
 ) -> Pair:
     """Make the files of a certificate for localhost and 127.0.0.1."""
     pair = Pair(folder / f"{name}.pem", folder / f"{name}.key")
@@ -53,20 +58,20 @@ def make_certificate(
         if is_rsa
         else ec.generate_private_key(ec.SECP256R1())
     )
-    pair.certificate.write_bytes(_signed(key).public_bytes(Encoding.PEM))
+    pair.certificate.write_bytes(_signed(key, days).public_bytes(Encoding.PEM))
     lock = BestAvailableEncryption(password) if password else NoEncryption()
     pair.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, lock))
     return pair
 
 
-def _signed(key: Key) -> x509.Certificate:
+def _signed(key: Key, days: int) -> x509.Certificate:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
     names = [x509.DNSName("localhost"), x509.IPAddress(ip_address("127.0.0.1"))]
     now = datetime.now(UTC)
     return (
         x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
         .not_valid_before(now - timedelta(hours=1))
-        .not_valid_after(now + timedelta(days=1))
+        .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(key, hashes.SHA256())
     )

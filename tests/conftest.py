@@ -4,12 +4,14 @@ import asyncio
 import gc
 import sys
 import warnings
+from collections import Counter
 from collections.abc import Callable, Generator
 from typing import Final
 
 import pytest
 from hypothesis import settings
 
+from infra.storage.integrity import fault_counts
 from simulation.loop import VirtualLoop
 from tests.steady_loop import SteadyLoop
 
@@ -74,3 +76,10 @@ def pytest_collection_finish() -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the longest tests first, so that no core sits idle at the end."""
     items.sort(key=lambda item: item.get_closest_marker("faults") is None)
+
+
+@pytest.fixture
+def new_faults() -> Callable[[], Counter[str]]:
+    """Return a function that gives the integrity faults counted since the test began, by kind."""
+    before = Counter(fault_counts())
+    return lambda: Counter(fault_counts()) - before

@@ -272,6 +272,7 @@ FAULTS: Final = {
     Fault.PROCESS_EXIT: (
         "A writer or reader exited with a quarantined partition, as it does when none is left to"
         " serve, or because a journal is gone. Every running proxy counts this on its behalf."
+        " `ewallet up` stops altogether instead."
     ),
     Fault.DAMAGED_JOURNAL: (
         "The scrub of the archive or the event feed found an old part of a journal broken or"

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import os
 import shutil
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -59,7 +60,7 @@ async def test_a_reader_that_finds_its_files_damaged_rebuilds_them(
 
 
 async def test_files_that_are_damaged_under_a_running_reader_are_rebuilt_online(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, new_faults: Callable[[], Counter[str]]
 ) -> None:
     """Results are pushed and current balances are served throughout."""
     journals, writer = Journals(), busy_writer(400)
@@ -79,6 +80,7 @@ async def test_files_that_are_damaged_under_a_running_reader_are_rebuilt_online(
         await _check(reader, writer)
         await reader.pushes(expected_results(writer))
     assert "history is damaged" in caplog.text
+    assert new_faults()["corrupt_store"]
     async with Running(journals, tmp_path) as reader:
         await _check(reader, writer)
 

@@ -1,7 +1,8 @@
 """Old parts of a journal move from NATS to the archive, transparently to its consumers."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import count
 from pathlib import Path
 
@@ -252,7 +253,10 @@ async def test_a_damaged_part_is_read_from_the_other_folder_and_written_again(
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
 async def test_damage_to_one_copy_is_repaired_before_anything_reads_it(
-    connect: Connect, archive: Archive, caplog: pytest.LogCaptureFixture
+    connect: Connect,
+    archive: Archive,
+    caplog: pytest.LogCaptureFixture,
+    new_faults: Callable[[], Counter[str]],
 ) -> None:
     broker = await wallet(connect, archive)
     await fill(broker)
@@ -281,6 +285,7 @@ async def test_damage_to_one_copy_is_repaired_before_anything_reads_it(
         copy.write_bytes(b"")
     await pass_a_month()
     assert f"{JOURNAL}/1 can't be read from any location" in "".join(faults)
+    assert new_faults().keys() >= {"repaired_block", "corrupt_archive_copy"}
     await broker.close()
 
 
@@ -322,7 +327,7 @@ def test_the_periodic_check_finds_a_frame_that_was_changed_in_both_copies(
 @pytest.mark.virtual_time
 @pytest.mark.parametrize("connect", ["memory"], indirect=True)
 async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
-    connect: Connect, archive: Archive
+    connect: Connect, archive: Archive, new_faults: Callable[[], Counter[str]]
 ) -> None:
     broker, faults = await wallet(connect, archive), dict[str, str]()
     await fill(broker)
@@ -335,6 +340,7 @@ async def test_the_periodic_check_compares_the_last_archived_frame_with_nats(
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(archiver.check(lambda: 0), timeout=61)
     assert f"message {last.sequence} differs between the archive and NATS" in "".join(faults)
+    assert new_faults() == {"damaged_journal": 1}
     await broker.close()
 
 

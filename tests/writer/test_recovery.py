@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import shutil
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -206,7 +207,7 @@ async def test_idempotency_records_damaged_under_a_leader_are_rebuilt(world: Wor
 
 
 async def test_a_standby_rebuilds_damaged_idempotency_records_before_it_leads(
-    world: World, caplog: pytest.LogCaptureFixture
+    world: World, caplog: pytest.LogCaptureFixture, new_faults: Callable[[], Counter[str]]
 ) -> None:
     async with world.writer("standby", snapshot_events=1):
         await world.take_back("standby")
@@ -220,6 +221,7 @@ async def test_a_standby_rebuilds_damaged_idempotency_records_before_it_leads(
         world.partition = standby
         await snapshot_at(world, len(world.events()))
         assert "rebuilding after CorruptFileError" in caplog.text
+        assert new_faults()["corrupt_store"]
         world.leaderships["standby"].grant()
         await world.send(transfer("t0"), transfer("t19"))
         await world.until(TransferDeduplicated, 3 + 2)

@@ -1,6 +1,8 @@
 """A process that quarantines one partition keeps serving the others."""
 
 import asyncio
+from collections import Counter
+from collections.abc import Callable
 
 import pytest
 
@@ -14,12 +16,15 @@ async def reject_to(why: str) -> None:
     raise FatalError(why)
 
 
-async def test_the_process_runs_until_all_needed_partitions_are_quarantined() -> None:
+async def test_the_process_runs_until_all_needed_partitions_are_quarantined(
+    new_faults: Callable[[], Counter[str]],
+) -> None:
     quarantine, rejected = Quarantine([0, 1]), list[int]()
     first = asyncio.create_task(quarantine.contain(0, reject_to("cut"), lambda: rejected.append(0)))
     await asyncio.wait({first}, timeout=60)
     assert not first.done()
     assert (rejected, quarantine.reasons) == ([0], {0: "cut"})
+    assert new_faults() == {"quarantine": 1}
     with pytest.raises(FatalError, match="flipped"):
         await quarantine.contain(1, reject_to("flipped"), lambda: rejected.append(1))
     first.cancel()

@@ -1,6 +1,8 @@
 """The snapshot loop keeps what it could not write, and never waits for a compaction."""
 
 import asyncio
+from collections import Counter
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -76,3 +78,16 @@ def test_snapshots_are_rarer_the_more_accounts_they_hold(
     tmp_path: Path, events: int, accounts: int, *, is_due: bool
 ) -> None:
     assert Process(tmp_path).snapshotter.is_due(events, accounts) is is_due
+
+
+async def test_a_corrupt_snapshot_is_counted_and_a_missing_one_is_not(
+    tmp_path: Path, new_faults: Callable[[], Counter[str]]
+) -> None:
+    process = Process(tmp_path)
+    await process.write(1)
+    await process.snapshotter.interrupt()
+    assert not new_faults()
+    for path in process.files.folder.iterdir():
+        path.write_bytes(b"")
+    assert Process(tmp_path).restored is None
+    assert new_faults() == {"corrupt_store": 1}

@@ -8,6 +8,7 @@ import pytest
 
 from contracts.partitions import COORDINATOR
 from proxy.problems import OVERLOADED, QUERY_TIMEOUT, UNAVAILABLE, Problem
+from tests.scraped import Scraped
 
 if TYPE_CHECKING:
     from tests.proxy.conftest import Wallet
@@ -366,3 +367,20 @@ async def test_no_response_names_the_server_or_allows_other_origins(wallet: Wall
     async with wallet.client.get("/healthz", headers={"Origin": "https://example.org"}) as response:
         names = {name.lower() for name in response.headers}
     assert not {name for name in names if name == "server" or name.startswith("access-control")}
+
+
+async def test_responses_are_counted_under_a_bounded_set_of_routes(wallet: Wallet) -> None:
+    for path in (
+        "/wallet/accounts/ann",
+        "/wallet/accounts/nobody",
+        "/console",
+        "/docs",
+        "/x",
+    ):
+        async with wallet.client.get(path) as response:
+            await response.read()
+    async with wallet.client.get("/metrics") as response:
+        found = Scraped(await response.read())
+    account = "/wallet/accounts/{account_id}"
+    assert found.by("route", "http_requests_total", code="200") == {account: 1, "static": 2}
+    assert found.by("route", "http_requests_total", code="404") == {account: 1, "unmatched": 1}

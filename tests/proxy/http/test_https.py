@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from cryptography import x509
 
 from infra.runtime.process import FatalError
 from proxy.http import port
@@ -130,3 +131,13 @@ async def test_connections_that_the_kernel_had_accepted_are_served(
     responses = await asyncio.gather(*(respond(secure, pair, client) for client in clients))
     assert all(b"200 OK" in each for each in responses)
     await ending
+
+
+def test_the_expiry_is_that_of_the_certificate_in_use(pair: Pair, tmp_path: Path) -> None:
+    certificate = Certificate(str(pair.certificate), str(pair.key))
+    first_s, later = certificate.expiry_s(), make_certificate(tmp_path, "later", days=31)
+    pair.certificate.write_bytes(later.certificate.read_bytes())
+    assert certificate.expiry_s() == first_s, "its key is still missing"
+    pair.replace_by(later)
+    expiry = x509.load_pem_x509_certificate(later.certificate.read_bytes()).not_valid_after_utc
+    assert first_s != certificate.expiry_s() == expiry.timestamp()

@@ -1,6 +1,7 @@
 """A partition's feed resumes from any position without gaps, duplicates or fenced frames."""
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Sequence
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -147,12 +148,15 @@ async def test_the_end_is_a_position_before_all_later_events(known: str) -> None
 
 
 @pytest.mark.parametrize("changed", [0, 1, 2])
-async def test_a_frame_that_was_modified_later_is_never_reported(changed: int) -> None:
+async def test_a_frame_that_was_modified_later_is_never_reported(
+    changed: int, new_faults: Callable[[], Counter[str]]
+) -> None:
     journal = Journal(openings("abc"))
     stored = journal.server.streams[journal_stream(0)].messages
     data = stored[changed].data.replace(b"USD", b"EUR")
     stored[changed] = msgspec.structs.replace(stored[changed], data=data)
     assert await journal.respond(START) is Missing.JOURNAL
+    assert new_faults() == {"damaged_journal": 1}
 
 
 async def test_a_truncated_journal_is_read_through_the_archive(tmp_path: Path) -> None:

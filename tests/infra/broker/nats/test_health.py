@@ -2,15 +2,18 @@
 
 import asyncio
 import socket
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from contracts.messages.status import NatsServer
 from infra.broker.nats import monitoring
 from infra.broker.nats.monitoring import watch_health
-from tests.connections import DEADLINE_S
-from tests.infra.broker.nats.test_damaged_journals import server
+from tests.connections import DEADLINE_S, connected
+from tests.infra.broker.nats.test_damaged_journals import FRAMES, server
+from tests.written_journal import write_journal
 
 pytestmark = pytest.mark.server
 
@@ -54,3 +57,23 @@ async def test_a_server_with_jetstream_disabled_is_reported_with_its_error() -> 
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
     assert "JetStream has been disabled" in problems[url]
+
+
+async def test_a_server_that_lost_messages_is_unhealthy_and_counted_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new_faults: Callable[[], Counter[str]]
+) -> None:
+    monkeypatch.setattr(monitoring, "_CHECK_INTERVAL_S", 0.01)
+    store, servers = tmp_path / "store", dict[str, NatsServer]()
+    await asyncio.to_thread(
+        write_journal, store, 0, FRAMES, settings={"deny_delete": False}, delete=2
+    )
+    with server(store) as (url, monitor_url):
+        async with connected(url):
+            watching = asyncio.create_task(watch_health(monitor_url, {}, servers))
+            for _ in range(3):
+                servers.clear()
+                await until(lambda: any(each.disk for each in servers.values()))
+            watching.cancel()
+            await asyncio.gather(watching, return_exceptions=True)
+    assert not servers[monitor_url.removeprefix("http://")].is_healthy
+    assert new_faults() == {"lost_messages": 1}
