@@ -10,6 +10,9 @@ WRITER_QUEUE: Final = "writers"
 READER_QUEUE: Final = "readers"
 """The readers' queue group: one member receives each query that is not broadcast."""
 
+PROXY_ID_PREFIX: Final = "proxy"
+"""The start of every proxy's id, which tells its commands in a journal from writers' steps."""
+
 WALLET_STREAM: Final = "KV_WALLET"
 """Stream of the key-value bucket `WALLET`, which holds the slot map and the API keys."""
 

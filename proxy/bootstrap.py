@@ -5,7 +5,7 @@ import os
 import secrets
 from functools import partial
 
-from contracts.subjects import status_subject
+from contracts.subjects import PROXY_ID_PREFIX, status_subject
 from infra.broker.port import Broker
 from infra.broker.slot_map import read_slot_map
 from infra.runtime.connection import connect
@@ -37,7 +37,7 @@ from proxy.metrics.exporter import Exporter
 async def serve(stop: asyncio.Event) -> None:
     """Serve HTTP until `stop` is set."""
     settings = read_proxy_settings(os.environ)
-    proxy_id = f"proxy-{secrets.token_hex(6)}"
+    proxy_id = f"{PROXY_ID_PREFIX}-{secrets.token_hex(6)}"
     name_process(proxy_id)
     broker = await unless_stopped(stop, connect(settings, name=proxy_id, role="proxy"))
     try:

@@ -25,7 +25,7 @@ from contracts.messages.batches import (
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id, Timestamp
 from contracts.messages.events import Event
-from contracts.messages.results import BatchResult, Result
+from contracts.messages.results import BatchResult, Passage, Result
 from contracts.messages.steps import StepMessage
 from contracts.messages.strict import StrictStruct
 
@@ -216,9 +216,8 @@ class ResultFrame(Struct, frozen=True, array_like=True):
     """Outcomes for one proxy, from any partitions."""
 
     results: list[Result]
-    journaled_at_us: int
-    """Time at which the broker received the newest of the event frames, by its clock, Unix µs. It
-    is taken before the fsync."""
+    passages: list[Passage]
+    """For timing only, so some may be missing. A request's passage may precede its result."""
     pushed_at_us: int
     """Time at which the reader sent this frame, by its clock, Unix µs."""
     batches: list[BatchResult] = []

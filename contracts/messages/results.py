@@ -1,9 +1,14 @@
 """Results: the outcomes of commands, which readers push to the proxy that sent them."""
 
+import re
+from typing import Final
+
 from msgspec import Struct
 
 from contracts.coordination import Coordination
 from contracts.rejections import Rejection
+
+_DECISION_TIMES: Final = re.compile(r"([0-9]{1,17})\+([0-9]{1,17})")
 
 
 class Result(Struct, frozen=True, array_like=True, gc=False):
@@ -47,6 +52,37 @@ class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):
     """See `batches.Outcomes.final_codes`."""
     replayed: bytes = b""
     """See `batches.Outcomes.replayed`."""
+
+
+class Passage(Struct, frozen=True, array_like=True, gc=False):
+    """When consecutive requests of one proxy passed a writer and a reader, in one journal frame.
+
+    Times are Unix µs, by the clock of the machine that took them.
+    """
+
+    first_number: int
+    count: int
+    taken_us: int
+    """When the writer began to decide the frame."""
+    decided_us: int
+    """When it had encoded the frame, and appended it."""
+    consumed_us: int
+    """When the reader began to verify the frame."""
+    projected_us: int
+    results_from: int = 0
+    results_to: int = 0
+    """The slice of the result frame's results that this journal frame caused."""
+
+
+def format_decision_times(taken_us: int, duration_us: int) -> str:
+    """Return when a writer took a group and how long it decided, as a journal message's note."""
+    return f"{taken_us}+{duration_us}"
+
+
+def parse_decision_times(note: str) -> tuple[int, int] | None:
+    """Return `taken_us` and `decided_us` from a journal message's note; None if it has none."""
+    found = _DECISION_TIMES.fullmatch(note)
+    return (int(found[1]), int(found[1]) + int(found[2])) if found else None
 
 
 def duplicate_transfer(request_number: int, sequence: int) -> Result:

@@ -69,6 +69,16 @@ class StoredMessage(Struct, frozen=True, array_like=True):
     """
     data: bytes
 
+    def without_note(self) -> "StoredMessage":
+        """Return only what is stored permanently."""
+        return StoredMessage(self.sequence, self.at_ns, self.subject, self.data)
+
+
+class NotedMessage(StoredMessage, frozen=True):
+    """A message that was appended with a note. See `Broker.append`."""
+
+    note: str
+
 
 class JournalLostError(FatalBrokerError):
     """A journal of an existing wallet is gone. It is not recreated, which would hide the loss."""
@@ -153,13 +163,16 @@ class Broker(Protocol):
         ...
 
     async def append(
-        self, subject: str, data: bytes, *, expected_last_sequence: int
+        self, subject: str, data: bytes, *, expected_last_sequence: int, note: str = ""
     ) -> asyncio.Future[int]:
         """Send a conditional append now, and return a future of its stream sequence once durable.
 
         Messages are sent in call order. The call raises DisconnectedError. The future raises
         AppendRejectedError, or AppendTimeoutError within the connection's append timeout
         (APPEND_S_MAX by default).
+
+        `note` is one line of ASCII for diagnostics. Consumers of the live stream get it in a
+        `NotedMessage`, but it is neither hashed, archived nor backed up.
         """
         ...
 

@@ -20,6 +20,7 @@ from contracts.rejections import PROVISIONAL
 from proxy.gateway.admission import Admission
 from proxy.gateway.batch_split import FRAME_TRANSFERS_MAX, BatchOutcomes, Frame, Lane, encoded
 from proxy.gateway.commands import Commands
+from proxy.responses.timing import RoundTrip, Timing
 
 _BATCHED_IN_FLIGHT_MAX: Final = 2 * BATCH_FRAME_TRANSFERS_MAX
 """Transfers that may be in flight to one partition's writer. A full frame takes it 20 ms, during
@@ -85,6 +86,8 @@ class _Part(Struct):
     semaphore: _WeightedSemaphore | None
     """Where the part holds capacity; None once the writer has taken it."""
     has_result: asyncio.Event
+    round_trip: RoundTrip | None
+    """Its timestamps, if the request is traced."""
     numbers: list[int] = []
     """The first request number of each copy that was sent."""
     deferred: Numbers | None = None
@@ -143,9 +146,11 @@ class Delivery:
         A writer splits a batch frame that has a provisional rejection, which then also yields one
         result per transfer.
         """
+        timed: dict[RoundTrip, tuple[_Part, int]] = {}
         for result in results:
             if isinstance(result, BatchResult):
-                self._receive_batch(result)
+                if (part := self._receive_batch(result)) and part.round_trip:
+                    timed[part.round_trip] = part, result.first_number
             elif at := bisect_right(self._first_numbers, result.request_number):
                 first = self._first_numbers[at - 1]
                 part, rows, _ = self._copies[first]
@@ -154,10 +159,15 @@ class Delivery:
                 if result.request_number - first < len(rows):
                     part.outcomes.record(int(rows[result.request_number - first]), result)
                     part.has_result.set()
+                    if part.round_trip:
+                        timed[part.round_trip] = part, result.request_number
+        for round_trip, (part, number) in timed.items():
+            if not round_trip.result_us and not len(part.pending()):
+                round_trip.result_received(number, self._commands.passages)
 
-    def _receive_batch(self, result: BatchResult) -> None:
+    def _receive_batch(self, result: BatchResult) -> _Part | None:
         if result.first_number not in self._copies:
-            return
+            return None
         part, rows, sent_at_s = self._copies[result.first_number]
         self._timeout.observe(self._loop.time() - sent_at_s)
         deferred = part.outcomes.record_batch(rows, result)
@@ -165,8 +175,9 @@ class Delivery:
             part.deferred = deferred
         part.release()  # transfers in the outbox wait for another partition, not for this writer
         part.has_result.set()
+        return part
 
-    async def send(self, lane: Lane, outcomes: BatchOutcomes) -> None:
+    async def send(self, lane: Lane, outcomes: BatchOutcomes, timing: Timing | None) -> None:
         """Send a lane's frames, each as soon as there is capacity, and await their outcomes."""
         route = lane.partition, lane.remote_partition
         if route not in self._semaphores:
@@ -177,7 +188,8 @@ class Delivery:
         async with asyncio.TaskGroup() as tasks:
             for rows, frame in lane.parts:
                 await semaphore.acquire(len(rows))
-                part = _Part(rows, outcomes, semaphore, asyncio.Event())
+                round_trip = timing.begin(lane.partition, len(rows)) if timing else None
+                part = _Part(rows, outcomes, semaphore, asyncio.Event(), round_trip)
                 tasks.create_task(self._deliver(lane, part, frame)).add_done_callback(part.release)
 
     async def _deliver(self, lane: Lane, part: _Part, frame: Frame) -> None:
@@ -236,4 +248,6 @@ class Delivery:
         self._copies[first] = part, rows, self._loop.time()
         self._first_numbers.append(first)
         data = encoded(replace(frame, first_number=first))
+        if part.round_trip:
+            part.round_trip.sent(first)
         await self._commands.send_batch(lane.partition, data, is_resend=is_resend)

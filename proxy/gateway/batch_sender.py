@@ -28,6 +28,7 @@ from proxy.gateway.batch_split import BatchOutcomes, Lanes, group_by
 from proxy.problems import Problem
 from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import PENDING
+from proxy.responses.timing import Timing
 
 QueryPartition = Callable[[int, Query], Awaitable[Response]]
 
@@ -57,12 +58,14 @@ class BatchSender:
         """Timeouts of the requests in progress."""
         self._is_stopping = False
 
-    async def submit(self, transfers: Transfers, wait_ms: int) -> BatchOutcomes:
+    async def submit(
+        self, transfers: Transfers, wait_ms: int, timing: Timing | None = None
+    ) -> BatchOutcomes:
         """Send transfers as if one by one, and return the outcomes known within `wait_ms`."""
         if self._is_stopping or not transfers:
             return BatchOutcomes(len(transfers))
         lanes = Lanes(transfers, self._slots, self._delivery.sender_id)
-        submission = _Submission(transfers, lanes, self._delivery, self._query)
+        submission = _Submission(transfers, lanes, self._delivery, self._query, timing)
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_ms / 1_000) as limit:
                 self._timeouts.add(limit)
@@ -84,8 +87,14 @@ class _Submission:
     """The progress of one batch request."""
 
     def __init__(
-        self, transfers: Transfers, lanes: Lanes, delivery: Delivery, query: QueryPartition
+        self,
+        transfers: Transfers,
+        lanes: Lanes,
+        delivery: Delivery,
+        query: QueryPartition,
+        timing: Timing | None,
     ) -> None:
+        self._timing = timing
         self._transfers = transfers
         self._lanes = lanes
         self._delivery = delivery
@@ -149,7 +158,9 @@ class _Submission:
     def _send(self, wave: Wave) -> tuple[Numbers, list[asyncio.Task[None]]]:
         """Start to send a wave. Return the transfers that fit, and the tasks that send them."""
         lanes = [*self._lanes.split(wave.rows, wave.is_chained)]
-        tasks = [self._start(self._delivery.send(lane, self.outcomes)) for lane in lanes]
+        tasks = [
+            self._start(self._delivery.send(lane, self.outcomes, self._timing)) for lane in lanes
+        ]
         return np.concatenate([wave.rows[:0], *(lane.rows for lane in lanes)]), tasks
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:

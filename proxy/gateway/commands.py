@@ -20,7 +20,7 @@ from infra.runtime.wall_clock import unix_us
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import Held, HeldRequests, route_of
 from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
-from proxy.responses.timing import Timing
+from proxy.responses.timing import Passages, Timing
 
 _log = logging.getLogger(__name__)
 
@@ -52,6 +52,7 @@ class Commands:
         """Admission control, based on the writers' latest status reports."""
         self.on_batch_results: Callable[[Iterable[Result | BatchResult]], None] | None = None
         """Called with the results that belong to no held request."""
+        self.passages: Final = Passages()
         self._absent_since_ms: dict[int, int] = {}
         """For each partition whose queue is not accepting commands, the time of the first failure.
         """
@@ -81,7 +82,8 @@ class Commands:
             raise Problem(UNAVAILABLE, reason)
         waiter: Waiter = self._loop.create_future()
         held = self._held.add(command, route, waiter, now_ms=self._now_ms(), wait_ms=wait_ms)
-        held.timing = timing
+        if timing is not None:
+            held.round_trip = timing.begin(held.partition)
         self._wake_sender(held.partition)
         self._schedule_timer(held.deadline_ms)
         return held
@@ -115,8 +117,8 @@ class Commands:
             work.clear()
             while (sent := self._held.next_frame(partition, self._now_ms())) is not None:
                 for held in sent.held:
-                    if held.timing is not None:
-                        held.timing.sent()
+                    if held.round_trip is not None:
+                        held.round_trip.sent(held.numbers[-1])
                 try:
                     data = COMMAND_FRAME.encode(sent.frame)
                     await self._deliver(partition, data, is_resend=sent.is_resend)
@@ -167,6 +169,7 @@ class Commands:
             return
         if frame.pushed_at_us:
             self._pushes.observe(unix_us() - frame.pushed_at_us)
+        self.passages.add(frame)
         acknowledged = set[int]()
         others: list[Result | BatchResult] = [*frame.batches]
         for result in frame.results:
@@ -175,8 +178,8 @@ class Commands:
                 others.append(result)
                 continue
             acknowledged.add(held.partition)
-            if held.timing is not None:
-                held.timing.result_received(frame.journaled_at_us, frame.pushed_at_us)
+            if held.round_trip is not None:
+                held.round_trip.result_received(result.request_number, self.passages)
             if not held.waiter.done():
                 held.waiter.set_result(result if held.is_conclusive(result) else None)
         if others and self.on_batch_results is not None:

@@ -175,14 +175,16 @@ class Gateway:
         self.metrics.record(perf_counter() - started_s, result.rejection)
         return result
 
-    async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
+    async def submit_all(
+        self, transfers: Transfers, *, wait_ms: int, timing: Timing | None = None
+    ) -> BatchResult:
         """Send a batch, and return the outcomes of deciding its transfers one after the other.
 
         An outcome is PENDING if it is not known within `wait_ms`, or if the transfer could not be
         sent. The client should retry it.
         """
         started_s, until_s = perf_counter(), self._loop.time() + wait_ms / 1_000
-        outcomes = await self._batch_sender.submit(transfers, wait_ms)
+        outcomes = await self._batch_sender.submit(transfers, wait_ms, timing)
         codes, duplicate = outcomes.codes, np.flatnonzero(outcomes.codes == DUPLICATE)
         if len(duplicate):
             names = transfers.names(duplicate)

@@ -35,7 +35,7 @@ from contracts.messages.frames import CommandFrame
 from contracts.messages.results import Result
 from contracts.rejections import PROVISIONAL
 from contracts.slot_map import SlotMap
-from proxy.responses.timing import Timing
+from proxy.responses.timing import RoundTrip
 
 W = TypeVar("W")
 
@@ -84,8 +84,8 @@ class Held(Struct, Generic[W], eq=False):
     """Its request number in each frame that carried it."""
     rejected: tuple[int, ...] = ()
     """The numbers of the copies that were rejected provisionally."""
-    timing: Timing | None = None
-    """The timestamps of its stages, if the client requested them."""
+    round_trip: RoundTrip | None = None
+    """Its timestamps, if the request is timed or traced."""
 
     @property
     def partition(self) -> int:

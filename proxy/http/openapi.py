@@ -32,9 +32,10 @@ _HEADERS: Final = {
     "Server-Timing": (
         "Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the"
         " command was sent, `wallet` until its result arrived, `respond` until the response was"
-        " written, and `total`. `wallet` consists of `journal` (until the broker stored the event),"
-        " `project` (until a reader applied it) and `push` (until the proxy received the result)."
-        " These three are omitted if the machines' clocks disagree."
+        " written, and `total`. `wallet` consists of `resend` (if the command was sent again),"
+        " `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle`"
+        " (if the outcome needed later events) and `push` (until the proxy received the result)."
+        " These parts are omitted if the machines' clocks disagree."
     ),
     "Set-Cookie": "The `ewallet_session` cookie.",
     COORDINATION_HEADER: (

@@ -91,7 +91,7 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
     wait_ms = WAIT_MS_DEFAULT
     if preferences.wait_ms is not None:
         wait_ms = max(preferences.wait_ms, _WAIT_MS_MIN)
-    timing = Timing(unix_us) if preferences.is_timed else None
+    timing = Timing(unix_us, unix_us()) if preferences.is_timed else None
     result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
     if result is None:
         return _pending(app, command)

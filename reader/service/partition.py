@@ -161,8 +161,10 @@ class Partition:
         try:
             async for messages in self._consumer:
                 for message in messages:
+                    consumed_us = self._shared.results.now_us()
                     for link in chain.verify(message):
-                        await self._project(link, is_quiet=link.message.sequence <= quiet_until)
+                        is_quiet = link.message.sequence <= quiet_until
+                        await self._project(link, consumed_us, is_quiet=is_quiet)
                     self._position.advance(message.sequence)
         finally:
             await self._consumer.close()
@@ -176,7 +178,7 @@ class Partition:
             reason,
         )
 
-    async def _project(self, link: Link, *, is_quiet: bool) -> None:
+    async def _project(self, link: Link, consumed_us: int, *, is_quiet: bool) -> None:
         tip, frame, message = link
         changes = self._changes.wanted()
         results = self._projection.apply(frame, Cursor(tip, message.sequence), changes)
@@ -184,7 +186,7 @@ class Partition:
         was_read = newest is not None and message.sequence <= newest.stream_sequence
         self._high_water_mark.record(tip.sequence, tip.hash, message.sequence)
         if not (is_quiet or was_read):
-            self._shared.results.push(results, message.at_ns // 1_000)
+            self._shared.results.push(results, link, consumed_us)
         if changes:
             self._changes.push(changes)
         self._projected.advance(tip.sequence)

@@ -32,7 +32,7 @@ def lines_of(world: World) -> Iterator[Message | Account]:
         if number != COORDINATOR:
             with TemporaryDirectory() as folder:
                 responses = results_of(Desk(Path(folder), number), journal)
-            results = ResultFrame(responses, 1, 2)
+            results = ResultFrame(responses, [], 2)
             yield Message(number, RESULT_FRAME.encode(results), describe(results))
     for partition in world.partitions():
         for account_id in partition.accounts.numbers:

@@ -53,10 +53,12 @@ class TappedGateway(Gateway):
                 self._waits.discard(limit)
         return await super().submit(command, wait_ms=wait_ms, timing=timing)
 
-    async def submit_all(self, transfers: Transfers, *, wait_ms: int) -> BatchResult:
+    async def submit_all(
+        self, transfers: Transfers, *, wait_ms: int, timing: Timing | None = None
+    ) -> BatchResult:
         """Send the transfers of a batch."""
         self.submitted += 1
-        return await super().submit_all(transfers, wait_ms=wait_ms)
+        return await super().submit_all(transfers, wait_ms=wait_ms, timing=timing)
 
     def stop_waiting(self) -> None:
         """Also time out the commands that the test holds back."""

@@ -148,7 +148,7 @@ class Archiver:
         try:
             async for messages in consumer:
                 for message in messages:
-                    part.append(message)
+                    part.append(message.without_note())
                     sizes.append(sizes[-1] + len(message.data))
                     for link in chain.verify(message):
                         count = link.message.sequence - part[0].sequence + 1

@@ -17,6 +17,7 @@ from typing import Final
 
 from contracts.limits import TICK_MS
 from contracts.messages.frames import StepFrame
+from contracts.messages.results import format_decision_times
 from contracts.messages.steps import Tick
 from contracts.partitions import partition_title
 from contracts.subjects import journal_subject, queue_stream
@@ -203,15 +204,17 @@ class Leader:
         """Decide one group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
         while group := await self._next_group():
+            taken_us, taken_s = unix_us(), perf_counter()
             if queued_ns := queued_since_ns(group):
-                hops["queue"].observe(unix_us() - queued_ns // 1_000)
-            taken_s = perf_counter()
+                hops["queue"].observe(taken_us - queued_ns // 1_000)
             decision = self._decide(group)
             decided_s = perf_counter()
-            hops["decide"].observe(1e6 * (decided_s - taken_s))
+            decide_us = round(1e6 * (decided_s - taken_s))
+            hops["decide"].observe(decide_us)
             if decision.data is not None:
                 # Nothing else is awaited in between, so frames are appended in decision order.
-                acknowledged = await self._append(decision.data)
+                times = format_decision_times(taken_us, decide_us)
+                acknowledged = await self._append(decision.data, times)
                 self._shared.group_commit.sent(acknowledged)
                 self._note_durable(decision, await acknowledged)
                 hops["append"].observe(1e6 * (perf_counter() - decided_s))
@@ -257,9 +260,12 @@ class Leader:
             await self._woken.wait()
         return []
 
-    async def _append(self, data: bytes) -> asyncio.Future[int]:
+    async def _append(self, data: bytes, note: str = "") -> asyncio.Future[int]:
         return await self._broker.append(
-            journal_subject(self.partition), data, expected_last_sequence=self.journal_sequence
+            journal_subject(self.partition),
+            data,
+            expected_last_sequence=self.journal_sequence,
+            note=note,
         )
 
     def _note_durable(self, decision: Decision, stream_sequence: int) -> None:

@@ -99,7 +99,7 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
         await self._call(self._server.offer, subject, data)
 
     async def append(
-        self, subject: str, data: bytes, *, expected_last_sequence: int
+        self, subject: str, data: bytes, *, expected_last_sequence: int, note: str = ""
     ) -> asyncio.Future[int]:
         """See the port."""
         self._check_connected()
@@ -111,7 +111,9 @@ class MemoryBroker(ArchivedJournals, MemoryMessages):
             timer = loop.call_later(APPEND_S_MAX, self._settle, future, unknown)
         self._appends[future] = timer
         settle = partial(down.send, self._settle, future)
-        self.session.up.send(self._server.append, subject, data, expected_last_sequence, settle)
+        self.session.up.send(
+            self._server.append, subject, data, note, expected_last_sequence, settle
+        )
         return future
 
     async def ensure_streams(self, partition_count: int) -> None:

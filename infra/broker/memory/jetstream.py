@@ -19,6 +19,7 @@ from infra.broker.port import (
     JournalLostError,
     JournalTruncatedError,
     NotAcceptedError,
+    NotedMessage,
     StoredMessage,
 )
 
@@ -215,7 +216,7 @@ class JetStream:
             raise NotAcceptedError(f"no stream accepts {subject}")
         self.store(subject, data)
 
-    def append(self, subject: str, data: bytes, expected: int, settle: Settle) -> None:
+    def append(self, subject: str, data: bytes, note: str, expected: int, settle: Settle) -> None:
         """Store a message if the stream ends at the expected sequence.
 
         Call `settle` immediately with a rejection, or with the new sequence once the message is
@@ -230,15 +231,18 @@ class JetStream:
             settle(AppendRejectedError(f"{subject}: last sequence {last}, not {expected}"))
             return
         disk_s = 0.0 if self.network_model is None else self.network_model.disk_s()
-        stream.disk.push(disk_s, self._make_durable, stream, subject, data, settle)
+        stream.disk.push(disk_s, self._make_durable, stream, subject, data, note, settle)
 
-    def _make_durable(self, stream: Stream, subject: str, data: bytes, settle: Settle) -> None:
-        message = self._store(stream, subject, data)
+    def _make_durable(
+        self, stream: Stream, subject: str, data: bytes, note: str, settle: Settle
+    ) -> None:
+        message = self._store(stream, subject, data, note)
         if self.network_model is None or not self.network_model.loses_acknowledgement():
             settle(message.sequence)
 
-    def _store(self, stream: Stream, subject: str, data: bytes) -> StoredMessage:
-        message = StoredMessage(len(stream.messages) + 1, self.now_ns(), subject, data)
+    def _store(self, stream: Stream, subject: str, data: bytes, note: str = "") -> StoredMessage:
+        fields = len(stream.messages) + 1, self.now_ns(), subject, data
+        message = NotedMessage(*fields, note) if note else StoredMessage(*fields)
         stream.messages.append(message)
         if self.on_stored is not None:
             self.on_stored(stream, message)

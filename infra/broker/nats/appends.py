@@ -16,6 +16,8 @@ from infra.broker.nats.streams import WRONG_LAST_SEQUENCE
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, BrokerError
 
 EXPECTED_LAST_SEQUENCE: Final = "Nats-Expected-Last-Sequence"
+NOTE: Final = "Note"
+"""The header with `StoredMessage.note`."""
 
 _LEADER_CHANGE_GRACE_S: Final = 0.3
 """How long acknowledgements may still be in transit after an election is announced."""
@@ -53,7 +55,7 @@ class Appends:
         await self._client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
 
     async def send(
-        self, subject: str, data: bytes, expected_last_sequence: int
+        self, subject: str, data: bytes, expected_last_sequence: int, note: str
     ) -> asyncio.Future[int]:
         """Send an append now, and return a future of its stream sequence."""
         self._count += 1
@@ -70,6 +72,8 @@ class Appends:
         self._in_flight[number] = subject, future
         future.add_done_callback(forget)
         headers = {EXPECTED_LAST_SEQUENCE: str(expected_last_sequence)}
+        if note:
+            headers[NOTE] = note
         try:
             await self._client.publish(
                 subject, data, reply=f"{self._inbox}.{number}", headers=headers

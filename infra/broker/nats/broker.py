@@ -164,11 +164,11 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             raise NotAcceptedError(f"{subject} was not accepted: {error.get('description')}")
 
     async def append(
-        self, subject: str, data: bytes, *, expected_last_sequence: int
+        self, subject: str, data: bytes, *, expected_last_sequence: int, note: str = ""
     ) -> asyncio.Future[int]:
         """See the port."""
         try:
-            return await self._appends.send(subject, data, expected_last_sequence)
+            return await self._appends.send(subject, data, expected_last_sequence, note)
         except nats.errors.Error as error:
             raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
 

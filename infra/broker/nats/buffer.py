@@ -14,7 +14,8 @@ from typing import Final
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
-from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+from infra.broker.nats.appends import NOTE
+from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, StoredMessage
 
 _log = logging.getLogger(__name__)
 
@@ -218,5 +219,7 @@ def _stored_message(message: Msg) -> tuple[StoredMessage, int]:
     tokens = message.reply.split(".")
     at = 5 if len(tokens) == _PLAIN_ACK_TOKENS else 7
     sequence, at_ns = int(tokens[at]), int(tokens[at + 2])
-    stored = StoredMessage(sequence, at_ns, message.subject, message.data)
+    note = message.headers.get(NOTE, "") if message.headers else ""
+    fields = sequence, at_ns, message.subject, message.data
+    stored = NotedMessage(*fields, note) if note else StoredMessage(*fields)
     return stored, int(tokens[at + 1])

@@ -7,8 +7,12 @@ import { html } from "../vendor/lit-html/lit-html.js";
 /** The stages that the wallet measures, in their order. */
 const STAGES = {
   batch: ["Received", "by the proxy, until its frame left for the queue"],
-  journal: ["Decided and stored", "queued, decided by the writer, and on disk in the journal"],
-  project: ["Readable", "consumed and applied by a reader"],
+  resend: ["Resent", "because the first copy got no result"],
+  queue: ["Queued", "until the writer took it"],
+  decide: ["Decided", "by the writer"],
+  append: ["Stored", "on disk in the journal, and delivered to a reader"],
+  project: ["Readable", "applied by a reader"],
+  settle: ["Settled", "with the other partition"],
   push: ["Reported", "from the reader back to the proxy"],
   wallet: ["Decided, stored, readable", "together, because the machines' clocks disagree"],
   respond: ["Responded", "by the proxy"],
@@ -29,7 +33,7 @@ export function legs(transfer) {
 export function stageBars({ headers, elapsedMs }) {
   const durations = timesOf(headers.get("Server-Timing"));
   const names = Object.keys(STAGES).filter((name) => name in durations
-    && (name !== "wallet" || durations.journal === undefined));
+    && (name !== "wallet" || durations.queue === undefined));
   let from = 0;
   const stages = names.map((name) => {
     const [words, title] = STAGES[name];

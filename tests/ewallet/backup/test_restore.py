@@ -171,12 +171,14 @@ class _Disconnecting(NatsBroker):
     appends_left = 40
 
     async def append(
-        self, subject: str, data: bytes, *, expected_last_sequence: int
+        self, subject: str, data: bytes, *, expected_last_sequence: int, note: str = ""
     ) -> asyncio.Future[int]:
         self.appends_left -= 1
         if not self.appends_left:
             await self.close()
-        return await super().append(subject, data, expected_last_sequence=expected_last_sequence)
+        return await super().append(
+            subject, data, expected_last_sequence=expected_last_sequence, note=note
+        )
 
 
 @pytest.mark.server

@@ -6,6 +6,7 @@ import pytest
 
 from infra.broker.port import (
     FatalBrokerError,
+    NotedMessage,
     StoredMessage,
 )
 from tests.infra.broker.implementations import Connect
@@ -33,6 +34,14 @@ async def test_a_message_is_the_same_however_it_is_read(connect: Connect) -> Non
         await append(broker, b"x", at)
     for message in await read(broker, 20):
         assert message == await broker.stored_message(JOURNAL, message.sequence)
+
+
+async def test_a_consumer_gets_the_note_of_an_append(connect: Connect) -> None:
+    broker = await connect()
+    await (await broker.append(JOURNAL_SUBJECT, b"a", expected_last_sequence=0, note="12+3"))
+    (message,) = await read(broker, 1)
+    assert isinstance(message, NotedMessage)
+    assert (message.data, message.note) == (b"a", "12+3")
 
 
 async def test_a_consumer_can_start_after_a_message(connect: Connect) -> None:

@@ -67,7 +67,7 @@ async def test_a_duplicate_that_no_reader_can_look_up_ends_unknown(world: World)
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
-        result_frame = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
+        result_frame = ResultFrame([duplicate_transfer(1, 5)], [], 0)
         await world.server.connect().publish(
             result_subject("proxy"), RESULT_FRAME.encode(result_frame)
         )
@@ -143,7 +143,7 @@ async def test_a_gateway_that_stops_waiting_ends_a_duplicate_that_no_reader_can_
     async with world.gateway() as gateway:
         waiting = asyncio.create_task(gateway.submit(transfer("t1"), wait_ms=WAIT_MS))
         await stored(world, 1)
-        result_frame = ResultFrame([duplicate_transfer(1, 5)], 0, 0)
+        result_frame = ResultFrame([duplicate_transfer(1, 5)], [], 0)
         await world.server.connect().publish(
             result_subject("proxy"), RESULT_FRAME.encode(result_frame)
         )
