@@ -8,11 +8,11 @@ WORKDIR /build
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 RUN python -m venv /opt/ewallet
 # `make wheels` fills .wheels where a build can't reach a package index; it need not exist.
-COPY requirements/base.txt requirements/arrow.txt .wheel[s] /wheels/
+COPY requirements/base.txt requirements/arrow.txt requirements/otel.txt .wheel[s] /wheels/
 RUN if ls /wheels/*.whl >/dev/null 2>&1; then export PIP_NO_INDEX=1; fi; \
     /opt/ewallet/bin/pip install --quiet --find-links /wheels --only-binary :all: \
         --require-hashes --requirement /wheels/base.txt \
-        --requirement /wheels/arrow.txt
+        --requirement /wheels/arrow.txt --requirement /wheels/otel.txt
 COPY pyproject.toml README.md LICENSE ./
 COPY infra infra
 COPY clients/python clients/python

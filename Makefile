@@ -140,12 +140,13 @@ scale: $(DEV)         ## throughput of 1, 2 and 4 groups with the same CPU quota
 requirements: export CUSTOM_COMPILE_COMMAND = make requirements
 requirements: $(DEV)  ## regenerate the lock files, with hashes and without index URLs
 	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --output-file requirements/base.txt pyproject.toml
-	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra dev --constraint requirements/base.txt --output-file requirements/dev.txt pyproject.toml
+	$(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --allow-unsafe --extra install --extra otel --extra dev --constraint requirements/base.txt --output-file requirements/dev.txt pyproject.toml
 	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/arrow.txt -
 	echo mkdocs-material | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --output-file requirements/site.txt -
+	echo opentelemetry-exporter-otlp-proto-http | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/otel.txt -
 
 wheels:                 ## for `docker compose build` without access to a package index
-	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt
+	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt --requirement requirements/otel.txt
 
 clean:                  ## remove everything installed or cached, but never the data
 	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site

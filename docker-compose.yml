@@ -94,6 +94,12 @@ x-proxy: &proxy
     EWALLET_HTTP_HOSTS: proxy-1,proxy-2${EWALLET_HTTP_HOSTS:+,}${EWALLET_HTTP_HOSTS:-}
     EWALLET_HTTP_ORIGINS: ${EWALLET_HTTP_ORIGINS:-} # web applications that may use the API
     EWALLET_RATE: ${EWALLET_RATE:-} # requests per second, per caller and proxy
+    # Traces; the collector must join the network `core`. See docs/operate/logs-and-traces.md.
+    OTEL_EXPORTER_OTLP_ENDPOINT: ${OTEL_EXPORTER_OTLP_ENDPOINT:-}
+    OTEL_EXPORTER_OTLP_HEADERS: ${OTEL_EXPORTER_OTLP_HEADERS:-}
+    OTEL_RESOURCE_ATTRIBUTES: ${OTEL_RESOURCE_ATTRIBUTES:-}
+    OTEL_SERVICE_NAME: ${OTEL_SERVICE_NAME:-}
+    OTEL_TRACES_SAMPLER_ARG: ${OTEL_TRACES_SAMPLER_ARG:-}
     EWALLET_INSECURE: "1" # only the load balancer and Prometheus share the network `edge` with it
   healthcheck: &http_ready
     # Every partition has a writer and a reader, and this proxy reaches them. Python's HTTP clients

@@ -75,7 +75,7 @@ def _measure(groups: int, settings: Settings, versions: dict[str, str]) -> Step:
         )
         alone = {"EWALLET_PROXIES": "1", "EWALLET_WRITERS": "1"}
         running = stack.enter_context(
-            wallet(folder, PARTITIONS, EWALLET_GROUPS=str(groups), **alone)
+            wallet(folder, PARTITIONS, EWALLET_GROUPS=str(groups), program=None, **alone)
         )
         versions.update(running.versions)
         # Each proxy has a port of its own, because a shared one spreads few connections unevenly.

@@ -13,7 +13,7 @@ from contracts.coordination import COORDINATION_NAMES, Coordination
 from docs.journal_format import journal_format_page
 from ewallet.cli.main import COMMANDS, main
 from infra.runtime.settings import JournalSettings, settings_of
-from proxy.config import ProxySettings, TokenSettings
+from proxy.config import ProxySettings, TokenSettings, TraceSettings
 from proxy.metrics.families import FAULTS, SECTIONS
 from proxy.problems import ALL_KINDS
 from writer.config import WriterSettings
@@ -28,7 +28,7 @@ page is generated from `proxy/problems.py` by `make docs`.
 
 """
 SERVICES: Final = {
-    "proxy": (ProxySettings, TokenSettings),
+    "proxy": (ProxySettings, TokenSettings, TraceSettings),
     "writer": (WriterSettings,),
     "reader": (JournalSettings,),
 }

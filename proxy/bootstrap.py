@@ -3,6 +3,8 @@
 import asyncio
 import os
 import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from contracts.subjects import PROXY_ID_PREFIX, status_subject
@@ -20,11 +22,12 @@ from infra.runtime.process import (
     unless_stopped,
     until_closed,
 )
+from infra.runtime.wall_clock import unix_us
 from proxy.access.authentication import Authenticator
 from proxy.access.callers import Callers
 from proxy.access.keys import read_keys
 from proxy.access.quota import Limits
-from proxy.config import ProxySettings, read_proxy_settings
+from proxy.config import ProxySettings, TraceSettings, read_proxy_settings
 from proxy.gateway.gateway import Gateway
 from proxy.http.app import App
 from proxy.http.certificate import read_certificate
@@ -32,6 +35,7 @@ from proxy.http.port import HANDSHAKES_MAX, listen
 from proxy.http.server import HttpServer
 from proxy.live.watches import Watches
 from proxy.metrics.exporter import Exporter
+from proxy.traces.sampling import Tracer
 
 
 async def serve(stop: asyncio.Event) -> None:
@@ -41,12 +45,30 @@ async def serve(stop: asyncio.Event) -> None:
     name_process(proxy_id)
     broker = await unless_stopped(stop, connect(settings, name=proxy_id, role="proxy"))
     try:
-        await run_until(stop, until_closed(broker), _serve(broker, proxy_id, settings))
+        with _tracer(proxy_id, settings.traces) as tracer:
+            await run_until(stop, until_closed(broker), _serve(broker, proxy_id, settings, tracer))
     finally:
         await broker.close()
 
 
-async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None:
+@contextmanager
+def _tracer(proxy_id: str, settings: TraceSettings | None) -> Iterator[Tracer | None]:
+    """Yield a tracer if traces are on, and export its remaining spans at the end."""
+    if settings is None:
+        yield None
+        return
+    from proxy.traces.otlp import SpanExporter  # noqa: PLC0415  # an optional extra
+
+    exporter = SpanExporter(proxy_id)
+    try:
+        yield Tracer(settings.ratio, exporter.export, unix_us)
+    finally:
+        exporter.close()
+
+
+async def _serve(
+    broker: Broker, proxy_id: str, settings: ProxySettings, tracer: Tracer | None
+) -> None:
     """Wait for the slot map, then serve until cancelled."""
     await count_exits(broker)
     slots = await retry_until_success(broker, partial(read_slot_map, broker), "the slot map")
@@ -64,6 +86,7 @@ async def _serve(broker: Broker, proxy_id: str, settings: ProxySettings) -> None
         authenticator=authenticator,
         callers=Callers(Limits(requests_per_s=settings.requests_per_s)),
         idle_timeout_s=settings.idle_timeout_s,
+        tracer=tracer,
     )
     raise_open_file_limit(app.connections_max + HANDSHAKES_MAX)
     server = HttpServer(app)

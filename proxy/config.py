@@ -2,7 +2,9 @@
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from importlib.util import find_spec
 from typing import Final
 
 from contracts.coordination import Coordination
@@ -57,6 +59,50 @@ def _jwks_location(text: str) -> str:
     if "://" in text and not text.startswith("https://"):
         raise ValueError("be a file path or an https:// URL, so that the keys can't be forged")
     return text
+
+
+def _collector(text: str) -> str:
+    if not re.fullmatch(r"https?://\S+", text):
+        # Don't echo the value, because it may contain a password.
+        raise FatalError("The OTLP endpoint must be a URL, such as http://collector:4318.")
+    return text
+
+
+def _ratio(text: str) -> float:
+    with suppress(ValueError):
+        if 0 <= float(text) <= 1:
+            return float(text)
+    raise ValueError("be a number from 0 to 1, such as 0.01")
+
+
+@dataclass(frozen=True, kw_only=True)
+class TraceSettings:
+    """Settings for traces. OpenTelemetry's SDK reads the endpoints again, and further variables."""
+
+    endpoint: str | None = setting(
+        "OTEL_EXPORTER_OTLP_ENDPOINT",
+        "URL of an OTLP/HTTP collector, which switches traces on: http://collector:4318.",
+        _collector,
+        default=None,
+    )
+    traces_endpoint: str | None = setting(
+        "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
+        "The same with its full path, such as /v1/traces. It takes precedence.",
+        _collector,
+        default=None,
+    )
+    protocol: str = setting(
+        "OTEL_EXPORTER_OTLP_PROTOCOL",
+        "Protocol of the collector. No other is supported.",
+        one_of("http/protobuf"),
+        default="http/protobuf",
+    )
+    ratio: float = setting(
+        "OTEL_TRACES_SAMPLER_ARG",
+        "Share of the requests without a `traceparent` that are traced, from 0 to 1.",
+        _ratio,
+        default=0.01,
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -163,12 +209,30 @@ class ProxySettings(ServiceSettings):
     )
     tokens: TokenSettings | None = None
     """None if only API keys are accepted."""
+    traces: TraceSettings | None = None
+    """None if traces are off."""
+
+
+def _read_trace_settings(environment: Mapping[str, str]) -> TraceSettings | None:
+    if not any(
+        environment.get(f"OTEL_EXPORTER_OTLP_{name}") for name in ("ENDPOINT", "TRACES_ENDPOINT")
+    ):
+        return None
+    with suppress(ModuleNotFoundError):  # a parent package is missing
+        if find_spec("opentelemetry.exporter.otlp.proto.http"):
+            return read_settings(TraceSettings, environment)
+    raise FatalError(
+        "An OTLP endpoint is set, but OpenTelemetry is not installed. Install the extra `otel` with"
+        " `.venv/bin/pip install --requirement requirements/otel.txt`, or unset"
+        " OTEL_EXPORTER_OTLP_ENDPOINT and OTEL_EXPORTER_OTLP_TRACES_ENDPOINT."
+    )
 
 
 def read_proxy_settings(environment: Mapping[str, str]) -> ProxySettings:
     """Read and validate the settings. Raise FatalError naming the offending variable."""
     settings = read_settings(ProxySettings, environment)
     settings = replace(settings, choices=settings.choices | {settings.coordination})
+    settings = replace(settings, traces=_read_trace_settings(environment))
     has_tokens = any(
         environment.get(field_setting.variable) for _, field_setting in settings_of(TokenSettings)
     )

@@ -28,8 +28,13 @@ def role_of(argv: Sequence[str]) -> str:
 
 
 @contextmanager
-def wallet(folder: Path, partitions: int, **settings: str) -> Iterator[Running]:
-    """Run the embedded stack. It inherits the caller's other `EWALLET_*` variables."""
+def wallet(
+    folder: Path, partitions: int, program: Path | None = None, **settings: str
+) -> Iterator[Running]:
+    """Run the embedded stack, by default this checkout's.
+
+    It inherits the caller's other `EWALLET_*` variables.
+    """
     port = free_port()
     environment = {
         "EWALLET_DATA_DIR": str(folder / "data"),
@@ -38,7 +43,7 @@ def wallet(folder: Path, partitions: int, **settings: str) -> Iterator[Running]:
         "EWALLET_PARTITIONS": str(partitions),
         **settings,
     }
-    command: list[str | Path] = [Path(sys.executable).with_name("ewallet"), "up"]
+    command: list[str | Path] = [program or Path(sys.executable).with_name("ewallet"), "up"]
     log = folder / LOG
     with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
         yield Running(

@@ -21,6 +21,9 @@ LOG_FORMATS: Final = ("text", "json")
 REQUEST_ID: Final = ContextVar[str | None]("request_id", default=None)
 """The id of the HTTP request that the current task works for."""
 
+TRACE_ID: Final = ContextVar[str | None]("trace_id", default=None)
+"""The id of that request's trace, if it is sampled."""
+
 _CREDENTIALS: Final = re.compile(
     r"""
       ewk_[\w-]+                    # an API key
@@ -50,7 +53,8 @@ class LogFormatter(logging.Formatter):
         """Return a record as one line. In text, further lines such as a traceback are indented."""
         message = _redact(record.getMessage())
         exception = _redact(self.formatException(record.exc_info)) if record.exc_info else None
-        fields = {"request_id": REQUEST_ID.get(), **getattr(record, "fields", {})}
+        fields = {"request_id": REQUEST_ID.get(), "trace_id": TRACE_ID.get()}
+        fields |= getattr(record, "fields", {})
         fields = {name: _redact(each) for name, each in fields.items() if each is not None}
         if self._is_json:
             return self._json(record, message, exception, fields)

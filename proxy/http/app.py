@@ -21,6 +21,8 @@ from proxy.metrics.exporter import Exporter
 from proxy.requests.fields import CHOICES_DEFAULT
 from proxy.requests.validation import Values
 from proxy.responses.metrics import MetricsSampler
+from proxy.responses.timing import Timing
+from proxy.traces.sampling import Tracer
 
 
 class App(Struct, eq=False, dict=True):
@@ -46,6 +48,8 @@ class App(Struct, eq=False, dict=True):
     """Returns the current time in Unix milliseconds."""
     meter: MetricsSampler = field(default_factory=MetricsSampler)
     request_log: RequestLog = field(default_factory=RequestLog)
+    tracer: Tracer | None = None
+    """None if traces are off."""
     json_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 16))
     """Limits concurrent JSON batches, each of which uses up to 20 MB of memory."""
     arrow_batches: asyncio.Semaphore = field(default_factory=partial(asyncio.Semaphore, 4))
@@ -69,3 +73,5 @@ class Request(Struct, frozen=True):
     """Validated path and query parameters."""
     identity: Identity
     quota: Quota
+    timing: Timing | None = None
+    """Collects the stages of the request's commands, if it is traced."""

@@ -67,7 +67,7 @@ async def submit_batch(app: App, request: Request, coordination: Coordination) -
     async with batch_slot(app, request.quota, is_arrow=is_arrow):
         batch = await (_read_arrow if is_arrow else _read_json)(app, request, coordination)
         wait_ms = preferences_of(request.http).wait_ms or WAIT_MS_DEFAULT
-        result = await app.gateway.submit_all(batch.valid, wait_ms=wait_ms)
+        result = await app.gateway.submit_all(batch.valid, wait_ms=wait_ms, timing=request.timing)
         charge(request.quota, batch.size, int(np.count_nonzero(result.replayed)))
         return batch.response(result)
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
-from infra.runtime.logs import REQUEST_ID
+from infra.runtime.logs import REQUEST_ID, TRACE_ID
 from proxy.access.quota import Quota
 from proxy.http.app import App
 from proxy.http.cors import cors_headers
@@ -24,6 +24,8 @@ from proxy.problems import (
     TOO_MANY_REQUESTS,
     Problem,
 )
+from proxy.responses.timing import Timing
+from proxy.traces.sampling import Trace
 
 _CLOSES_CONNECTION: Final = {MALFORMED_HTTP, HEADERS_TOO_LARGE, INTERNAL_ERROR}
 """Errors that close the connection, because the start of the next request is unknown."""
@@ -36,9 +38,11 @@ class Connection(web.RequestHandler):
         "_is_half_closed",
         "_metered",
         "_quota",
+        "_received_us",
         "_request",
         "_responses",
         "_task",
+        "_trace",
         "app",
         "listener",
         "route",
@@ -58,6 +62,9 @@ class Connection(web.RequestHandler):
         self._request: web.BaseRequest | None = None
         """The request in progress."""
         self._task: asyncio.Task[None] | None = None
+        self._received_us = 0
+        """When the request in progress arrived, Unix µs; 0 unless it has yet to be sampled."""
+        self._trace: Trace | None = None
         self._responses = 0
         self._is_half_closed = False
 
@@ -70,8 +77,27 @@ class Connection(web.RequestHandler):
         """Record the request that is about to be handled, and give its task the request id."""
         REQUEST_ID.set(self.app.request_log.id_of(request))
         self._request, self._task = request, request.task
+        if self.app.tracer is not None:
+            self._received_us, self._trace = self.app.tracer.now_us(), None
         if self._is_half_closed and self._awaits_body():
             self.force_close()
+
+    def sample(self, request: web.BaseRequest, *, is_trusted: bool) -> Timing | None:
+        """Decide whether to trace a request, and return its timing if so. The first call counts."""
+        tracer, received_us = self.app.tracer, self._received_us
+        if tracer is None or not received_us:
+            return None
+        self._received_us = 0
+        self._trace = tracer.sample(
+            request.headers.get("traceparent"),
+            lambda: ",".join(request.headers.getall("tracestate", ())),
+            received_us,
+            is_trusted=is_trusted,
+        )
+        if self._trace is None:
+            return None
+        TRACE_ID.set(f"{self._trace.trace_id:032x}")
+        return self._trace.timing
 
     def admit(self, caller: str | None) -> Quota:
         """Charge a request to a caller and return its quota. Raise Problem if it is exceeded."""
@@ -135,12 +161,26 @@ class Connection(web.RequestHandler):
             if resp.status in LOGGED_STATUSES:
                 self._log_response(request, resp)
         self.app.exporter.responses[self.route, resp.status] += 1
+        if self._trace is not None:
+            self._end_trace(self._trace, request, resp)
         self._request = self._task = self._metered = self.route = None
         finished = await super().finish_response(request, resp, start_time)
         self._responses += 1
         if self._is_half_closed and not self._pending_requests():
             self.close()
         return finished
+
+    def _end_trace(
+        self, trace: Trace, request: web.BaseRequest, response: web.StreamResponse
+    ) -> None:
+        tracer, self._trace = self.app.tracer, None
+        assert tracer is not None
+        trace.method, trace.route, trace.scheme = request.method, self.route, request.scheme
+        trace.status, trace.request_id = response.status, REQUEST_ID.get()
+        if isinstance(response, WholeResponse) and response.problem is not None:
+            trace.error_code = response.problem.kind.code
+        trace.ended_us = tracer.now_us()
+        tracer.export(trace)
 
     def _log_response(self, request: web.BaseRequest, response: WholeResponse) -> None:
         fields = request_fields(request, self.route) | {"location": response.location}

@@ -58,6 +58,7 @@ class Routes:
         try:
             endpoint, checked = await self._check(request, connection)
         except Problem:
+            connection.sample(request, is_trusted=self._app.authenticator.is_off)
             await anonymous.yield_to_others()
             if is_preflight(request):  # no endpoint has the method OPTIONS
                 return preflight_response(request, self._app.origins)
@@ -90,13 +91,15 @@ class Routes:
         endpoint = methods[request.method]
         connection.route = endpoint.path
         identity = await app.authenticator.authorize(request, endpoint.scope)
+        is_trusted = endpoint.scope is not None or app.authenticator.is_off
+        timing = connection.sample(request, is_trusted=is_trusted) if app.tracer else None
         quota = app.callers.anonymous if endpoint.scope is None else connection.admit(identity.name)
         values, errors = (
             validate(endpoint.parameters, pairs) if pairs else _defaults(endpoint.parameters)
         )
         if errors:
             raise Problem(INVALID_REQUEST, errors=errors)
-        return endpoint, Request(request, values, identity, quota)
+        return endpoint, Request(request, values, identity, quota, timing)
 
     def _find(self, request: web.BaseRequest) -> tuple[dict[str, Endpoint], Pairs]:
         """Return a path's endpoints by method, and the URL's parameters. Raise Problem if none."""

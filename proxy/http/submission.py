@@ -91,7 +91,9 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
     wait_ms = WAIT_MS_DEFAULT
     if preferences.wait_ms is not None:
         wait_ms = max(preferences.wait_ms, _WAIT_MS_MIN)
-    timing = Timing(unix_us, unix_us()) if preferences.is_timed else None
+    timing = request.timing
+    if timing is None and preferences.is_timed:
+        timing = Timing(unix_us, unix_us())
     result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
     if result is None:
         return _pending(app, command)
@@ -100,7 +102,7 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
         body = None if result.rejection is not None else await _success_body(app, command, result)
     except Problem:  # the command succeeded, so a 503 would be wrong
         return _pending(app, command)
-    if timing is not None:
+    if timing is not None and preferences.is_timed:
         headers.append(("Server-Timing", timing.header()))
     if result.duplicate:
         headers.append(("Idempotent-Replayed", "true"))

@@ -11,8 +11,12 @@ COMMAND_S_MAX: Final = 240.0
 
 
 def environment(**settings: str) -> dict[str, str]:
-    """Return the environment with its EWALLET_* variables replaced by these settings."""
-    inherited = {name: value for name, value in os.environ.items() if "EWALLET" not in name}
+    """Return the environment with its EWALLET_* and OTEL_* variables replaced by these."""
+    inherited = {
+        name: value
+        for name, value in os.environ.items()
+        if "EWALLET" not in name and "OTEL" not in name
+    }
     return inherited | settings
 
 

@@ -1,0 +1,1 @@
+"""Distributed traces: which requests are sampled, and the export of their spans (ADR 44)."""
