@@ -46,7 +46,8 @@ async def serve(stop: asyncio.Event) -> None:
     broker = await unless_stopped(stop, connect(settings, name=proxy_id, role="proxy"))
     try:
         with _tracer(proxy_id, settings.traces) as tracer:
-            await run_until(stop, until_closed(broker), _serve(broker, proxy_id, settings, tracer))
+            serving = _serve(broker, proxy_id, settings, tracer, stop)
+            await run_until(stop, until_closed(broker), serving)
     finally:
         await broker.close()
 
@@ -67,7 +68,11 @@ def _tracer(proxy_id: str, settings: TraceSettings | None) -> Iterator[Tracer | 
 
 
 async def _serve(
-    broker: Broker, proxy_id: str, settings: ProxySettings, tracer: Tracer | None
+    broker: Broker,
+    proxy_id: str,
+    settings: ProxySettings,
+    tracer: Tracer | None,
+    stop: asyncio.Event,
 ) -> None:
     """Wait for the slot map, then serve until cancelled."""
     await count_exits(broker)
@@ -98,7 +103,7 @@ async def _serve(
         if not authenticator.is_off:
             tasks.create_task(authenticator.run(broker, server.disconnect_unauthorized))
         # Not a task of the group, because requests still need those tasks during shutdown.
-        await _serve_http(server, settings, app.exporter)
+        await _serve_http(server, settings, app.exporter, stop)
 
 
 async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticator:
@@ -116,7 +121,9 @@ async def _authenticator(broker: Broker, settings: ProxySettings) -> Authenticat
     return authenticator
 
 
-async def _serve_http(server: HttpServer, settings: ProxySettings, exporter: Exporter) -> None:
+async def _serve_http(
+    server: HttpServer, settings: ProxySettings, exporter: Exporter, stop: asyncio.Event
+) -> None:
     """Serve until cancelled, then shut down gracefully, responding to every accepted transfer."""
     certificate = read_certificate(settings.tls_cert, settings.tls_key)
     if certificate is not None:
@@ -129,4 +136,6 @@ async def _serve_http(server: HttpServer, settings: ProxySettings, exporter: Exp
         signal_ready()
         await asyncio.Event().wait()
     finally:
+        if stop.is_set():  # a proxy that failed has nothing to offer
+            await server.drain(settings.drain_s)
         await port.close()

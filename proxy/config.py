@@ -185,6 +185,12 @@ class ProxySettings(ServiceSettings):
     """Load balancers commonly keep idle connections for 60 s. The proxy's timeout is longer, so
     that it never closes a connection just as the load balancer reuses it.
     """
+    drain_s: int = setting(
+        "EWALLET_HTTP_DRAIN_S",
+        "Seconds to keep serving after SIGTERM, while a load balancer moves clients elsewhere.",
+        number(0, 3_600),
+        default=0,
+    )
     is_insecure: bool = setting(
         "EWALLET_INSECURE",
         "1: allow listening on a non-loopback address without authentication.",

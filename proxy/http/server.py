@@ -75,6 +75,15 @@ class HttpServer(web.Server):
             if not self._app.authenticator.is_current(client.identity):
                 client.go_away()
 
+    async def drain(self, duration_s: float) -> None:
+        """Keep serving for a while, but close each connection after its next response.
+
+        A load balancer needs that time to stop sending new connections. It doesn't move the
+        established ones, so `Connection: close` tells their clients to reconnect.
+        """
+        self._app.is_shutting_down = True
+        await asyncio.sleep(duration_s)
+
     async def end(self) -> None:
         """Shut down gracefully: respond to every transfer, then close all connections."""
         self._app.is_shutting_down = True

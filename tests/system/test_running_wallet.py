@@ -4,11 +4,13 @@ import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -325,6 +327,39 @@ def test_a_role_joins_the_running_wallet_without_configuration(wallet: Stack) ->
             assert read_line(proxy) == "ready"
             proxy.terminate()
             assert proxy.wait(STOP_S_MAX) == 0
+        finally:
+            proxy.kill()
+
+
+def test_a_draining_proxy_keeps_serving_and_closes_each_connection_after_its_response(
+    wallet: Stack,
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+
+    def get(connection: HTTPConnection) -> tuple[int, str | None]:
+        connection.request("GET", "/wallet/status")
+        with connection.getresponse() as response:
+            response.read()
+            return response.status, response.getheader("Connection")
+
+    settings = {"EWALLET_HTTP_PORT": str(port), "EWALLET_HTTP_DRAIN_S": "3600"}
+    with (
+        subprocess.Popen(
+            [sys.executable, "-m", "ewallet", "proxy"],
+            env=process_environment(wallet) | settings | {"EWALLET_DATA_DIR": str(wallet.data)},
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as proxy,
+        closing(HTTPConnection("127.0.0.1", port, timeout=STOP_S_MAX)) as connection,
+    ):
+        try:
+            assert read_line(proxy) == "ready"
+            assert get(connection) == (200, None)
+            proxy.terminate()
+            until(lambda: get(connection), lambda response: response == (200, "close"))
+            for _ in range(3):  # each on a new connection
+                assert get(connection) == (200, "close")
         finally:
             proxy.kill()
 
