@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
 from contracts.limits import COMMAND_QUEUE_BYTES_MAX, FRAME_BYTES_MAX, PARTITION_COUNT_MAX
 from ewallet.nats.accounts import accounts
@@ -81,9 +82,8 @@ def render_cluster(
     nothing for connections without encryption.
     """
     tls = {"tls": dict(tls_files)} if tls_files else {}
-    routes = [
-        f"nats-route://{_ROUTE_USER}:{route_password}@{server}:{ROUTE_PORT}" for server in servers
-    ]
+    credentials = f"{_ROUTE_USER}:{quote(route_password, safe='')}"
+    routes = [f"nats-route://{credentials}@{server}:{ROUTE_PORT}" for server in servers]
     return _text(
         {
             "listen": f"0.0.0.0:{CLIENT_PORT}",

@@ -119,4 +119,4 @@ def _password(path: Path) -> str:
     path.parent.mkdir(mode=PRIVATE_FOLDER, parents=True, exist_ok=True)
     if not path.exists():
         write_private(path, secrets.token_hex(_PASSWORD_BYTES))
-    return path.read_text(encoding="utf-8")
+    return path.read_text(encoding="utf-8").removesuffix("\n")  # as the services read it

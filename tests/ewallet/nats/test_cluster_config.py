@@ -70,6 +70,15 @@ def test_passwords_are_distinct_stable_and_private(directory: Path) -> None:
     assert {path: path.read_text() for path in passwords} == passwords
 
 
+def test_your_own_passwords_may_end_with_a_newline_and_contain_punctuation(directory: Path) -> None:
+    (directory / "writer" / "nats-password").write_text("from echo\n")
+    (directory / "nats" / "route-password").write_text("a/b+c@d=\n")
+    assert write(directory).exit_code == 0
+    written = configuration(directory)
+    assert written["accounts"]["WALLET"]["users"][0]["password"] == "from echo"  # noqa: S105
+    assert written["cluster"]["routes"][0] == "nats-route://route:a%2Fb%2Bc%40d%3D@nats-1:6222"
+
+
 @pytest.mark.server
 def test_nats_server_accepts_the_configuration(directory: Path) -> None:
     conf = directory / "nats" / "nats-1.conf"
