@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
@@ -341,3 +342,19 @@ async def test_a_denial_is_a_rejection_only_if_no_earlier_attempt_can_have_paid(
     with pytest.raises(UnknownOutcomeError) as unknown:
         await transfer(wallet)
     assert unknown.value.status == denial[0]
+
+
+async def test_a_write_retries_a_connection_that_hangs() -> None:
+    """As when a load balancer chooses a dead machine. Here the TLS handshake gets no response."""
+    accepted = asyncio.Queue[asyncio.StreamWriter]()
+    server = await asyncio.start_server(lambda _, each: accepted.put_nowait(each), "127.0.0.1", 0)
+    url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+    async with server, AsyncWalletClient(url, timeout_s=600) as client, asyncio.timeout(50):
+        transfer = asyncio.create_task(client.transfer("ann", "bob", "1.00", "USD", "t1"))
+        connections = [await accepted.get() for _ in range(2)]
+        transfer.cancel()
+        await asyncio.wait([transfer])
+        for connection in connections:
+            connection.close()
+            with suppress(ConnectionError):
+                await connection.wait_closed()

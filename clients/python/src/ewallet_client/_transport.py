@@ -25,6 +25,11 @@ WAIT_S_MAX: Final = 60
 
 REQUEST_ID: Final = "X-Request-Id"
 
+_CONNECT_S_MAX: Final = 3.0
+"""A write retries a connection that takes longer, TLS included. A load balancer may have sent it to
+a dead machine, which would otherwise use up the whole deadline.
+"""
+
 CLOSED: Final = "This client is closed. Create a new one."
 
 _ACCESS_DENIED: Final = frozenset(
@@ -182,7 +187,8 @@ class Transport:
         return await self._send(request.method, request.path, timeout_s, **options)
 
     async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
-        timeout = aiohttp.ClientTimeout(total=timeout_s)
+        connect_s = None if method == "GET" else _CONNECT_S_MAX  # queries are not retried
+        timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_s)
         try:
             async with self.session.request(
                 method, self.url + path, timeout=timeout, **options
