@@ -89,6 +89,16 @@ monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real 
 	tests/provide-program promtool deb:prometheus
 	$(BIN)/pytest -m external tests/monitoring
 
+.PHONY: chart k8s
+chart: $(DEV)         ## lint, render and validate the Helm chart; helm is fetched if missing
+	tests/provide-program helm kubernetes-helm
+	$(PIP) --require-hashes -r requirements/chart.txt
+	$(BIN)/pytest -m external tests/k8s/test_chart.py
+
+k8s: $(DEV)           ## the chart under load on the cluster of the current kubectl context; see docs/operate/kubernetes.md
+	tests/provide-program helm kubernetes-helm
+	$(BIN)/pytest -m external -x -o faulthandler_timeout=1800 tests/k8s/test_operations.py
+
 docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate
 
@@ -144,6 +154,7 @@ requirements: $(DEV)  ## regenerate the lock files, with hashes and without inde
 	echo pyarrow | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --constraint requirements/dev.txt --output-file requirements/arrow.txt -
 	echo mkdocs-material | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --output-file requirements/site.txt -
 	echo opentelemetry-exporter-otlp-proto-http | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/otel.txt -
+	echo kubernetes-validate | $(BIN)/pip-compile --quiet --generate-hashes --no-emit-index-url --no-emit-find-links --strip-extras --constraint requirements/dev.txt --output-file requirements/chart.txt -
 
 wheels:                 ## for `docker compose build` without access to a package index
 	$(PYTHON) -m pip download --quiet --only-binary :all: --require-hashes --dest .wheels --requirement requirements/base.txt --requirement requirements/arrow.txt --requirement requirements/otel.txt

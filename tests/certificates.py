@@ -1,6 +1,7 @@
 """Self-signed certificates for localhost. A client needs only the certificate's own file."""
 
 import ssl
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -50,23 +51,31 @@ def make_certificate(
     is_rsa: bool = False,
     password: bytes = b"",
     days: int = 1,
+    hosts: Sequence[str] = ("localhost", "127.0.0.1"),
 ) -> Pair:
-    """Make the files of a certificate for localhost and 127.0.0.1."""
+    """Make the files of a certificate for some host names and IP addresses."""
     pair = Pair(folder / f"{name}.pem", folder / f"{name}.key")
     key: Key = (
         rsa.generate_private_key(65_537, 2_048)
         if is_rsa
         else ec.generate_private_key(ec.SECP256R1())
     )
-    pair.certificate.write_bytes(_signed(key, days).public_bytes(Encoding.PEM))
+    pair.certificate.write_bytes(_signed(key, days, hosts).public_bytes(Encoding.PEM))
     lock = BestAvailableEncryption(password) if password else NoEncryption()
     pair.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, lock))
     return pair
 
 
-def _signed(key: Key, days: int) -> x509.Certificate:
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def _signed(key: Key, days: int, hosts: Sequence[str]) -> x509.Certificate:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "localhost")])
-    names = [x509.DNSName("localhost"), x509.IPAddress(ip_address("127.0.0.1"))]
+    names = [_alternative_name(host) for host in hosts]
     now = datetime.now(UTC)
     return (
         x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())

@@ -1,0 +1,189 @@
+{{/* What the pods have in common. Each template takes a `part` (see _names.tpl). */}}
+
+{{/* The checksum covers the secrets that the pod reads only at startup, so that an upgrade replaces
+it after they have changed. */}}
+{{- define "ewallet.podMetadata" -}}
+{{- $root := .root }}
+{{- $read := list (include "ewallet.passwords" $root) }}
+{{- with and (ne .component "nats") (include "ewallet.natsCaSecret" $root) }}
+  {{- $read = append $read (dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .)) }}
+{{- end }}
+{{- with and (has .component (list "writer" "reader")) $root.Values.s3.existingSecret }}
+  {{- $read = append $read (lookup "v1" "Secret" $root.Release.Namespace .).data }}
+{{- end -}}
+labels:
+  {{- include "ewallet.selector" . | nindent 2 }}
+annotations:
+  checksum/secrets: {{ toJson $read | sha256sum | quote }}
+  {{- with $root.Values.podAnnotations }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{- define "ewallet.pod" -}}
+{{- $values := .root.Values -}}
+automountServiceAccountToken: false
+enableServiceLinks: false # their variables, such as EWALLET_PORT, would look like settings
+{{- if not (has .component (list "proxy" "nats")) }}
+serviceAccountName: {{ include "ewallet.name" .root }}
+{{- end }}
+securityContext:
+  {{- toYaml $values.podSecurityContext | nindent 2 }}
+{{- /* Jobs run where writers do. */}}
+{{- $own := ternary $values.writer (get $values .component) (has .component (list "backup" "restore")) }}
+{{- range $key, $value := merge (pick $own "nodeSelector" "tolerations") (pick $values "imagePullSecrets" "priorityClassName") }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "ewallet.containerSecurity" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{- define "ewallet.spread" -}}
+topologySpreadConstraints:
+{{- range $level, $key := dict "nodes" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
+  - topologyKey: {{ $key }}
+    maxSkew: 1
+    {{- if eq $.component "proxy" }}
+    whenUnsatisfiable: ScheduleAnyway
+    matchLabelKeys: [pod-template-hash] # ignore the pods that a rollout is replacing
+    {{- else }}
+    whenUnsatisfiable: {{ eq (get $.root.Values.spread $level) "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+    {{- end }}
+    labelSelector:
+      matchLabels:
+        {{- include "ewallet.selector" $ | nindent 8 }}
+{{- end }}
+{{- if and (ne .component "proxy") (eq .root.Values.spread.nodes "required") }}
+affinity: # an even spread alone would put two replicas on one node if there are too few
+  podAntiAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels:
+            {{- include "ewallet.selector" . | nindent 12 }}
+{{- end }}
+{{- end }}
+
+{{- define "ewallet.disruptionBudget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "ewallet.metadata" . | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "ewallet.selector" . | nindent 6 }}
+{{- end }}
+
+{{- define "ewallet.volumeClaim" -}}
+{{- $storage := (get .root.Values .component).storage -}}
+volumeClaimTemplates:
+  - metadata:
+      name: data
+    spec:
+      accessModes: [ReadWriteOnce]
+      {{- with $storage.className }}
+      storageClassName: {{ . | quote }}
+      {{- end }}
+      resources:
+        requests:
+          storage: {{ $storage.size }}
+{{- end }}
+
+{{/* The environment of a container that connects to NATS. `part.env` adds variables. */}}
+{{- define "ewallet.env" -}}
+{{- $values := .root.Values }}
+{{- $own := get $values .component | default dict }}
+{{- $scheme := empty $values.nats.tls.existingSecret | ternary "nats://" "tls://" }}
+{{- $env := merge (dict
+  "EWALLET_NATS_URL" ($values.externalNats.url | default (include "ewallet.natsServers" (dict "root" .root "prefix" $scheme "suffix" ":4222")))
+  "EWALLET_NATS_PASSWORD_FILE" "/secrets/nats/password"
+  "EWALLET_NATS_CA_FILE" (and (include "ewallet.natsCaSecret" .root) "/secrets/nats/ca.crt")
+  "EWALLET_AUTH" ($values.auth.enabled | ternary "1" "0")
+  "EWALLET_LOG_FORMAT" $values.logFormat
+) (.env | default dict) }}
+{{- if ne .component "proxy" }}
+  {{- $env = merge $env (dict
+    "EWALLET_PARTITIONS" (int $values.partitions)
+    "EWALLET_ARCHIVE" $values.archive.url
+    "AWS_ENDPOINT_URL" $values.s3.endpoint
+    "AWS_REGION" $values.s3.region
+  ) }}
+  {{- with $values.s3.existingSecret -}}
+envFrom:
+  - secretRef: {name: {{ . | quote }}}
+  {{- end }}
+{{- end }}
+env:
+  {{- range $name, $value := $env }}
+  {{- if $value }}
+  - {name: {{ $name }}, value: {{ $value | quote }}}
+  {{- end }}
+  {{- end }}
+  {{- range concat $values.extraEnv ($own.extraEnv | default list) }}
+  {{- if get $env .name }}
+    {{- fail (printf "extraEnv sets %s, which the chart sets itself. Use the chart's value for it." .name) }}
+  {{- end }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{- define "ewallet.replicationFactor" -}}
+{{ if .Values.externalNats.url }}{{ .Values.externalNats.replicas }}{{ else }}3{{ end }}
+{{- end }}
+
+{{- define "ewallet.mounts" -}}
+- {name: nats, mountPath: /secrets/nats, readOnly: true}
+- {name: tmp, mountPath: /tmp}
+{{- end }}
+
+{{/* A pod gets only the password of its role, and no private key of NATS. */}}
+{{- define "ewallet.volumes" -}}
+- name: nats
+  projected:
+    defaultMode: 0440
+    sources:
+      - secret:
+          name: {{ include "ewallet.passwordSecret" .root }}
+          items: [{key: {{ .role | default .component }}, path: password}]
+      {{- with include "ewallet.natsCaSecret" .root }}
+      - secret:
+          name: {{ . }}
+          items: [{key: ca.crt, path: ca.crt}]
+      {{- end }}
+- name: tmp
+  emptyDir: {}
+{{- end }}
+
+{{/* The spec of a job that runs `ewallet` with `part.args` and the writers' password. */}}
+{{- define "ewallet.job" -}}
+{{- $part := merge (dict "role" "writer") . -}}
+backoffLimit: 3
+template:
+  metadata:
+    labels:
+      {{- include "ewallet.selector" $part | nindent 6 }}
+    annotations: {{ toJson .root.Values.podAnnotations }}
+  spec:
+    {{- include "ewallet.pod" $part | nindent 4 }}
+    restartPolicy: Never
+    containers:
+      - name: {{ .component }}
+        {{- include "ewallet.image" .root | nindent 8 }}
+        args: {{ toJson .args }}
+        {{- include "ewallet.env" $part | trim | nindent 8 }}
+        {{- include "ewallet.containerSecurity" . | nindent 8 }}
+        resources: {{ toJson .root.Values.backup.resources }}
+        volumeMounts:
+          {{- include "ewallet.mounts" . | nindent 10 }}
+    volumes:
+      {{- include "ewallet.volumes" $part | nindent 6 }}
+{{- end }}

@@ -1,0 +1,27 @@
+{{- with .Values.backup.url }}
+{{- $part := dict "root" $ "component" "backup" "args" (list "backup" (printf "%s/" (trimSuffix "/" .))) }}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  {{- include "ewallet.metadata" $part | nindent 2 }}
+spec:
+  schedule: {{ $.Values.backup.schedule | quote }}
+  suspend: {{ ne $.Values.run "all" }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      {{- include "ewallet.job" $part | nindent 6 }}
+{{- end }}
+{{- with .Values.restoreFrom }}
+{{- $part := dict "root" $ "component" "restore" "args" (list "restore" "--replicas" (include "ewallet.replicationFactor" $) .) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "ewallet.metadata" $part | nindent 2 }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade # with --wait, it starts when NATS is ready
+spec:
+  {{- include "ewallet.job" $part | nindent 2 }}
+{{- end }}

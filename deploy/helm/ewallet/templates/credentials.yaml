@@ -1,0 +1,13 @@
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "ewallet.metadata" (dict "root" . "name" (include "ewallet.name" .)) | nindent 2 }}
+  annotations: {{ toJson .Values.serviceAccount.annotations }}
+{{- if not .Values.passwords.existingSecret }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "ewallet.metadata" (dict "root" . "name" (include "ewallet.passwordSecret" .)) | nindent 2 }}
+data: {{ include "ewallet.passwords" . }}
+{{- end }}

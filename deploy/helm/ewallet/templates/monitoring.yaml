@@ -1,0 +1,36 @@
+{{- $name := include "ewallet.name" . }}
+{{- $metadata := include "ewallet.metadata" (dict "root" . "name" $name) | fromYaml }}
+{{- $_ := merge $metadata.labels .Values.monitoring.labels }}
+{{- with and .Values.monitoring.serviceMonitor.enabled .Values.monitoring.serviceMonitor }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "ewallet.selector" (dict "root" $ "component" "proxy") | nindent 6 }}
+  endpoints:
+    - port: api
+      scheme: {{ include "ewallet.scheme" $ }}
+      interval: {{ .interval }}
+      {{- with .keySecret }}
+      authorization:
+        credentials: {name: {{ . }}, key: key}
+      {{- end }}
+      {{- with .tlsConfig }}
+      tlsConfig: {{ toJson . }}
+      {{- end }}
+      relabelings: # the alerts look for a job whose name contains `ewallet`
+        - {action: replace, targetLabel: job, replacement: ewallet-{{ $name }}}
+{{- end }}
+{{- if .Values.monitoring.prometheusRule.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+spec:
+  {{- .Files.Get "alerts.yml" | nindent 2 }}
+{{- end }}

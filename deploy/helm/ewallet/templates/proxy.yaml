@@ -1,0 +1,112 @@
+{{- $name := include "ewallet.name" . }}
+{{- $tls := .Values.proxy.tls.existingSecret }}
+{{- $env := dict "EWALLET_HTTP_HOST" "0.0.0.0" "EWALLET_HTTP_DRAIN_S" (int .Values.proxy.drainSeconds) }}
+{{- if $tls }}
+  {{- $env = merge $env (dict "EWALLET_TLS_CERT" "/secrets/https/tls.crt" "EWALLET_TLS_KEY" "/secrets/https/tls.key") }}
+{{- end }}
+{{- with .Values.traces.endpoint }}
+  {{- $env = merge $env (dict "OTEL_EXPORTER_OTLP_ENDPOINT" . "OTEL_TRACES_SAMPLER_ARG" (toString $.Values.traces.sampleRatio)) }}
+{{- end }}
+{{- if not .Values.auth.enabled }}
+  {{- $hosts := printf "%[1]s,%[1]s.%[2]s,%[1]s.%[2]s.svc,%[1]s.%[2]s.svc.cluster.local" $name .Release.Namespace }}
+  {{- $env = merge $env (dict "EWALLET_INSECURE" "1" "EWALLET_HTTP_HOSTS" $hosts) }}
+{{- end }}
+{{- $part := dict "root" . "component" "proxy" "env" $env }}
+{{- $probe := printf "httpGet: {path: /healthz, port: api, scheme: %s}" (include "ewallet.scheme" . | upper) -}}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  {{- include "ewallet.metadata" $part | nindent 2 }}
+spec:
+  replicas: {{ eq .Values.run "all" | ternary .Values.proxy.replicas 0 }}
+  strategy:
+    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  selector:
+    matchLabels:
+      {{- include "ewallet.selector" $part | nindent 6 }}
+  template:
+    metadata:
+      {{- include "ewallet.podMetadata" $part | nindent 6 }}
+    spec:
+      {{- include "ewallet.pod" $part | nindent 6 }}
+      {{- include "ewallet.spread" $part | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add .Values.proxy.drainSeconds 20 }}
+      containers:
+        - name: proxy
+          {{- include "ewallet.image" . | nindent 10 }}
+          args: [proxy]
+          {{- include "ewallet.env" $part | trim | nindent 10 }}
+          {{- include "ewallet.containerSecurity" . | nindent 10 }}
+          resources: {{ toJson .Values.proxy.resources }}
+          ports:
+            - {name: api, containerPort: 8080}
+          # A proxy opens its port once it has reached NATS and loaded the API keys. No probe uses
+          # /readyz, which describes the whole wallet: one partition's failover would take every
+          # proxy out of the Service.
+          startupProbe:
+            {{ $probe }}
+            periodSeconds: 1
+            timeoutSeconds: 3
+            failureThreshold: 600
+          readinessProbe:
+            {{ $probe }}
+            periodSeconds: 3
+            timeoutSeconds: 3
+          livenessProbe:
+            {{ $probe }}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          volumeMounts:
+            {{- include "ewallet.mounts" . | nindent 12 }}
+            {{- if $tls }}
+            - {name: https, mountPath: /secrets/https, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- include "ewallet.volumes" $part | nindent 8 }}
+        {{- if $tls }}
+        - name: https
+          secret: {secretName: {{ $tls }}, defaultMode: 0440}
+        {{- end }}
+---
+{{ include "ewallet.disruptionBudget" $part }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "ewallet.metadata" (merge (dict "name" $name) $part) | nindent 2 }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector:
+    {{- include "ewallet.selector" $part | nindent 4 }}
+  ports:
+    - name: api
+      port: {{ .Values.service.port }}
+      targetPort: api
+      appProtocol: {{ include "ewallet.scheme" . }}
+{{- with and .Values.ingress.enabled .Values.ingress }}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  {{- include "ewallet.metadata" (merge (dict "name" $name) $part) | nindent 2 }}
+  annotations: {{ toJson .annotations }}
+spec:
+  {{- with .className }}
+  ingressClassName: {{ . }}
+  {{- end }}
+  {{- if .tlsSecret }}
+  tls:
+    - hosts: [{{ .host | quote }}]
+      secretName: {{ .tlsSecret }}
+  {{- end }}
+  rules:
+    - host: {{ .host | quote }}
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service: {name: {{ $name }}, port: {name: api}}
+{{- end }}

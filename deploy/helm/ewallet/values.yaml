@@ -1,0 +1,167 @@
+# docs/operate/kubernetes.md explains installation, upgrades, backups and restores.
+
+# Prefix of all object names. The release's name by default.
+fullnameOverride: ""
+
+# Build it with `docker build --target wallet`, and push it to your registry.
+image:
+  repository: ewallet
+  tag: "" # the chart's appVersion by default
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Fixed at the first installation. It limits the number of groups, so choose it with growth in mind.
+partitions: 4
+
+# Each group has its own writers and readers. `serves` lists its partitions, such as "0-3" or
+# "0,2,5-7", and defaults to all. Every partition must be served, and groups may overlap.
+groups:
+  - name: a
+
+# What runs: `all`; `nats`, without proxies, writers and readers; or `nothing`. Volumes are kept.
+run: all
+
+# A backup to restore into a new, empty wallet: s3://bucket/prefix/file. It needs `run: nats`.
+restoreFrom: ""
+
+auth:
+  # Require an API key or a token. Without it, every pod in the cluster can move money.
+  enabled: true
+
+passwords:
+  # A secret with the NATS passwords, in the keys `writer`, `reader`, `proxy` and `route`. Without
+  # one, they are generated at installation and kept across upgrades. Tools that render the chart
+  # without access to the cluster, such as `helm template` and Argo CD, need an existing secret.
+  existingSecret: ""
+
+proxy:
+  replicas: 3
+  # How long a stopping proxy keeps serving while clients move to the others. It must exceed the
+  # time that your load balancer takes to stop sending new connections to a terminating pod.
+  drainSeconds: 10
+  tls:
+    # A secret with `tls.crt` and `tls.key`, for HTTPS. Proxies pick up a renewed certificate.
+    existingSecret: ""
+  resources: # a process uses one core at most
+    requests: {cpu: 250m, memory: 256Mi}
+    limits: {memory: 512Mi}
+  extraEnv: [] # such as EWALLET_JWT_ISSUER, EWALLET_HTTP_ORIGINS or EWALLET_RATE
+  nodeSelector: {}
+  tolerations: []
+
+service:
+  type: ClusterIP
+  port: 8080
+  annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  host: ""
+  tlsSecret: "" # the certificate with which the ingress controller terminates TLS
+  annotations: {}
+
+writer:
+  replicas: 2 # per group; they share its partitions and are each other's standby
+  storage: {size: 10Gi, className: ""} # high-water marks, snapshots and idempotency keys
+  resources: # at 90 % of the memory limit, no more accounts can be opened
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 1Gi}
+  extraEnv: []
+  nodeSelector: {}
+  tolerations: []
+
+reader:
+  replicas: 2 # per group
+  storage: {size: 20Gi, className: ""} # statements; rebuilt from the journals if lost
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 1Gi}
+  extraEnv: []
+  nodeSelector: {}
+  tolerations: []
+
+# Three NATS servers, each with a replica of every journal. Not installed if `externalNats.url` is set.
+nats:
+  image:
+    repository: nats
+    tag: 2.15-alpine # it needs a shell
+    pullPolicy: IfNotPresent
+  storage: {size: 20Gi, className: ""} # the source of truth; every commit waits for its fsync
+  tls:
+    # A secret with `tls.crt`, `tls.key` and `ca.crt`, for TLS to and among the servers. The
+    # certificate must name <release>-nats-0, -1 and -2, and allow server and client authentication.
+    existingSecret: ""
+  networkPolicy:
+    enabled: true # admit only the pods of this release
+    extraClients: [] # NetworkPolicy peers that may use the client and monitoring ports too
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 1536Mi}
+  goMemLimit: 1280MiB # below the memory limit; each partition's queue takes up to 128 MiB
+  nodeSelector: {}
+  tolerations: []
+
+# Your own servers, configured by `ewallet cluster-config`. They need `passwords.existingSecret`.
+externalNats:
+  url: "" # tls://a:4222,tls://b:4222,tls://c:4222
+  monitorUrl: "" # http://a:8222,http://b:8222,http://c:8222
+  replicas: 3 # of each journal
+  caSecret: "" # a secret with `ca.crt`, if the servers' CA is private
+
+# Whether the replicas of each component must run on different nodes and in different zones
+# (`required`), or only should (`preferred`). Proxies are never required to.
+spread:
+  nodes: required
+  zones: preferred
+
+# Access to object storage, for the archive and backups. Proxies don't get it.
+s3:
+  existingSecret: "" # with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; or see `serviceAccount`
+  endpoint: "" # for providers other than AWS
+  region: ""
+
+archive:
+  # s3://bucket/prefix. Without an archive, journals grow in NATS permanently. Fixed at the first
+  # installation.
+  url: ""
+  keep: "" # what stays in NATS of each journal, such as 10GB or 90d; 16 MB by default
+
+backup:
+  url: "" # s3://bucket/prefix/ enables a CronJob that adds a backup there
+  schedule: "0 3 * * *"
+  resources: # also of the restore job
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+
+logFormat: json # or text
+
+traces:
+  endpoint: "" # of an OTLP collector, such as http://collector:4318
+  sampleRatio: 0.01
+
+# Objects for the Prometheus Operator.
+monitoring:
+  serviceMonitor:
+    enabled: false
+    keySecret: "" # a secret whose entry `key` is an API key with the scope `monitor`
+    interval: 15s
+    tlsConfig: {} # how Prometheus verifies the proxies' certificate
+  prometheusRule:
+    enabled: false # the alerts of deploy/alerts.yml
+  labels: {} # by which your Prometheus selects both
+
+# The account of writers, readers and jobs, for access to object storage by workload identity.
+serviceAccount:
+  annotations: {}
+
+extraEnv: [] # for proxies, writers, readers and jobs; see docs/reference/settings.md
+podAnnotations: {}
+priorityClassName: ""
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}

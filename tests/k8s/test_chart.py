@@ -1,0 +1,192 @@
+"""The Helm chart renders valid objects and rejects values that cannot work, without a cluster."""
+
+import json
+import re
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import yaml
+
+from proxy.config import read_proxy_settings
+from tests.k8s.cluster import CHART, REPOSITORY
+
+pytestmark = pytest.mark.external
+
+VALUES: Final[dict[str, dict[str, Any]]] = {
+    "default": {},
+    "everything": {
+        "partitions": 8,
+        "groups": [{"name": "a", "serves": "0-3"}, {"name": "b", "serves": "3,4-7"}],
+        "imagePullSecrets": [{"name": "registry"}],
+        "proxy": {
+            "tls": {"existingSecret": "https"},
+            "extraEnv": [{"name": "EWALLET_RATE", "value": "1000"}],
+        },
+        "ingress": {"enabled": True, "className": "x", "host": "wallet.example", "tlsSecret": "x"},
+        "writer": {"nodeSelector": {"disk": "ssd"}, "tolerations": [{"operator": "Exists"}]},
+        "nats": {
+            "tls": {"existingSecret": "nats-tls"},
+            "storage": {"className": "fast"},
+            "networkPolicy": {"extraClients": [{"namespaceSelector": {}}]},
+        },
+        "spread": {"zones": "required"},
+        "s3": {"existingSecret": "s3", "endpoint": "https://s3.example", "region": "eu"},
+        "archive": {"url": "s3://bucket/archive", "keep": "90d"},
+        "backup": {"url": "s3://bucket/backups"},
+        "traces": {"endpoint": "http://collector:4318"},
+        "monitoring": {
+            "serviceMonitor": {"enabled": True, "keySecret": "monitor"},
+            "prometheusRule": {"enabled": True},
+            "labels": {"release": "prometheus"},
+        },
+        "podAnnotations": {"a": "b"},
+        "priorityClassName": "high",
+    },
+    "external NATS": {
+        "externalNats": {
+            "url": "tls://a,tls://b,tls://c",
+            "monitorUrl": "http://a:8222,http://b:8222,http://c:8222",
+            "caSecret": "ca",
+        },
+        "passwords": {"existingSecret": "mine"},
+    },
+    "trial": {"auth": {"enabled": False}, "spread": {"nodes": "preferred"}},
+    "restore": {"run": "nats", "restoreFrom": "s3://bucket/backups/one"},
+}
+
+Object = dict[str, Any]
+
+
+def helm(*arguments: object, values: Object) -> subprocess.CompletedProcess[str]:
+    command = ["helm", *map(str, arguments), "--values", "-"]
+    return subprocess.run(
+        command, input=json.dumps(values), capture_output=True, text=True, timeout=60, check=False
+    )
+
+
+@cache
+def rendered(case: str) -> list[Object]:
+    done = helm("template", "wallet", CHART, values=VALUES[case])
+    assert done.returncode == 0, done.stderr
+    return [each for each in yaml.safe_load_all(done.stdout) if each]
+
+
+def pods(case: str) -> dict[str, Object]:
+    """Return the pod spec of each workload, by its name."""
+    workloads = [
+        (each["metadata"]["name"], each["spec"].get("jobTemplate", each)["spec"])
+        for each in rendered(case)
+        if each["kind"] in ("Deployment", "StatefulSet", "Job", "CronJob")
+    ]
+    return {name: spec["template"]["spec"] for name, spec in workloads}
+
+
+def environment(pod: Object) -> dict[str, str]:
+    return {each["name"]: each.get("value", "") for each in pod["containers"][0]["env"]}
+
+
+@pytest.mark.parametrize("case", VALUES)
+def test_the_chart_passes_helm_lint(case: str) -> None:
+    done = helm("lint", "--strict", CHART, values=VALUES[case])
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_every_object_matches_the_schema_of_kubernetes(tmp_path: Path) -> None:
+    """The validator has no schemas for the objects of the Prometheus Operator."""
+    objects = [each for case in VALUES for each in rendered(case)]
+    known = {json.dumps(each) for each in objects if "coreos" not in each["apiVersion"]}
+    (tmp_path / "all.yaml").write_text("\n---\n".join(sorted(known)))
+    validator = Path(sys.executable).parent / "kubernetes-validate"
+    done = subprocess.run(
+        [validator, "--strict", "--quiet", tmp_path / "all.yaml"],
+        capture_output=True,
+        text=True,
+        timeout=600,
+        check=False,
+    )
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"partition": 8}, "'partition' not allowed"),
+        ({"writer": {"replica": 3}}, "'replica' not allowed"),
+        ({"partitions": 0}, "partitions"),
+        ({"groups": [{"name": "a", "serves": "0,2"}]}, "No group serves the partitions 1,3"),
+        ({"groups": [{"name": "a", "serves": "0-4"}]}, "ranges of the partitions 0-3"),
+        ({"groups": [{"name": "a", "serves": "3-0"}]}, "ascending ranges"),
+        ({"groups": [{"name": "a"}, {"name": "a"}]}, 'Two groups are named "a"'),
+        ({"externalNats": {"url": "nats://a"}}, "needs passwords.existingSecret"),
+        (
+            {"externalNats": {"url": "nats://a"}, "passwords": {"existingSecret": "mine"}},
+            "monitorUrl must name every server",
+        ),
+        ({"auth": {"enabled": False}, "service": {"type": "LoadBalancer"}}, "anyone could move"),
+        ({"ingress": {"enabled": True}}, "needs ingress.host"),
+        ({"archive": {"keep": "90d"}}, "needs archive.url"),
+        ({"archive": {"url": "/mnt/a"}}, "archive"),
+        ({"restoreFrom": "s3://bucket/one"}, "needs run=nats"),
+        ({"monitoring": {"serviceMonitor": {"enabled": True}}}, "needs keySecret"),
+        ({"extraEnv": [{"name": "EWALLET_AUTH", "value": "0"}]}, "which the chart sets itself"),
+        ({"fullnameOverride": "a" * 33}, "at most 32"),
+    ],
+)
+def test_values_that_cannot_work_are_rejected(values: Object, message: str) -> None:
+    done = helm("template", "wallet", CHART, values=values)
+    assert done.returncode != 0
+    assert message in done.stderr
+
+
+def test_the_values_in_the_documentation_work() -> None:
+    page = (REPOSITORY / "docs" / "operate" / "kubernetes.md").read_text()
+    examples = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
+    assert examples
+    done = helm("template", "wallet", CHART, values=yaml.safe_load("".join(examples)))
+    assert done.returncode == 0, done.stderr
+
+
+def test_authentication_is_on_by_default() -> None:
+    services = [pod for name, pod in pods("default").items() if name != "wallet-nats"]
+    assert [environment(pod)["EWALLET_AUTH"] for pod in services] == ["1", "1", "1"]
+
+
+def test_without_authentication_proxies_accept_the_name_of_their_service() -> None:
+    settings = environment(pods("trial")["wallet-proxy"]) | {"EWALLET_NATS_PASSWORD_FILE": ""}
+    assert "wallet" in read_proxy_settings(settings).hosts
+
+
+def test_every_variable_is_a_setting() -> None:
+    reference = (REPOSITORY / "docs" / "reference" / "settings.md").read_text()
+    used = {name for case in VALUES for pod in pods(case).values() for name in environment(pod)}
+    ours = {name for name in used if name.startswith("EWALLET_")}
+    assert ours - set(re.findall(r"EWALLET_\w+", reference)) == set()
+
+
+@pytest.mark.parametrize(
+    ("name", "role"),
+    [("proxy", "proxy"), ("writer-a", "writer"), ("reader-b", "reader"), ("backup", "writer")],
+)
+def test_a_pod_gets_only_its_own_password_and_no_key_of_nats(name: str, role: str) -> None:
+    pod = pods("everything")[f"wallet-{name}"]
+    (volume,) = (each for each in pod["volumes"] if "wallet-passwords" in json.dumps(each))
+    sources = volume["projected"]["sources"]
+    assert [item["key"] for each in sources for item in each["secret"]["items"]] == [role, "ca.crt"]
+    assert ("envFrom" in pod["containers"][0]) == (role != "proxy"), "the credentials for S3"
+
+
+def test_no_container_is_root_or_can_change_its_image() -> None:
+    for pod in (pods("everything") | pods("restore")).values():
+        assert pod["securityContext"]["runAsNonRoot"]
+        for container in pod["containers"] + pod.get("initContainers", []):
+            assert container["securityContext"]["readOnlyRootFilesystem"]
+
+
+def test_the_chart_ships_the_alerts_of_the_repository() -> None:
+    (rule,) = (each for each in rendered("everything") if each["kind"] == "PrometheusRule")
+    assert rule["spec"] == yaml.safe_load((REPOSITORY / "deploy" / "alerts.yml").read_text())
+    assert rule["metadata"]["labels"]["release"] == "prometheus"

@@ -1,0 +1,89 @@
+"""Rollouts, a drain and a lost node on a real Kubernetes, under load.
+
+After each load, `Clients.at_work` checks that every acknowledged transfer exists exactly once, and
+that `ewallet verify` passes.
+"""
+
+import asyncio
+
+import pytest
+
+from tests.k8s.clients import Clients
+from tests.k8s.cluster import Cluster
+
+pytestmark = pytest.mark.external
+
+
+def test_an_upgrade_without_changes_replaces_no_pod(cluster: Cluster) -> None:
+    before = cluster.pod_ids()
+    cluster.upgrade()
+    assert cluster.pod_ids() == before
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        (["partitions=5", "groups[1].serves=2-4"], 'partitions is fixed at "4"'),
+        (["archive.url=s3://bucket/archive"], "archive.url is fixed"),
+        (["nats.tls.existingSecret="], "run=nothing"),
+    ],
+)
+def test_an_upgrade_that_would_break_the_wallet_is_rejected(
+    cluster: Cluster, settings: list[str], message: str
+) -> None:
+    with pytest.raises(AssertionError, match=message):
+        cluster.upgrade(*settings)
+
+
+@pytest.mark.parametrize("connections", ["keep-alive", "new"])
+async def test_no_request_fails_while_proxies_roll(
+    cluster: Cluster, clients: Clients, connections: str
+) -> None:
+    async with clients.at_work(keep_alive=connections == "keep-alive") as work:
+        single, _ = clients.count(f"proxies roll, {connections} connections")
+        await asyncio.to_thread(cluster.roll_proxies)
+        await work.settle()
+    assert not single.errors
+
+
+async def test_a_client_that_retries_sees_no_failure_while_the_whole_chart_rolls(
+    cluster: Cluster, clients: Clients
+) -> None:
+    pods, passwords = cluster.pod_ids(), cluster.passwords()
+    async with clients.at_work() as work:
+        _, retried = clients.count("the whole chart rolls")
+        await asyncio.to_thread(cluster.upgrade, "podAnnotations.upgraded=yes")
+        await work.settle()
+    assert not retried.errors
+    assert not pods & cluster.pod_ids()
+    assert cluster.passwords() == passwords
+
+
+async def test_a_client_that_retries_sees_no_failure_while_a_node_is_drained(
+    cluster: Cluster, clients: Clients
+) -> None:
+    node = cluster.busiest_node()
+    async with clients.at_work() as work:
+        _, retried = clients.count("a node is drained, and returns")
+        with cluster.cordoned(node):
+            await asyncio.to_thread(cluster.drain, node)
+            await work.settle()
+        await asyncio.to_thread(cluster.await_ready)
+        await work.settle()
+    assert not retried.errors
+
+
+async def test_transfers_go_on_while_a_node_is_cut_off(cluster: Cluster, clients: Clients) -> None:
+    node = cluster.busiest_node()
+    async with clients.at_work() as work:
+        clients.count("a node is cut off, until Kubernetes notices")
+        with cluster.cut_off(node):
+            await asyncio.to_thread(cluster.await_noticed, node)
+            await work.settle()
+            _, retried = clients.count("it stays cut off")
+            for _ in range(3):
+                await work.settle()
+            clients.count("it returns")
+        await asyncio.to_thread(cluster.await_ready)
+        await work.settle()
+    assert not retried.errors
