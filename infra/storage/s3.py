@@ -21,7 +21,15 @@ if TYPE_CHECKING:
 SCHEME: Final = "s3://"
 
 _ADDRESS: Final = re.compile(r"s3://([a-z0-9][a-z0-9.-]+[a-z0-9])((?:/[\w.=:+-]+)*/?)", re.ASCII)
-_ENDPOINT: Final = re.compile(r"https?://[\w.\[\]:-]+(/[\w./-]*)?", re.ASCII)
+_ONE_WORD: Final = r"[!-~]+", "be one word, without a line break at its end"
+_FORMATS: Final = {
+    "AWS_ENDPOINT_URL": (r"https?://[\w.\[\]:-]+(/[\w./-]*)?", "look like https://host:port"),
+    "AWS_TIMEOUT": (r"[1-9][0-9]*(ms|s|m|h)", "be a duration such as 60s"),
+    "AWS_REGION": _ONE_WORD,
+    "AWS_ACCESS_KEY_ID": _ONE_WORD,
+    "AWS_SESSION_TOKEN": _ONE_WORD,
+}
+"""Variable → its pattern and what it must be. obstore panics at most other values."""
 
 _TIMEOUT: Final = "20s"
 """Default of AWS_TIMEOUT, which limits each request, including its body."""
@@ -33,6 +41,8 @@ _RANGE_BYTES: Final = 8 * 1_024 * 1_024
 _UPLOAD_PART_BYTES: Final = 16 * 1_024 * 1_024
 """S3 allows 10,000 parts, so an upload may have 156 GiB."""
 _UPLOADS_IN_FLIGHT: Final = 2
+_CHUNK_BYTES: Final = 1_024 * 1_024
+"""Writes are gathered to this size, because obstore keeps each one as an object of its own."""
 
 _CREDENTIALS: Final = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the process's IAM role"
 _ADVICE: Final = {
@@ -129,7 +139,9 @@ class S3Path:
             writer = obstore.open_writer(
                 store, self.key, buffer_size=_UPLOAD_PART_BYTES, max_concurrency=_UPLOADS_IN_FLIGHT
             )
-        yield cast("BinaryIO", _Upload(self, writer))
+        file = _Upload(self, writer)
+        yield cast("BinaryIO", file)
+        file.send()
         if self.exists():
             raise FileExistsError(f"{self} exists already")
         with _request(self):
@@ -176,11 +188,19 @@ class _Upload(io.RawIOBase):
     def __init__(self, path: S3Path, writer: "WritableFile") -> None:
         self._path = path
         self._writer = writer
+        self._pending = bytearray()
 
     def write(self, data: Any) -> int:
-        with _request(self._path):
-            self._writer.write(data)
+        self._pending += data
+        if len(self._pending) >= _CHUNK_BYTES:
+            self.send()
         return len(data)
+
+    def send(self) -> None:
+        """Pass the pending bytes on. This blocks while too many parts are in flight."""
+        with _request(self._path):
+            self._writer.write(bytes(self._pending))
+        self._pending.clear()
 
 
 @contextmanager
@@ -188,18 +208,22 @@ def _request(path: S3Path) -> Iterator["S3Store"]:
     """Yield the bucket's client, and translate its errors."""
     from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  # see client
 
-    endpoint = os.environ.get("AWS_ENDPOINT_URL") or os.environ.get("AWS_ENDPOINT", "")
-    if endpoint and not _ENDPOINT.fullmatch(endpoint):  # obstore would panic
-        raise S3Error(f"{path} can't be used: AWS_ENDPOINT_URL must look like https://host:port")
+    unusable = f"{SCHEME}{path.bucket} can't be used"
+    for name, (pattern, expected) in _FORMATS.items():
+        if name in os.environ and not re.fullmatch(pattern, os.environ[name], re.ASCII):
+            raise S3Error(f"{unusable}: {name} must {expected}, or be unset")
     try:
-        yield client(path.bucket, endpoint, os.environ.get("AWS_TIMEOUT") or _TIMEOUT)
+        yield client(path.bucket)
     except AlreadyExistsError:
         raise FileExistsError(f"{path} exists already") from None
-    except (BaseError, OSError, ValueError) as error:
+    except BaseException as error:
+        is_panic = type(error).__name__ == "PanicException"  # not an Exception, nor importable
+        if not (is_panic or isinstance(error, BaseError | OSError | ValueError)):
+            raise
         # Never chain or quote the error: a response may repeat the request's session token.
         if "<Code>NoSuchKey</Code>" in str(error):
             raise FileNotFoundError(f"{path} does not exist") from None
-        raise S3Error(f"{SCHEME}{path.bucket} can't be used: {_explain(str(error))}") from None
+        raise S3Error(f"{unusable}: {_explain(str(error))}") from None
 
 
 def _explain(error: str) -> str:
@@ -219,10 +243,12 @@ def _explain(error: str) -> str:
 
 
 @cache
-def client(bucket: str, endpoint: str, timeout: str) -> "S3Store":
+def client(bucket: str) -> "S3Store":
     """Return a client, which keeps its connections and refreshes temporary credentials."""
     from obstore.store import S3Store  # noqa: PLC0415  # most processes never need its 16 MB
 
+    endpoint = os.environ.get("AWS_ENDPOINT_URL", "")
+    timeout = os.environ.get("AWS_TIMEOUT", _TIMEOUT)
     return S3Store(
         bucket,
         client_options={"allow_http": endpoint.startswith("http://"), "timeout": timeout},

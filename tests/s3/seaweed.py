@@ -68,6 +68,9 @@ class Seaweed:
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
+        for port in self._ports.values():  # no option moves these sockets
+            for socket in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):  # noqa: S108
+                socket.unlink()
 
     @contextmanager
     def paused(self) -> Iterator[None]:

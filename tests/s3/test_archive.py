@@ -206,6 +206,9 @@ def test_a_reader_needs_no_permission_to_write(archive: Archive, set_aws: SetAws
         ({"AWS_SECRET_ACCESS_KEY": f"{SECRET}!"}, "SignatureDoesNotMatch. Check AWS_ACCESS_KEY_ID"),
         ({"AWS_ACCESS_KEY_ID": "unknown"}, "InvalidAccessKeyId. Check AWS_ACCESS_KEY_ID"),
         ({"AWS_ENDPOINT_URL": f"http://me:{SECRET}@host"}, "AWS_ENDPOINT_URL must look like"),
+        ({"AWS_ACCESS_KEY_ID": "writer\n"}, "AWS_ACCESS_KEY_ID must be one word"),
+        ({"AWS_ENDPOINT_URL": "http://[:"}, "AWS_ENDPOINT_URL"),
+        ({"AWS_TIMEOUT": "20"}, "AWS_TIMEOUT must be a duration"),
     ],
 )
 async def test_with_wrong_settings_nothing_is_truncated_or_taken_for_lost(
