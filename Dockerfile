@@ -39,6 +39,8 @@ RUN install -d -o ewallet -g ewallet -m 0700 /stores/1 /stores/2 /stores/3 \
         /secrets/nats /secrets/writer /secrets/reader /secrets/proxy
 COPY --from=build /opt/ewallet /opt/ewallet
 ENV PATH=/opt/ewallet/bin:$PATH PYTHONDONTWRITEBYTECODE=1 EWALLET_DATA_DIR=/data
+# The wallet does no linear algebra, but numpy's OpenBLAS would start a busy-waiting thread per core.
+ENV OPENBLAS_NUM_THREADS=1
 USER ewallet
 WORKDIR /data
 ENTRYPOINT ["ewallet"]

@@ -14,6 +14,9 @@ SITE   := .tools/site/.installed
 # Allow bytecode caching, or every test and wallet process would recompile its modules.
 export PYTHONDONTWRITEBYTECODE =
 
+# The wallet does no linear algebra, but numpy's OpenBLAS would start a busy-waiting thread per core.
+export OPENBLAS_NUM_THREADS = 1
+
 # Programs that tests/provide-program has installed.
 export PATH := $(PATH):$(CURDIR)/.tools/bin
 

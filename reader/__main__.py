@@ -1,6 +1,5 @@
 """`python -m reader` runs a reader."""
 
-import infra.runtime.without_websocket  # noqa: F401  # before modules that import nats-py
 from infra.runtime.process import run_service
 from reader.bootstrap import serve
 

@@ -37,8 +37,10 @@ def run_seeds(seeds: Sequence[int], processes: int) -> list[Outcome]:
     """Run seeds in a process pool and return their outcomes in seed order."""
     outcomes = []
     context = get_context("spawn")
-    # Low priority: other programs may be sensitive to real time, but the simulation is not.
-    with ProcessPoolExecutor(processes, context, os.nice, (10,)) as pool:
+    # Low priority: other programs may be sensitive to real time, but the simulation is not. A
+    # priority that is low already stays, or a busy machine would starve it.
+    increment = max(0, 10 - os.nice(0))
+    with ProcessPoolExecutor(processes, context, os.nice, (increment,)) as pool:
         for outcome in pool.map(run_seed, seeds):
             outcomes.append(outcome)
             if outcome.failure is not None:

@@ -75,7 +75,7 @@ def pytest_collection_finish() -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the longest tests first, so that no core sits idle at the end."""
-    items.sort(key=lambda item: item.get_closest_marker("faults") is None)
+    items.sort(key=lambda item: not any(map(item.get_closest_marker, ("faults", "simulation"))))
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 import sys
 from typing import Final
 
-import infra.runtime.without_websocket  # noqa: F401  # before modules that import nats-py
 from infra.runtime.process import run_service
 from writer.bootstrap import serve
 

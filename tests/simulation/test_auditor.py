@@ -35,7 +35,8 @@ from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.run import run_seed
 from simulation.world import Appended
 
-pytestmark = pytest.mark.simulation
+# One process runs them all, because they share the runs that `stored` caches.
+pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor")]
 
 JOURNALS: Final = {journal_stream(each): each for each in all_partitions(PARTITION_COUNT)}
 SEEDS: Final = range(1, 20)

@@ -25,6 +25,16 @@ def test_services_without_http_import_no_http_library() -> None:
     assert not imported & WEB
 
 
+def test_the_supervisor_and_the_offline_tools_import_no_http_library() -> None:
+    commands = ("audit", "backup", "export", "roles", "sql", "up")
+    modules = ["ewallet.embedded.up", *(f"ewallet.cli.operator.{each}" for each in commands)]
+    assert not _imported(f"import {', '.join(modules)}") & WEB
+
+
+def test_aiohttp_can_be_imported_after_the_broker() -> None:
+    assert _imported("import infra.broker.nats, aiohttp.web") >= WEB
+
+
 def test_a_proxy_imports_token_verification_only_if_an_issuer_is_configured() -> None:
     imported = _imported("import proxy.__main__")
     assert "proxy.bootstrap" in imported
