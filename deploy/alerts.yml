@@ -140,11 +140,11 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletnatsserverunhealthy
 
       - alert: EwalletStandbyLost
-        # A wallet that runs without standbys on purpose raises nothing.
+        # Only if the partition had a leader and a standby at once. A sole writer also stands by, briefly.
         expr: |
           max by (job, namespace, partition) (ewallet_partition_writers{state="standby"}) == 0
           and on (job, namespace, partition) ewallet_partition_writers{state="leader"} > 0
-          and on (job, namespace, partition) max_over_time(ewallet_partition_writers{state="standby"}[1d]) > 0
+          and on (job, namespace, partition) max_over_time(min without (state) (ewallet_partition_writers)[1d:30s]) > 0
         for: 2m
         labels: {severity: warning}
         annotations:

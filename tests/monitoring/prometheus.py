@@ -19,6 +19,7 @@ from tests.monitoring.files import DEPLOY
 
 _WAIT_S_MAX: Final = 120.0
 _POLL_S: Final = 0.25
+_LISTENING: Final = re.compile(r'"Listening on".* address=(\S+)\s')
 _DIRECT: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 T = TypeVar("T")
@@ -82,15 +83,14 @@ def running_prometheus(folder: Path, targets: Sequence[str], key: str = "") -> I
     ]
     with log.open("w") as output, subprocess.Popen(command, stderr=output) as process:
         try:
-            text = _poll(
-                "Prometheus's log",
-                log.read_text,
-                lambda text: "Server is ready" in text or process.poll() is not None,
-            )
-            address = re.search(r'"Listening on".* address=(\S+)', text)
-            assert address, text
-            assert process.poll() is None, text
-            yield Prometheus(f"http://{address[1]}")
+
+            def read_log() -> str:
+                assert process.poll() is None, log.read_text()
+                return log.read_text()
+
+            _poll("the log", read_log, lambda text: "Server is ready" in text)
+            (address,) = _LISTENING.findall(_poll("the log", read_log, _LISTENING.search))
+            yield Prometheus(f"http://{address}")
         finally:
             process.kill()
 

@@ -115,6 +115,10 @@ QUIET: Final = [
         "a failover",
         {LEADERS: "1x22 0 1", EPOCH: "70x22 0 71", SEQUENCE: "0+3000000x22 0 72000000"},
     ),
+    Case(
+        "the only writer restarts, and stands by until its old lease expires",
+        ALONE | {LEADERS: "1x9 0 1x13", STANDBYS: "0x9 1 0x13"},
+    ),
     Case("a rolling restart", {STANDBYS: "1x21 0x2", READERS: "2x21 1x2", EPOCH: "1x20 2+1x3"}),
     Case("a restarted proxy", {COMPLETED: ENDED, COMPLETED.replace("-1", "-3"): "_x10 0+9x14"}),
     Case("many rejections", {REJECTED: "0+3000000x24"}),
