@@ -10,6 +10,8 @@ BIN    := $(VENV)/bin
 RUN    := $(VENV)/.installed
 DEV    := $(VENV)/.installed-dev
 SITE   := .tools/site/.installed
+TS     := clients/typescript
+NODE   := $(TS)/node_modules/.installed
 
 # Allow bytecode caching, or every test and wallet process would recompile its modules.
 export PYTHONDONTWRITEBYTECODE =
@@ -102,6 +104,19 @@ k8s: $(DEV)           ## the chart under load on the cluster of the current kube
 	tests/provide-program helm kubernetes-helm
 	$(BIN)/pytest -m external -x -o faulthandler_timeout=1800 tests/k8s/test_operations.py
 
+.PHONY: typescript typescript-types
+$(NODE): $(TS)/package.json $(TS)/package-lock.json
+	tests/provide-program node nodejs
+	tests/provide-program npm nodejs
+	cd $(TS) && npm ci --silent --ignore-scripts --prefer-offline
+	touch $@
+
+typescript: $(DEV) $(NODE)        ## the TypeScript client: its types, its package, and its tests against a wallet
+	$(BIN)/pytest -m external tests/typescript
+
+typescript-types: $(DEV) $(NODE)  ## generate the TypeScript client's types from the OpenAPI document
+	$(BIN)/python -m tests.typescript.generate
+
 docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate
 
@@ -164,3 +179,4 @@ wheels:                 ## for `docker compose build` without access to a packag
 
 clean:                  ## remove everything installed or cached, but never the data
 	rm -rf $(VENV) *.egg-info clients/python/src/*.egg-info clients/python/build .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .coverage .wheels .tools site
+	rm -rf $(TS)/node_modules $(TS)/dist $(TS)/build $(TS)/test/examples

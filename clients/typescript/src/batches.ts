@@ -1,0 +1,59 @@
+/** Sending any number of transfers or openings in batches, each until its items have outcomes. */
+
+import { WalletError } from "./errors.js";
+import { Backoff } from "./retries.js";
+import { parseJson } from "./transport.js";
+import type { Transport, Write } from "./transport.js";
+import type { TransferOutcome } from "./types.js";
+
+/** So many of the largest valid transfers fit into the 4 MiB of a JSON batch. */
+const BATCH_ITEMS_MAX = 4_000;
+
+/** Each item counts as a request, so one batch can make the next wait for the rate limit for minutes. */
+const RATE_LIMIT_WAITS_MAX = 10;
+
+type Outcome = Omit<TransferOutcome, "transaction_id">;
+
+/**
+ * Return the outcomes of all items in order. `pending` makes the outcome of one that has none yet.
+ *
+ * The wallet keeps the order only within a request, so no batch is sent while an earlier one has
+ * pending items. Only the first request can throw. After it money may have moved, so a failure must
+ * not hide the outcomes that are known: the other items stay pending, with the failure's code.
+ */
+export async function sendBatches<Item, Result extends Outcome>(
+  transport: Transport,
+  write: Write,
+  items: Iterable<Item>,
+  pending: (item: Item) => Result,
+): Promise<Result[]> {
+  const rows = Array.from(items, (item) => ({ item: { ...item }, outcome: pending(item) }));
+  let isFirst = true;
+  try {
+    for (let start = 0; start < rows.length; start += BATCH_ITEMS_MAX) {
+      const backoff = new Backoff(transport.timeoutMs, RATE_LIMIT_WAITS_MAX);
+      let open = rows.slice(start, start + BATCH_ITEMS_MAX);
+      do {
+        const body = open.map((row) => row.item);
+        const outcomes = await transport.write({ ...write, body }, listOf<Result>(body), backoff);
+        isFirst = false;
+        open.forEach((row, index) => (row.outcome = outcomes[index]!));
+        open = open.filter((row) => row.outcome.status === "pending");
+      } while (open.length > 0 && (await backoff.wait(write.signal)));
+      if (open.length > 0) break;
+    }
+  } catch (error) {
+    if (isFirst) throw error;
+    const why = error instanceof WalletError ? { code: error.code, detail: error.message } : {};
+    for (const { outcome } of rows) if (outcome.status === "pending") Object.assign(outcome, why);
+  }
+  return rows.map((row) => row.outcome);
+}
+
+/** Return a parser of one outcome per item. */
+function listOf<Result>(items: readonly unknown[]) {
+  return (text: string) => {
+    const list = parseJson(text);
+    return Array.isArray(list) && list.length === items.length ? (list as Result[]) : undefined;
+  };
+}

@@ -1,0 +1,265 @@
+/** The client: one method per task. Requests and results are the API's JSON documents. */
+
+import { sendBatches } from "./batches.js";
+import { checkedId } from "./errors.js";
+import { subscribe } from "./subscription.js";
+import { Transport, documentWith } from "./transport.js";
+import type { QueryValues, Write } from "./transport.js";
+import type * as T from "./types.js";
+
+/** The largest page of events that the API offers. */
+const PAGE_EVENTS = 500;
+
+/** Well below the idle timeouts of common load balancers. */
+const LONG_POLL_S = 20;
+
+/**
+ * A client for one wallet. Amounts are decimal strings, such as "10.50".
+ *
+ * Requests are retried with backoff until their outcome is known. Every method may throw
+ * RejectedError. When the deadline passes, a write throws UnknownOutcomeError and a query throws
+ * UnavailableError. Listings fetch their pages as you iterate, and `limit` is the size of a page.
+ */
+export class WalletClient {
+  readonly #transport: Transport;
+
+  constructor(url: string | URL, options: T.ClientOptions = {}) {
+    this.#transport = new Transport(url, options);
+  }
+
+  /** Open an account, or confirm that it exists as requested. By default you own it. */
+  async openAccount(accountId: string, body: T.OpenAccountRequest, options: T.CallOptions = {}) {
+    const write: Write = { ...options, method: "PUT", path: accountPath(accountId), body };
+    return this.#write<T.AccountOpened>(write, "account_id");
+  }
+
+  /** Open any number of accounts, and return their outcomes in order, as `transferBatch` does. */
+  async openAccounts(accounts: Iterable<T.AccountItem>, options: T.CallOptions = {}) {
+    const write: Write = { ...options, method: "POST", path: "/wallet/accounts" };
+    return sendBatches(this.#transport, write, accounts, ({ account_id }): T.AccountOutcome => {
+      return { account_id, status: "pending" };
+    });
+  }
+
+  /**
+   * Change an account's owner, overdraft limit or status. Omitted fields stay as they are.
+   *
+   * A change has no idempotency key, so it is not retried once it may have taken effect. After
+   * UnknownOutcomeError, read the account.
+   */
+  async changeAccount(
+    accountId: string,
+    body: T.ChangeAccountRequest,
+    options: T.CallOptions = {},
+  ) {
+    const write: Write = { ...options, method: "PATCH", path: accountPath(accountId), body };
+    return this.#write<T.AccountState>(write, "account_id");
+  }
+
+  /** Return an account now, at a timestamp (`at`), or at a `sequence` of its partition. */
+  async account(accountId: string, options: T.QueryOptions<"get_account"> = {}) {
+    return this.#query<T.AccountState>(accountPath(accountId), "account_id", options);
+  }
+
+  /** Yield the accounts that you may read, by id. */
+  async *accounts(options: T.QueryOptions<"list_accounts"> = {}) {
+    yield* this.#items<T.AccountState>("/wallet/accounts", "accounts", options);
+  }
+
+  /** Yield the entries of an account's statement, newest first. */
+  async *entries(accountId: string, options: T.QueryOptions<"list_entries"> = {}) {
+    yield* this.#items<T.StatementEntry>(`${accountPath(accountId)}/entries`, "entries", options);
+  }
+
+  /** Return a statement as CSV, with its opening and closing balance. It must fit in memory. */
+  async statementCsv(accountId: string, options: T.QueryOptions<"download_statement"> = {}) {
+    const parse = (text: string) => (text.includes(",closing_balance,") ? text : undefined);
+    return this.#transport.query(`${accountPath(accountId)}/statement`, parse, { ...options });
+  }
+
+  /** Return the totals of all accounts by currency, now or at a timestamp. */
+  async totals(options: T.QueryOptions<"get_totals"> = {}) {
+    return this.#query<T.WalletTotals>("/wallet/totals", "totals", options);
+  }
+
+  /**
+   * Move an amount from one account to another, exactly once.
+   *
+   * `transaction_id` is the payer's idempotency key: calling again with the same one returns the
+   * first outcome. `hold_id` captures that hold of the payer.
+   */
+  async transfer(body: T.SingleTransferRequest, options: T.TransferOptions = {}) {
+    const write = payment("/wallet/transfer", body, options);
+    return this.#write<T.TransferCompleted>(write, "transaction_id");
+  }
+
+  /**
+   * Make 2 to 16 transfers atomically and exactly once: all of them happen, or none does.
+   *
+   * The `leg` of a RejectedError is the index of the transfer that failed.
+   */
+  async transaction(body: T.TransactionRequest, options: T.CallOptions = {}) {
+    const write = payment("/wallet/transactions", body, options);
+    return this.#write<T.TransactionCompleted>(write, "transaction_id");
+  }
+
+  /**
+   * Send any number of transfers in batches, and return their outcomes in the same order.
+   *
+   * The outcomes are those of making the transfers one after the other, and the deadline applies to
+   * each batch. Once the wallet has responded, this throws nothing, even if aborted: a transfer
+   * without an outcome is `pending`. Send those again in order, or after UnknownOutcomeError, all.
+   */
+  async transferBatch(transfers: Iterable<T.TransferRequest>, options: T.TransferOptions = {}) {
+    const write: Write = { ...options, method: "POST", path: "/wallet/transfers" };
+    return sendBatches(this.#transport, write, transfers, (transfer): T.TransferOutcome => {
+      return { transaction_id: transfer.transaction_id, status: "pending" };
+    });
+  }
+
+  /** Return the record of a transfer, or of a transaction, which has `transfers`. */
+  async recordedTransfer(
+    fromAccountId: string,
+    transactionId: string,
+    options: T.QueryOptions<"get_recorded_transfer"> = {},
+  ) {
+    const path = `${accountPath(fromAccountId)}/transfers/${checkedId(transactionId)}`;
+    return this.#query<T.TransferRecord | T.TransactionRecord>(path, "transaction_id", options);
+  }
+
+  /** Yield the transfers of all accounts, newest first. */
+  async *transfers(options: T.QueryOptions<"list_transfers"> = {}) {
+    yield* this.#items<T.TransferSummary>("/wallet/transfers", "transfers", options);
+  }
+
+  /** Return the oldest transfers that have no outcome yet. */
+  async unfinishedTransfers(options: T.QueryOptions<"list_unfinished_transfers"> = {}) {
+    return this.#query<T.UnfinishedTransfers>("/wallet/transfers/unfinished", "transfers", options);
+  }
+
+  /**
+   * Reserve an amount until it is captured or voided, or until `expires_at`.
+   *
+   * `holdId` is the account's idempotency key: calling again with the same arguments reserves
+   * nothing, and returns the hold as it is now, which need not be `open`.
+   */
+  async placeHold(
+    accountId: string,
+    holdId: string,
+    body: T.HoldRequest,
+    options: T.CallOptions = {},
+  ) {
+    const write: Write = { ...options, method: "PUT", path: holdPath(accountId, holdId), body };
+    return this.#write<T.Hold>(write, "hold_id");
+  }
+
+  /** Release a hold's funds. Throw RejectedError if it has been captured or has expired. */
+  async voidHold(accountId: string, holdId: string, options: T.CallOptions = {}) {
+    const write: Write = { ...options, method: "DELETE", path: holdPath(accountId, holdId) };
+    return this.#write<T.Hold>(write, "hold_id");
+  }
+
+  /** Return a hold, open or not. */
+  async hold(accountId: string, holdId: string, options: T.QueryOptions<"get_hold"> = {}) {
+    return this.#query<T.Hold>(holdPath(accountId, holdId), "hold_id", options);
+  }
+
+  /** Yield an account's open holds, by id. */
+  async *holds(accountId: string, options: T.QueryOptions<"list_holds"> = {}) {
+    yield* this.#items<T.Hold>(`${accountPath(accountId)}/holds`, "holds", options);
+  }
+
+  /** Define a custom asset such as "PTS", or confirm that it exists with these decimals. */
+  async defineAsset(code: string, decimals: number, options: T.CallOptions = {}) {
+    const write: Write = { ...options, method: "PUT", path: assetPath(code), body: { decimals } };
+    return this.#write<T.AssetDefinition>(write, "decimals");
+  }
+
+  /** Return a custom asset. */
+  async asset(code: string, options: T.QueryOptions<"get_asset"> = {}) {
+    return this.#query<T.AssetDefinition>(assetPath(code), "decimals", options);
+  }
+
+  /** Return all custom assets, by code. */
+  async assets(options: T.QueryOptions<"list_assets"> = {}) {
+    return (await this.#query<T.Schemas["AssetList"]>("/wallet/assets", "assets", options)).assets;
+  }
+
+  /**
+   * Yield live balances: the `state` of each account, and then every `change`, once and in order.
+   *
+   * It reconnects and resumes automatically, after which each account's `state` comes again. If
+   * too many changes were missed, an update marked `conflated` replaces them. It ends with
+   * RejectedError if an account can't be watched, and with UnavailableError after an outage that
+   * lasts until the deadline. Leaving the loop closes the connection.
+   */
+  subscribe(accountIds: readonly string[], options: T.SubscribeOptions = {}) {
+    return subscribe(this.#transport, accountIds, options);
+  }
+
+  /**
+   * Return the events of all accounts after the `cursor` of an earlier page.
+   *
+   * Without a cursor it starts with the wallet's first event, and with "now" after its newest. If
+   * there are no events, it waits up to `waitS` (at most 60) for one.
+   */
+  async events(options: T.QueryOptions<"list_events"> & { waitS?: number } = {}) {
+    const { waitS, limit = PAGE_EVENTS, ...others } = options;
+    const parse = documentWith<T.EventPage>("events");
+    return this.#transport.query("/wallet/events", parse, { ...others, limit }, waitS);
+  }
+
+  /**
+   * Yield the pages of `events` without end, and wait for new events when there are none.
+   *
+   * Process a page and store its `cursor` atomically to handle every event exactly once. Pages may
+   * be empty; the first one never waits.
+   */
+  async *follow(options: T.QueryOptions<"list_events"> = {}): AsyncGenerator<T.EventPage, void> {
+    let next = { ...options, waitS: 0 };
+    for (;;) {
+      const page = await this.events(next);
+      next = { ...options, cursor: page.cursor, waitS: page.has_more ? 0 : LONG_POLL_S };
+      yield page;
+    }
+  }
+
+  /** Return which processes serve each partition, and what is missing. */
+  async status(options: T.CallOptions = {}) {
+    return this.#query<T.StatusResponse>("/wallet/status", "partitions", options);
+  }
+
+  #write<Result>(write: Write, field: keyof Result & string): Promise<Result> {
+    return this.#transport.write(write, documentWith<Result>(field));
+  }
+
+  #query<Result>(path: string, field: keyof Result & string, options: T.CallOptions) {
+    return this.#transport.query(path, documentWith<Result>(field), { ...options });
+  }
+
+  async *#items<Item>(path: string, field: string, options: T.CallOptions) {
+    type Page = Record<string, Item[]> & { next_page_token: string | null };
+    const values: QueryValues = { ...options };
+    do {
+      const page = await this.#query<Page>(path, field, values);
+      yield* page[field]!;
+      values.page_token = page.next_page_token;
+    } while (values.page_token !== null);
+  }
+}
+
+function payment(path: string, body: { transaction_id: string }, options: T.CallOptions): Write {
+  return { ...options, method: "POST", path, body, transactionId: body.transaction_id };
+}
+
+function accountPath(accountId: string): string {
+  return `/wallet/accounts/${checkedId(accountId)}`;
+}
+
+function holdPath(accountId: string, holdId: string): string {
+  return `${accountPath(accountId)}/holds/${checkedId(holdId)}`;
+}
+
+function assetPath(code: string): string {
+  return `/wallet/assets/${checkedId(code)}`;
+}

@@ -1,0 +1,75 @@
+/**
+ * The client's errors.
+ *
+ *     WalletError
+ *     ├── RejectedError        the request had no effect, and retrying it unchanged won't help
+ *     ├── UnavailableError     a query or subscription got no usable response; try again later
+ *     └── UnknownOutcomeError  a write may or may not have taken effect; retry it with the same id
+ */
+
+import type { ErrorCode, Problem } from "./types.js";
+
+interface Details {
+  status?: number | undefined;
+  problem?: Problem | undefined;
+  requestId?: string | undefined;
+  cause?: unknown;
+}
+
+/** Base class of the client's errors. Its fields describe the last response, if there was one. */
+export class WalletError extends Error {
+  /** The HTTP status. */
+  readonly status: number | undefined;
+  /** The problem document (RFC 9457). */
+  readonly problem: Problem | undefined;
+  /** The stable error code, such as `insufficient_funds`. */
+  readonly code: ErrorCode | undefined;
+  /** The index in `transfers`, from 0, of the transfer that made a transaction fail. */
+  readonly leg: number | undefined;
+  /** The header `X-Request-Id`, by which an operator finds the request in the wallet's logs. */
+  readonly requestId: string | undefined;
+
+  constructor(message: string, { status, problem, requestId, cause }: Details = {}) {
+    super(message, cause === undefined ? {} : { cause });
+    this.status = status;
+    this.problem = problem;
+    this.code = problem?.code;
+    this.leg = problem?.leg;
+    this.requestId = requestId;
+  }
+}
+
+/** The wallet rejected the request, or the client did before sending it. Nothing changed. */
+export class RejectedError extends WalletError {
+  override readonly name = "RejectedError";
+}
+
+/** The wallet could not be reached, or could not serve the query or subscription. */
+export class UnavailableError extends WalletError {
+  override readonly name = "UnavailableError";
+}
+
+/** A write may or may not have taken effect. Send the same request again to find out. */
+export class UnknownOutcomeError extends WalletError {
+  override readonly name = "UnknownOutcomeError";
+  /** The id to retry or look up, if the write was one transfer or transaction. */
+  readonly transactionId: string | undefined;
+
+  constructor(message: string, details: Details & { transactionId?: string | undefined } = {}) {
+    super(message, details);
+    this.transactionId = details.transactionId;
+  }
+}
+
+/** Return a problem as one line of text. */
+export function describeProblem({ code, detail, errors, leg }: Problem): string {
+  const fields = errors?.map((each) => `${each.field} ${each.detail}`).join("; ");
+  return `${fields || (leg === undefined ? detail : `transfers[${leg}]: ${detail}`)} (${code})`;
+}
+
+/** Return an id. Throw RejectedError if it is malformed: in a URL, `..` would change the path. */
+export function checkedId(id: string): string {
+  if (typeof id === "string" && /^[\w-]{1,64}$/.test(id)) return id;
+  const detail = `${JSON.stringify(id)} is not an id. Use 1 to 64 of A-Z, a-z, 0-9, _ and -.`;
+  throw new RejectedError(detail, { problem: { code: "invalid_request", detail } });
+}

@@ -1,0 +1,4 @@
+export { WalletClient } from "./client.js";
+export { RejectedError, UnavailableError, UnknownOutcomeError, WalletError } from "./errors.js";
+export type { components, operations, paths } from "./schema.js";
+export type * from "./types.js";

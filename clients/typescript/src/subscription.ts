@@ -1,0 +1,106 @@
+/**
+ * Live balances: the messages of one WebSocket after another, as one iterator.
+ *
+ *     disconnected ─▶ connected: each account resumes after the last update about it
+ *           ▲              │
+ *           └── backoff ───┘ lost, closed, silent, or temporarily unable to serve an account
+ */
+
+import { Connection } from "./connection.js";
+import { RejectedError, UnavailableError, checkedId, describeProblem } from "./errors.js";
+import { Backoff, within } from "./retries.js";
+import { checkedKey, documentWith } from "./transport.js";
+import type { Transport } from "./transport.js";
+import type { AccountUpdate, Schemas, SubscribeOptions } from "./types.js";
+
+/** Accounts in one message, a limit of the API. */
+const MESSAGE_ACCOUNTS_MAX = 200;
+
+const BUFFER_SIZE = 10_000;
+
+/** Implement `WalletClient.subscribe`. */
+export async function* subscribe(
+  transport: Transport,
+  accountIds: readonly string[],
+  { fromCursor = {}, bufferSize = BUFFER_SIZE, onLoss, signal }: SubscribeOptions,
+): AsyncGenerator<AccountUpdate, void> {
+  if (!(bufferSize >= 1)) throw new RangeError("bufferSize must be at least 1");
+  const accounts = [...new Set(accountIds.map(checkedId))];
+  // Every connection starts with a state per account. Without room for them, none would progress.
+  const capacity = accounts.length + bufferSize;
+  const cursors = new Map(Object.entries(fromCursor));
+  const started = new Set<string>();
+  /** Runs from a lost connection until every account has had an update. */
+  let outage: Backoff | undefined;
+  while (accounts.length > 0) {
+    const unconfirmed = new Set(accounts);
+    let connection: Connection | undefined;
+    let loss: UnavailableError;
+    let isSuspended = false;
+    try {
+      const key = await within(transport.timeoutMs, signal, () => transport.key());
+      const requests = subscribeMessages(accounts, cursors);
+      connection = new Connection(transport.url, key && checkedKey(key), requests, capacity);
+      for (;;) {
+        const message = await connection.receive(signal);
+        if (message.type === "error") throw errorOf(message, started);
+        if (message.type !== "state" && message.type !== "change") continue;
+        cursors.set(message.account_id, message.cursor);
+        started.add(message.account_id);
+        unconfirmed.delete(message.account_id);
+        if (unconfirmed.size === 0) outage = undefined;
+        isSuspended = true;
+        yield message;
+        isSuspended = false;
+      }
+    } catch (error) {
+      if (isSuspended) throw error; // from the consumer, as when a stream is destroyed
+      signal?.throwIfAborted();
+      if (error instanceof RejectedError) throw error;
+      loss = error instanceof UnavailableError ? error : transport.unreachable(error);
+    } finally {
+      connection?.close();
+    }
+    if (connection?.hasOverflowed && loss.problem === undefined) continue; // not an outage
+    outage ??= new Backoff(transport.timeoutMs);
+    if (connection?.wasOpen === false) await checkAccess(transport, outage, signal);
+    onLoss?.(loss);
+    if (!(await outage.wait(signal))) {
+      signal?.throwIfAborted();
+      throw loss;
+    }
+  }
+}
+
+/** Return the messages that subscribe to all accounts, each after its cursor. */
+function subscribeMessages(accountIds: string[], cursors: Map<string, string>) {
+  const messages: Schemas["Subscribe"][] = [];
+  for (let start = 0; start < accountIds.length; start += MESSAGE_ACCOUNTS_MAX) {
+    const accounts = accountIds.slice(start, start + MESSAGE_ACCOUNTS_MAX);
+    const known = accounts.filter((id) => cursors.has(id)).map((id) => [id, cursors.get(id)]);
+    messages.push({ op: "subscribe", accounts, from_cursor: Object.fromEntries(known) });
+  }
+  return messages;
+}
+
+/** `started` has the accounts with an update on any connection. */
+function errorOf(problem: Schemas["LiveError"], started: Set<string>): Error {
+  const { account_id: id, code } = problem;
+  const message = `${id ?? "The accounts"} can't be watched: ${describeProblem(problem)}`;
+  // This reader may lag behind the one that sent the latest update.
+  const isLagging = code === "sequence_not_reached" && id !== undefined && started.has(id);
+  const Kind = isLagging || code === "too_many_subscriptions" ? UnavailableError : RejectedError;
+  return new Kind(message, { problem });
+}
+
+/** Throw RejectedError if the key is why a handshake failed, which a WebSocket doesn't reveal. */
+async function checkAccess(transport: Transport, outage: Backoff, signal: AbortSignal | undefined) {
+  const parse = documentWith<Schemas["Session"]>("scopes");
+  const attempt = await transport.attempt("/session", {}, parse, outage.remainingMs, signal);
+  if ("error" in attempt) {
+    if (attempt.error instanceof RejectedError) throw attempt.error;
+  } else if (!attempt.document.scopes.includes("read")) {
+    const detail = "Watching accounts requires the scope `read`. Ask an operator for it.";
+    throw new RejectedError(detail, { problem: { code: "insufficient_scope", detail } });
+  }
+}

@@ -1,0 +1,74 @@
+/** The client's options, and short names for the types generated from the OpenAPI document. */
+
+import type { components, operations } from "./schema.js";
+
+export type Schemas = components["schemas"];
+
+export type AccountItem = Schemas["AccountItem"];
+export type AccountOpened = Schemas["AccountOpened"];
+export type AccountOutcome = Schemas["AccountOutcome"];
+export type AccountState = Schemas["AccountState"];
+export type AssetDefinition = Schemas["AssetDefinition"];
+export type ChangeAccountRequest = Schemas["ChangeAccountRequest"];
+export type ChangeMessage = Schemas["ChangeMessage"];
+export type ErrorCode = Schemas["ErrorCode"];
+export type EventPage = Schemas["EventPage"];
+export type FeedEvent = Schemas["FeedEvent"];
+export type Hold = Schemas["Hold"];
+export type HoldRequest = Schemas["HoldRequest"];
+export type LegRequest = Schemas["LegRequest"];
+export type OpenAccountRequest = Schemas["OpenAccountRequest"];
+export type ProblemDocument = Schemas["ProblemDocument"];
+export type RejectionCode = Schemas["RejectionCode"];
+export type SingleTransferRequest = Schemas["SingleTransferRequest"];
+export type StateMessage = Schemas["StateMessage"];
+export type StatementEntry = Schemas["StatementEntry"];
+export type StatusResponse = Schemas["StatusResponse"];
+export type TransactionCompleted = Schemas["TransactionCompleted"];
+export type TransactionRecord = Schemas["TransactionRecord"];
+export type TransactionRequest = Schemas["TransactionRequest"];
+export type TransferCompleted = Schemas["TransferCompleted"];
+export type TransferOutcome = Schemas["TransferOutcome"];
+export type TransferRecord = Schemas["TransferRecord"];
+export type TransferRequest = Schemas["TransferRequest"];
+export type TransferSummary = Schemas["TransferSummary"];
+export type UnfinishedTransfers = Schemas["UnfinishedTransfers"];
+export type WalletTotals = Schemas["WalletTotals"];
+
+export type AccountUpdate = StateMessage | ChangeMessage;
+
+/** What is known of an error. Those of subscriptions and of the client itself have no `status`. */
+export type Problem = Pick<ProblemDocument, "code" | "detail"> & Partial<ProblemDocument>;
+
+export interface ClientOptions {
+  /** An API key or a token. A function is called before each request, so it can renew a token. */
+  key?: string | (() => string | Promise<string>) | undefined;
+  /** The deadline for a request with all its retries, and for each outage of a stream: 30,000. */
+  timeoutMs?: number | undefined;
+}
+
+export interface CallOptions {
+  /** Ends the call. It throws the signal's reason, or UnknownOutcomeError if a write was sent. */
+  signal?: AbortSignal | undefined;
+}
+
+export interface TransferOptions extends CallOptions {
+  /** The commit protocol between partitions. By default the wallet chooses. */
+  coordination?: Exclude<TransferCompleted["coordination"], "none"> | undefined;
+}
+
+export interface SubscribeOptions extends CallOptions {
+  /** The `cursor` of the last update that you have seen of each account. */
+  fromCursor?: Readonly<Record<string, string>> | undefined;
+  /** How many updates may wait for the consumer, besides one state per account: 10,000. */
+  bufferSize?: number | undefined;
+  /** Called with the reason before each attempt to reconnect after a failure. */
+  onLoss?: ((reason: Error) => void) | undefined;
+}
+
+type Query<Id extends keyof operations> = NonNullable<operations[Id]["parameters"]["query"]>;
+
+/** The query parameters of an operation, and a signal. */
+export type QueryOptions<Id extends keyof operations> = CallOptions & {
+  [Name in keyof Query<Id>]?: Query<Id>[Name] | undefined;
+};

@@ -1,0 +1,129 @@
+/** Every method works against a real wallet. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { RejectedError } from "ewallet-client";
+
+import { WALLET_URL, balanceOf, clientOf, collect, twoAccounts, wallet } from "./wallet.js";
+
+test("a transfer moves an amount that no number could hold exactly", async () => {
+  const { payer, payee, payment } = await twoAccounts();
+  await wallet.changeAccount(payer, { overdraft_limit: "90071992547409.93" });
+  const paid = await wallet.transfer(payment("t", "90071992547409.93"), { coordination: "tcc" });
+  assert.deepEqual([paid.balance, paid.coordination], ["-90071992547409.93", "tcc"]);
+  assert.equal(await balanceOf(payee), "90071992547409.93");
+  assert.equal((await wallet.recordedTransfer(payer, "t")).status, "completed");
+});
+
+test("an amount that is a number is rejected, and the error names the field", async () => {
+  const { payment } = await twoAccounts();
+  // @ts-expect-error as a JavaScript caller might
+  await assert.rejects(wallet.transfer(payment("t", 0.1)), { status: 400, message: /^amount / });
+});
+
+test("a rejection has its code, its leg and the id of its request", async () => {
+  const { payee, route } = await twoAccounts();
+  const leg = { ...route, amount: "1.00" };
+  const transfers = [leg, { ...leg, to_account_id: "nobody" }];
+  const error = await wallet.transaction({ transaction_id: "t", transfers }).catch((e) => e);
+  assert.ok(error instanceof RejectedError);
+  assert.deepEqual([error.status, error.code, error.leg], [404, "to_account_not_found", 1]);
+  assert.ok(error.requestId);
+  assert.equal(await balanceOf(payee), "0.00");
+});
+
+test("a wrong key is rejected, and no error quotes it", async () => {
+  for (const key of ["secret", "sec\nret"]) {
+    const expected = { name: "RejectedError", code: "unauthenticated", message: /^(?!.*sec)/ };
+    await assert.rejects(clientOf(WALLET_URL, { key }).totals(), expected);
+  }
+});
+
+test("an id can't change the path of a request", async () => {
+  const expected = { name: "RejectedError", code: "invalid_request", status: undefined };
+  await assert.rejects(wallet.hold("alice", ".."), expected);
+});
+
+test("holds are placed, listed, captured and voided", async () => {
+  const { payer, payment } = await twoAccounts();
+  for (const id of ["a", "b"]) await wallet.placeHold(payer, id, { amount: "8.00" });
+  const open = await collect(wallet.holds(payer, { limit: 1 }));
+  assert.deepEqual(
+    open.map((hold) => hold.hold_id),
+    ["a", "b"],
+  );
+  await wallet.transfer({ ...payment("t", "6.50"), hold_id: "a" });
+  assert.equal((await wallet.hold(payer, "a")).captured_amount, "6.50");
+  assert.equal((await wallet.voidHold(payer, "b")).status, "voided");
+  await assert.rejects(wallet.voidHold(payer, "a"), { code: "hold_captured" });
+});
+
+test("accounts are opened in a custom asset, each on its own", async () => {
+  const defined = await wallet.defineAsset("PTS", 0);
+  assert.deepEqual([await wallet.asset("PTS")], [defined]);
+  assert.deepEqual(await wallet.assets(), [defined]);
+  const items = ["points-1", "not an id", "points-2"].map((id) => ({
+    account_id: id,
+    currency: "PTS",
+  }));
+  const outcomes = await wallet.openAccounts(items);
+  assert.deepEqual(
+    outcomes.map((each) => each.status),
+    ["completed", "rejected", "completed"],
+  );
+  const found = await collect(wallet.accounts({ prefix: "points-", limit: 1 }));
+  assert.deepEqual(
+    found.map((each) => each.balance),
+    ["0", "0"],
+  );
+});
+
+test("the feed resumes after a cursor, and waits for the next event", async () => {
+  const { payer, payment } = await twoAccounts();
+  const { cursor } = await wallet.events({ cursor: "now" });
+  await wallet.transfer(payment("before"));
+  const completed = [];
+  let later;
+  for await (const page of wallet.follow({ cursor, limit: 1 })) {
+    for (const event of page.events) {
+      if (event.type !== "transfer_completed" || event.from_account_id !== payer) continue;
+      completed.push(event.transaction_id);
+    }
+    if (completed.length === 2) break;
+    if (completed.length === 1 && !page.has_more) later ??= wallet.transfer(payment("after"));
+  }
+  await later;
+  assert.deepEqual(completed, ["before", "after"]);
+});
+
+test("more transfers than one batch takes have their outcomes in order, and a statement", async () => {
+  const { payee, payment } = await twoAccounts();
+  const ids = Array.from({ length: 4_002 }, (_, n) => `t${n}`);
+  const outcomes = await wallet.transferBatch(ids.map((id) => payment(id, "0.25")));
+  assert.deepEqual(
+    outcomes.map((each) => each.transaction_id),
+    ids,
+  );
+  const codes = outcomes.slice(3_999).map((each) => each.code);
+  assert.deepEqual(codes, [undefined, "insufficient_funds", "insufficient_funds"]);
+  const entries = await collect(wallet.entries(payee, { limit: 500 }));
+  assert.deepEqual(entries.map((each) => each.transaction_id).reverse(), ids.slice(0, 4_000));
+  assert.match(await wallet.statementCsv(payee), /closing_balance,,1000\.00,USD/);
+});
+
+test("an operator sees totals, transfers and the status", async () => {
+  const { payment } = await twoAccounts();
+  await wallet.transfer(payment("newest"));
+  const usd = (await wallet.totals()).totals.find((each) => each.currency === "USD")!;
+  const cents = [usd.positive, usd.negative, usd.in_transit].map((each) =>
+    BigInt(each.replace(".", "")),
+  );
+  assert.equal(
+    cents.reduce((sum, each) => sum + each),
+    0n,
+  );
+  assert.ok((await wallet.transfers().next()).value?.transaction_id);
+  assert.ok(Array.isArray((await wallet.unfinishedTransfers()).transfers));
+  assert.equal((await wallet.status()).partitions.length, 2);
+});

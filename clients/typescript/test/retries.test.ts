@@ -1,0 +1,123 @@
+/** Whatever happens to responses, money moves once, and the caller learns what is known. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Relay } from "./relay.js";
+import { KEY, balanceOf, clientOf, twoAccounts, wallet } from "./wallet.js";
+
+const problem = (status: number, code: string) => ({ status, body: { code, detail: "Injected." } });
+
+test("payments whose responses are lost are made exactly once", async (t) => {
+  const { payer, payee, route, payment } = await twoAccounts();
+  const relay = await Relay.start(t, ...Array(4).fill(["lose", "pass"]).flat());
+  const client = clientOf(relay.url);
+  const leg = { ...route, amount: "10.00" };
+  assert.equal((await client.transfer(payment("one"))).balance, "-1.00");
+  await client.transaction({ transaction_id: "two", transfers: [leg, leg] });
+  const [outcome] = await client.transferBatch([payment("three", "300.00")]);
+  assert.deepEqual(outcome, { transaction_id: "three", status: "completed", replayed: true });
+  await client.placeHold(payer, "four", { amount: "4.00" });
+  assert.equal(relay.bodies.length, 8);
+  assert.equal(await balanceOf(payee), "321.00");
+  assert.equal((await wallet.account(payer)).held, "4.00");
+});
+
+test("after 202, 429 or 5xx the same body is sent again, even if the caller changes it", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const relay = await Relay.start(t, { status: 202 }, { status: 429 }, { status: 502 }, "pass");
+  const body = payment("t");
+  relay.onRequest = () => (body.transaction_id += "x");
+  await clientOf(relay.url).transfer(body);
+  assert.deepEqual(relay.bodies, Array(4).fill(JSON.stringify(payment("t"))));
+  assert.equal(await balanceOf(payee), "1.00");
+});
+
+test("a rejection is not retried", async (t) => {
+  const { payment } = await twoAccounts();
+  const relay = await Relay.start(t);
+  const expected = { name: "RejectedError", code: "insufficient_funds" };
+  await assert.rejects(clientOf(relay.url).transfer(payment("t", "1000.01")), expected);
+  assert.equal(relay.bodies.length, 1);
+});
+
+test("at the deadline the outcome is unknown, and a retry with its id pays once", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const client = clientOf((await Relay.start(t, "lose")).url, { timeoutMs: 300 });
+  const expected = { name: "UnknownOutcomeError", transactionId: "t" };
+  await assert.rejects(client.transfer(payment("t")), expected);
+  await assert.rejects(client.account(payee), { name: "UnavailableError" });
+  await wallet.transfer(payment("t"));
+  assert.equal(await balanceOf(payee), "1.00");
+});
+
+test("nothing is sent before Retry-After has passed", async (t) => {
+  const { payment } = await twoAccounts();
+  const relay = await Relay.start(t, { status: 503, retryAfter: "3600" }, "pass");
+  const client = clientOf(relay.url, { timeoutMs: 500 });
+  await assert.rejects(client.transfer(payment("t")), { name: "UnknownOutcomeError" });
+  assert.ok(relay.bodies.length <= 1);
+});
+
+test("an abort leaves the outcome unknown only if the write was sent", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const relay = await Relay.start(t, { status: 503, retryAfter: "3600" });
+  const [client, controller] = [clientOf(relay.url), new AbortController()];
+  const { signal } = controller;
+  relay.onRequest = () => controller.abort();
+  const expected = { name: "UnknownOutcomeError", transactionId: "t" };
+  await assert.rejects(client.transfer(payment("t"), { signal }), expected);
+  await assert.rejects(client.transfer(payment("u"), { signal }), { name: "AbortError" });
+  await assert.rejects(client.account(payee, { signal }), { name: "AbortError" });
+  assert.equal(relay.bodies.length, 1);
+});
+
+test("a key that expires after a lost response does not turn a payment into a rejection", async (t) => {
+  const { payee, payment } = await twoAccounts();
+  const relay = await Relay.start(t, "lose", "pass");
+  const client = clientOf(relay.url, { key: () => (relay.bodies.length ? "expired" : KEY) });
+  const expected = { name: "UnknownOutcomeError", code: "unauthenticated" };
+  await assert.rejects(client.transfer(payment("t")), expected);
+  assert.equal(await balanceOf(payee), "1.00");
+});
+
+test("a change of an account is retried only while it can't have taken effect", async (t) => {
+  const { payee } = await twoAccounts();
+  const relay = await Relay.start(t, { status: 429 }, "lose", "pass");
+  const change = clientOf(relay.url).changeAccount(payee, { status: "frozen" });
+  await assert.rejects(change, { name: "UnknownOutcomeError" });
+  assert.equal(relay.bodies.length, 2);
+  assert.equal((await wallet.account(payee)).status, "frozen");
+});
+
+test("a query survives a lost response, and takes no other server's page for a result", async (t) => {
+  const { payee } = await twoAccounts();
+  const relay = await Relay.start(t, "lose", { status: 200, body: { welcome: true } }, "pass");
+  assert.equal((await clientOf(relay.url).account(payee)).balance, "0.00");
+});
+
+test("only the pending transfers of a batch are sent again, in order", async (t) => {
+  const { payment } = await twoAccounts();
+  const body = [{ status: "pending" }, { status: "rejected" }, { status: "pending" }];
+  const relay = await Relay.start(t, { status: 200, body }, "pass");
+  const outcomes = await clientOf(relay.url).transferBatch(
+    ["a", "b", "c"].map((id) => payment(id)),
+  );
+  assert.deepEqual(
+    outcomes.map((each) => each.status),
+    ["completed", "rejected", "completed"],
+  );
+  assert.equal(relay.bodies[1], JSON.stringify([payment("a"), payment("c")]));
+});
+
+test("a failure hides no known outcome, and no later batch overtakes a pending transfer", async (t) => {
+  const { payment } = await twoAccounts();
+  const transfers = Array.from({ length: 4_001 }, (_, n) => payment(`t${n}`));
+  const body = [...Array(3_999).fill({ status: "completed" }), { status: "pending" }];
+  const relay = await Relay.start(t, { status: 200, body }, problem(401, "unauthenticated"));
+  const outcomes = await clientOf(relay.url).transferBatch(transfers);
+  const last = outcomes.slice(3_998).map((each) => each.code ?? each.status);
+  assert.deepEqual(last, ["completed", "unauthenticated", "unauthenticated"]);
+  assert.equal(outcomes[4_000]?.status, "pending");
+  assert.deepEqual(relay.bodies.slice(1), [JSON.stringify([payment("t3999")])]);
+});
