@@ -41,11 +41,19 @@ class ProblemKind(Struct, frozen=True):
         return self.code.replace("_", " ").capitalize()
 
 
+# The OpenAPI document lists the values of these types.
+ErrorCode = Annotated[str, Meta(extra_json_schema={"$ref": "#/components/schemas/ErrorCode"})]
+RejectionCode = Annotated[
+    str, Meta(extra_json_schema={"$ref": "#/components/schemas/RejectionCode"})
+]
+FieldCode = Annotated[str, Meta(extra_json_schema={"$ref": "#/components/schemas/FieldCode"})]
+
+
 class FieldProblem(TypedDict):
     """An invalid request field, or an unhealthy component of the wallet."""
 
     field: str
-    code: str
+    code: FieldCode
     detail: str
 
 
@@ -77,13 +85,6 @@ class Problem(Exception):
 
 LegIndex = Annotated[
     int, Meta(description="Index in a transaction's `transfers`, from 0, of the one that failed.")
-]
-
-
-# The OpenAPI document lists the values of these two, from the catalogue below.
-ErrorCode = Annotated[str, Meta(extra_json_schema={"$ref": "#/components/schemas/ErrorCode"})]
-RejectionCode = Annotated[
-    str, Meta(extra_json_schema={"$ref": "#/components/schemas/RejectionCode"})
 ]
 
 

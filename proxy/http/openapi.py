@@ -15,7 +15,8 @@ from proxy.access.authentication import COOKIE
 from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES, PROBLEM_JSON
 from proxy.problems import ALL_KINDS, BY_REJECTION, ProblemDocument, ProblemKind
-from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS
+from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS, FIELD_ERRORS
+from proxy.responses.overview import PROBLEM_CODES
 
 _REF: Final = "#/components/schemas/{name}"
 
@@ -57,6 +58,11 @@ _CODES: Final = {
         "description": "The [error codes](/docs/errors) with which the ledger rejects a request.",
         "type": "string",
         "enum": [kind.code for kind in BY_REJECTION.values()],
+    },
+    "FieldCode": {
+        "description": "What is wrong with a field of a request, or with a component.",
+        "type": "string",
+        "enum": [*FIELD_ERRORS, *PROBLEM_CODES],
     },
 }
 

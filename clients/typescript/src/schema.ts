@@ -392,6 +392,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/metrics": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Retrieve the metrics of all processes, for Prometheus
+         * @description Every proxy responds for the whole wallet, in about half a second.
+         */
+        get: operations["get_metrics"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/healthz": {
         parameters: {
             query?: never;
@@ -475,7 +495,7 @@ export interface components {
          * @description An invalid request field, or an unhealthy component of the wallet.
          */
         FieldProblem: {
-            code: string;
+            code: components["schemas"]["FieldCode"];
             detail: string;
             field: string;
         };
@@ -2256,6 +2276,11 @@ export interface components {
          * @enum {string}
          */
         RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds";
+        /**
+         * @description What is wrong with a field of a request, or with a component.
+         * @enum {string}
+         */
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_transfers" | "invalid_transfer" | "invalid_owner" | "unknown_status" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -3808,6 +3833,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["StatusResponse"];
+                };
+            };
+            /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"];
+                };
+            };
+        };
+    };
+    get_metrics: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Prometheus's text format. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/plain": string;
                 };
             };
             /** @description Any other [error](/docs/errors). With `429` or `503`, the `Retry-After` header gives the seconds to wait. */

@@ -100,6 +100,7 @@ def test_every_body_has_a_schema_in_each_of_its_formats() -> None:
 def test_error_codes_statuses_and_kinds_are_enums() -> None:
     assert SCHEMAS["ErrorCode"]["enum"] == [kind.code for kind in ALL_KINDS]
     assert SCHEMAS["RejectionCode"]["enum"] == [kind.code for kind in BY_REJECTION.values()]
+    assert {*FIELD_ERRORS, "no_writer"} < set(SCHEMAS["FieldCode"]["enum"])
     plain = {
         name
         for name, field in _fields_named("code", "status", "type", "kind", "op", "scopes").items()
@@ -108,7 +109,6 @@ def test_error_codes_statuses_and_kinds_are_enums() -> None:
     assert plain == {
         *("AssetDefinition.code", "AssetPending.code", "AssetEvent.code"),  # chosen by the client
         *("ProblemDocument.status", "ProblemDocument.type"),  # a number and a URL
-        "FieldProblem.code",
     }
 
 
