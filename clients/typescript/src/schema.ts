@@ -1859,8 +1859,11 @@ export interface components {
             at: string;
             /** @description The client that caused it directly, or empty. */
             caller: string;
-            /** @example USD */
-            currency: string;
+            /**
+             * @description The `currency` of the asset's accounts.
+             * @example USD
+             */
+            code: string;
             decimals: number;
             /**
              * @description Unique and permanent. It is not reused, even after a restore.
@@ -1903,7 +1906,7 @@ export interface components {
             currency: string;
             /** @example alice */
             from_account_id: string;
-            /** @description The hold that it names, unless rejected. */
+            /** @description The hold that it names, if any. */
             hold_id: string | null;
             /**
              * @description Unique and permanent. It is not reused, even after a restore.
@@ -1949,7 +1952,7 @@ export interface components {
             caller: string;
             /** @description The error code, if it was rejected. */
             code: components["schemas"]["RejectionCode"] | null;
-            /** @description The hold that it names, unless rejected. */
+            /** @description The hold that it names, if any. */
             hold_id: string | null;
             /**
              * @description Unique and permanent. It is not reused, even after a restore.
@@ -2385,7 +2388,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     /** @description `true` if this is a replay of the response to an earlier request. */
                     "Idempotent-Replayed"?: string;
@@ -2453,7 +2456,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     [name: string]: unknown;
                 };
@@ -2821,7 +2824,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     /** @description `true` if this is a replay of the response to an earlier request. */
                     "Idempotent-Replayed"?: string;
@@ -2942,7 +2945,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     /** @description `true` if this is a replay of the response to an earlier request. */
                     "Idempotent-Replayed"?: string;
@@ -3303,7 +3306,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     /** @description `true` if this is a replay of the response to an earlier request. */
                     "Idempotent-Replayed"?: string;
@@ -3400,7 +3403,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     /** @description `true` if this is a replay of the response to an earlier request. */
                     "Idempotent-Replayed"?: string;
@@ -3607,7 +3610,7 @@ export interface operations {
                 headers: {
                     /** @description The URL at which the outcome can be retrieved. */
                     Location: string;
-                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `journal` (until the broker stored the event), `project` (until a reader applied it) and `push` (until the proxy received the result). These three are omitted if the machines' clocks disagree. */
+                    /** @description Duration of each stage in milliseconds, if requested with `Prefer`: `batch` until the command was sent, `wallet` until its result arrived, `respond` until the response was written, and `total`. `wallet` consists of `resend` (if the command was sent again), `queue`, `decide`, `append` (until a reader had the stored event), `project`, `settle` (if the outcome needed later events) and `push` (until the proxy received the result). These parts are omitted if the machines' clocks disagree. */
                     "Server-Timing"?: string;
                     /** @description `true` if this is a replay of the response to an earlier request. */
                     "Idempotent-Replayed"?: string;
