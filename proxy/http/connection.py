@@ -220,6 +220,8 @@ class Connection(web.RequestHandler):
     ) -> web.StreamResponse:
         """Return the response to a malformed request (status 400) or a handler's exception."""
         if isinstance(exc, ConnectionError) or request.writer.output_size > 0:
+            if not isinstance(exc, ConnectionError | Problem | None):
+                self.log_exception("A bug broke off a response. Report it.", exc_info=exc)
             raise ConnectionError("a response can no longer be sent to the client") from exc
         if isinstance(exc, Problem):
             problem = exc

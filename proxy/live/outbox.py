@@ -35,6 +35,8 @@ STUCK_S: Final = 10.0
 LINGER_S: Final = 5.0
 """How long a client may take to read the last message before its connection is reset."""
 
+_LINUX_NOTSENT_LOWAT: Final = 25
+"""Pythons that are built against old Linux headers, such as conda-forge's, lack this constant."""
 
 _TEXT: Final = 0x81
 _SHORT: Final = 126
@@ -88,7 +90,8 @@ class ClientOutbox:
         """Bytes in the buffer at the last check."""
         transport.set_write_buffer_limits(high=OUTBOX_BYTES_MAX)
         if (sock := transport.get_extra_info("socket")) is not None:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+            option = getattr(socket, "TCP_NOTSENT_LOWAT", _LINUX_NOTSENT_LOWAT)
+            sock.setsockopt(socket.IPPROTO_TCP, option, UNSENT_BYTES_MAX)
 
     def deliver(self, update: Update) -> None:
         """Send an update, or queue it while writing is paused."""

@@ -295,3 +295,20 @@ async def test_a_stopping_proxy_sends_a_close_frame(wallet: LiveWallet) -> None:
         assert message.type is aiohttp.WSMsgType.CLOSE
         assert client.websocket.close_code == aiohttp.WSCloseCode.GOING_AWAY
         await stopping
+
+
+async def test_subscriptions_work_on_a_python_that_lacks_a_socket_constant(
+    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("socket.TCP_NOTSENT_LOWAT", raising=False)
+    async with wallet.socket() as client:
+        assert (await client.subscribe("ann"))["type"] == "state"
+
+
+async def test_a_bug_after_the_handshake_is_logged(
+    wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("aiohttp.web.WebSocketResponse.receive", None)
+    async with wallet.socket() as client:
+        assert (await client.websocket.receive()).type is not aiohttp.WSMsgType.TEXT
+    assert "TypeError" in caplog.text
