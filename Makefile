@@ -5,6 +5,8 @@ PATHS ?= tests
 SEEDS ?= 200
 SEED_START ?= 1
 MINUTES ?= 15
+# CI sets NICE=nice for what it runs beside a timing-sensitive cluster.
+NICE ?=
 VENV   := .venv
 BIN    := $(VENV)/bin
 RUN    := $(VENV)/.installed
@@ -28,7 +30,7 @@ IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 
 # Server tests are idle a third of the time, so they run with more workers than cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 
-.PHONY: install site workflow
+.PHONY: install external site workflow
 .PHONY: up test pytest unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
 
 PINNED  = requirements/base.txt
@@ -62,13 +64,12 @@ up: $(RUN)              ## install and run the whole wallet on this machine, unt
 	$(BIN)/ewallet up
 
 # Collect the tests once, in parallel with mypy, so that pytest's workers find them compiled.
-test: $(DEV)          ## everything that needs neither Docker nor a browser; CI runs `make browser e2e` too
+test: $(DEV)          ## everything that needs neither Docker nor a browser; CI runs more: see .ci/run
 	$(BIN)/pytest --collect-only --quiet >/dev/null & $(MAKE) --no-print-directory lint && wait
 	$(MAKE) --no-print-directory pytest
 
-# Tests without a server run at low priority, because CI runs them alongside a timing-sensitive cluster.
 pytest: $(DEV)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
-	nice $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $$((2 * $(CORES))) --dist loadgroup --durations 10
+	$(NICE) $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $$((2 * $(CORES))) --dist loadgroup --durations 10
 
 unit: $(DEV)          ## the inner loop: no server is started, and properties get few examples
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
@@ -84,6 +85,10 @@ coverage: $(DEV)      ## branch coverage of `make pytest`, subprocesses included
 	$(BIN)/coverage report
 	$(BIN)/coverage html
 
+# One after the other, even with --jobs.
+external: $(DEV)      ## the tests that start servers and need other programs
+	for target in monitoring s3 typescript; do $(MAKE) --no-print-directory $$target || exit; done
+
 browser: $(DEV)       ## the console in a real browser, which is installed if missing
 	tests/browser/provide-chromium
 	$(BIN)/pytest -m browser tests/browser --numprocesses $$((3 * $(CORES) / 2)) --dist loadgroup
@@ -98,7 +103,7 @@ monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real 
 chart: $(DEV)         ## lint, render and validate the Helm chart; helm is fetched if missing
 	tests/provide-program helm kubernetes-helm
 	$(PIP) --require-hashes -r requirements/chart.txt
-	$(BIN)/pytest -m external tests/k8s/test_chart.py
+	$(NICE) $(BIN)/pytest -m external tests/k8s/test_chart.py
 
 k8s: $(DEV)           ## the chart under load on the cluster of the current kubectl context; see docs/operate/kubernetes.md
 	tests/provide-program helm kubernetes-helm
@@ -121,7 +126,7 @@ docs: $(DEV)          ## generate docs/reference from the code
 	$(BIN)/python -m docs.generate
 
 site: $(SITE)         ## build the documentation as a searchable site in site/; fails on a broken link
-	$(dir $(SITE))bin/mkdocs build
+	$(NICE) $(dir $(SITE))bin/mkdocs build
 
 screenshots: $(DEV)   ## regenerate the screenshots in docs/images
 	tests/browser/provide-chromium

@@ -17,8 +17,13 @@ RUN: Final = Path(__file__).parent.parent / ".ci" / "run"
 DEADLINE_S: Final = 60.0
 
 MAKE: Final = 'echo "make $*" >>$CALLS; [ "$*" != "$FAILS" ]'
-LAST: Final = "--jobs 3 --output-sync e2e sim pytest TESTS=not server"
+LAST: Final = "--jobs 3 --output-sync e2e pytest site workflow chart TESTS=not server NICE=nice"
 """The arguments of the call that needs a Docker engine."""
+PHASES: Final = [
+    "make --jobs 2 --output-sync test external TESTS=server",
+    "make browser",
+    f"make {LAST}",
+]
 DOCKER: Final = '[ -n "${DOCKER_HOST:-}" ]'
 SETUP: Final = """
 echo setup >>$CALLS
@@ -88,23 +93,13 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
 
 def test_an_engine_that_was_started_for_it_ends_with_it(machine: Machine) -> None:
     assert machine.run(RUN) == 0
-    assert machine.calls() == [
-        "setup",
-        "make test browser TESTS=server",
-        f"make {LAST}",
-        "teardown",
-    ]
+    assert machine.calls() == ["setup", *PHASES, "teardown"]
     assert not machine.engine.exists()
 
 
 def test_the_engine_is_also_stopped_after_a_failure(machine: Machine) -> None:
     assert machine.run(RUN, fails=LAST) != 0
-    assert machine.calls() == [
-        "setup",
-        "make test browser TESTS=server",
-        f"make {LAST}",
-        "teardown",
-    ]
+    assert machine.calls() == ["setup", *PHASES, "teardown"]
 
 
 def test_an_engine_that_the_script_only_reports_keeps_running(machine: Machine) -> None:
@@ -112,13 +107,13 @@ def test_an_engine_that_the_script_only_reports_keeps_running(machine: Machine) 
     machine.run(machine.setup)
     assert machine.calls() == ["setup"]
     assert machine.run(RUN) == 0
-    assert machine.calls() == ["setup", "make test browser TESTS=server", f"make {LAST}"]
+    assert machine.calls() == ["setup", *PHASES]
     assert machine.engine.exists()
 
 
 def test_no_engine_is_started_if_one_is_reachable(machine: Machine) -> None:
     assert machine.run(RUN, docker_host="unix:///there") == 0
-    assert machine.calls() == ["make test browser TESTS=server", f"make {LAST}"]
+    assert machine.calls() == PHASES
 
 
 FLAKY_TESTS: Final = """
