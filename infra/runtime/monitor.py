@@ -23,6 +23,7 @@ from infra.storage.integrity import Fault, count_fault, fault_counts
 _log = logging.getLogger(__name__)
 
 _PROBE_EVERY_S: Final = 0.25
+_STALL_S: Final = 2.0
 _DISKS_EVERY_S: Final = 2.0
 _NAME_BYTES_MAX: Final = 100
 
@@ -41,11 +42,19 @@ class Monitor:
         return ProcessMetrics(_version(), self.hops, self._loop_delay, fault_counts(), self._disks)
 
     async def probe_loop(self) -> None:
-        """Measure how late the event loop runs a timer, until cancelled."""
+        """Measure how late the event loop runs a timer, and log stalls, until cancelled."""
         while True:
             due_s = perf_counter() + _PROBE_EVERY_S
             await asyncio.sleep(_PROBE_EVERY_S)
-            self._loop_delay.observe(1e6 * (perf_counter() - due_s))
+            delay_s = perf_counter() - due_s
+            self._loop_delay.observe(1e6 * delay_s)
+            if delay_s >= _STALL_S:
+                _log.warning(
+                    "This process stalled for at least %d s. Check whether it was paused, or lacks"
+                    " CPU or memory.",
+                    delay_s,
+                    extra={"fields": {"event": "stalled", "away_s": int(delay_s)}},
+                )
 
     async def watch_disks(self, settings: JournalSettings) -> None:
         """Measure the disks of the data folder and the archive, until cancelled.

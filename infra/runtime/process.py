@@ -43,8 +43,6 @@ T = TypeVar("T")
 _RETRY_S: Final = 0.1
 """Delay before a starting process retries a request."""
 _HEARTBEAT_S: Final = 1.0
-_STALL_S: Final = 2.0
-"""A heartbeat that is this late is logged."""
 _OTHER_FILES: Final = 100
 """Allowance for the file descriptors that every service needs, such as its NATS connection."""
 _GC_THRESHOLDS: Final = (20_000, 50, 1_000)
@@ -157,8 +155,8 @@ def signal_ready() -> None:
     gc.collect()
     gc.freeze()
     print("ready", flush=True)
-    loop = asyncio.get_running_loop()
-    _heartbeat(loop, _ready_file(), loop.time())
+    if ready_file := _ready_file():
+        _heartbeat(asyncio.get_running_loop(), ready_file)
 
 
 def _ready_file() -> Path | None:
@@ -166,18 +164,10 @@ def _ready_file() -> Path | None:
     return Path(path) if path else None
 
 
-def _heartbeat(loop: asyncio.AbstractEventLoop, ready_file: Path | None, due_s: float) -> None:
-    """Touch the file now and every second, and log if the event loop has stalled in between."""
-    if (stalled_s := loop.time() - due_s) >= _STALL_S:
-        _log.warning(
-            "This process stalled for at least %d s. Check whether it was paused, or lacks CPU or"
-            " memory.",
-            stalled_s,
-            extra={"fields": {"event": "stalled", "away_s": int(stalled_s)}},
-        )
-    if ready_file:
-        ready_file.touch()
-    loop.call_later(_HEARTBEAT_S, _heartbeat, loop, ready_file, loop.time() + _HEARTBEAT_S)
+def _heartbeat(loop: asyncio.AbstractEventLoop, ready_file: Path) -> None:
+    """Touch the file now and every second. If the event loop hangs, the file goes stale."""
+    ready_file.touch()
+    loop.call_later(_HEARTBEAT_S, _heartbeat, loop, ready_file)
 
 
 async def run_until(stop: asyncio.Event, *works: Coroutine[Any, Any, None]) -> None:
