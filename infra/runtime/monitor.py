@@ -53,7 +53,7 @@ class Monitor:
                     "This process stalled for at least %d s. Check whether it was paused, or lacks"
                     " CPU or memory.",
                     delay_s,
-                    extra={"fields": {"event": "stalled", "away_s": int(delay_s)}},
+                    extra={"fields": {"event": "stalled", "duration_s": int(delay_s)}},
                 )
 
     async def watch_disks(self, settings: JournalSettings) -> None:

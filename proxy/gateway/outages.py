@@ -108,7 +108,7 @@ def _successor(gone: Process, present: Roster) -> tuple[str, float] | None:
 
 
 def _missing(name: str, process: Process, status: GatewayStatus, now_s: float) -> LogLine:
-    away_s = round(now_s - process.seen_s)
+    duration_s = round(now_s - process.seen_s)
     if process.role == "reader":
         served = {each.partition for reader in status.readers for each in reader.partitions}
         duty = f"It served {_partitions(process.serves)}"
@@ -122,19 +122,19 @@ def _missing(name: str, process: Process, status: GatewayStatus, now_s: float) -
         effect = f"there is now no {process.role} for {_partitions(unserved)}"
     return LogLine(
         WARNING,
-        f"{name} is missing: no response for {away_s} s. {duty}, and {effect}. Unless it was"
+        f"{name} is missing: no response for {duration_s} s. {duty}, and {effect}. Unless it was"
         " stopped on purpose, check its log and restart it.",
-        {"event": "missing", "role": process.role, "component": name, "away_s": away_s},
+        {"event": "missing", "role": process.role, "component": name, "duration_s": duration_s},
     )
 
 
 def _returned(name: str, process: Process, successor: str, returned_s: float) -> LogLine:
-    away_s = round(returned_s - process.seen_s)
+    duration_s = round(returned_s - process.seen_s)
     how = "is back" if successor == name else f"was replaced by {successor}"
     return LogLine(
         INFO,
-        f"{name} {how} after {away_s} s.",
-        {"event": "returned", "role": process.role, "component": name, "away_s": away_s},
+        f"{name} {how} after {duration_s} s.",
+        {"event": "returned", "role": process.role, "component": name, "duration_s": duration_s},
     )
 
 

@@ -138,7 +138,7 @@ def test_frozen_and_killed_processes_are_logged_when_they_go_and_return(wallet: 
         wallet.kill("writer", signal.SIGCONT)
     assert "there is now no writer for partition 0" in missing["message"]
     back = await_line(wallet, "proxy-1", event="returned", component=writer)
-    assert back["away_s"] >= missing["away_s"]
+    assert back["duration_s"] >= missing["duration_s"]
     assert await_line(wallet, "writer", event="stalled")["process"] == writer
     replaced = await_line(wallet, "proxy-1", event="returned", component=reader)
     assert "was replaced by reader-" in replaced["message"]
@@ -150,5 +150,5 @@ def test_a_lost_nats_server_is_logged_without_its_passwords(wallet: Stack) -> No
     server = wallet.nats_url(Role.PROXY).rpartition("@")[2]
     for name in ("proxy-1", "writer", "reader"):
         await_line(wallet, name, event="disconnected", component=server)
-        assert "away_s" in await_line(wallet, name, event="reconnected", component=server)
+        assert "duration_s" in await_line(wallet, name, event="reconnected", component=server)
     assert_absent(wallet, *(urlsplit(wallet.nats_url(role)).password or "" for role in Role))

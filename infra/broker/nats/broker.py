@@ -326,12 +326,13 @@ class NatsBroker(ArchivedJournals, NatsMessages):
 
     async def _on_reconnected(self) -> None:
         self._note_server()
-        away_s = round(time.monotonic() - self._lost_s, 1)
+        duration_s = round(time.monotonic() - self._lost_s, 1)
+        fields = {"event": "reconnected", "component": self._server, "duration_s": duration_s}
         _log.info(
             "connected to NATS again after %s s, at %s",
-            away_s,
+            duration_s,
             self._server,
-            extra={"fields": {"event": "reconnected", "component": self._server, "away_s": away_s}},
+            extra={"fields": fields},
         )
         self._reconnected.set()
         self._reset_memory_consumers(None)

@@ -129,12 +129,12 @@ async def _watch(
             if _LOST_MESSAGES in problem:
                 count_fault(Fault.LOST_MESSAGES)
         elif problem is None and problems.pop(url, None) is not None:
-            away_s = round(time.monotonic() - healthy_s)
+            duration_s = round(time.monotonic() - healthy_s)
             _log.info(
                 "The NATS server at %s works again after %d s.",
                 url,
-                away_s,
-                extra={"fields": {"event": "returned", **fields, "away_s": away_s}},
+                duration_s,
+                extra={"fields": {"event": "returned", **fields, "duration_s": duration_s}},
             )
         if problem is None:
             healthy_s = time.monotonic()
