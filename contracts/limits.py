@@ -118,8 +118,8 @@ DUE_EVENTS_MAX: Final = 512
 EVENT_FRAME_EVENTS_MAX: Final = GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX + DUE_EVENTS_MAX
 """Events in one frame of a journal."""
 
-RESULT_FRAME_PASSAGES_MAX: Final = 512
-"""Passages in one frame of results. At 64 bytes each, they fit in FRAME_OVERHEAD_BYTES_MAX."""
+RESULT_FRAME_STAGE_TIMES_MAX: Final = 512
+"""`StageTimes` in one frame of results. At 64 bytes each, they fit in FRAME_OVERHEAD_BYTES_MAX."""
 
 FRAME_OVERHEAD_BYTES_MAX: Final = 192 * 1_024
 """Size of a frame's header and sources, of which there is at most one per command."""

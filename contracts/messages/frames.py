@@ -25,7 +25,7 @@ from contracts.messages.batches import (
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id, Timestamp
 from contracts.messages.events import Event
-from contracts.messages.results import BatchResult, Passage, Result
+from contracts.messages.results import BatchResult, Result, StageTimes
 from contracts.messages.steps import StepMessage
 from contracts.messages.strict import StrictStruct
 
@@ -216,8 +216,8 @@ class ResultFrame(Struct, frozen=True, array_like=True):
     """Outcomes for one proxy, from any partitions."""
 
     results: list[Result]
-    passages: list[Passage]
-    """For timing only, so some may be missing. A request's passage may precede its result."""
+    stage_times: list[StageTimes]
+    """Only diagnostic, so some may be missing. Those of a request may precede its result."""
     pushed_at_us: int
     """Time at which the reader sent this frame, by its clock, Unix µs."""
     batches: list[BatchResult] = []

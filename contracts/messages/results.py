@@ -54,7 +54,7 @@ class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):
     """See `batches.Outcomes.replayed`."""
 
 
-class Passage(Struct, frozen=True, array_like=True, gc=False):
+class StageTimes(Struct, frozen=True, array_like=True, gc=False):
     """When consecutive requests of one proxy passed a writer and a reader, in one journal frame.
 
     Times are Unix µs, by the clock of the machine that took them.
@@ -65,7 +65,7 @@ class Passage(Struct, frozen=True, array_like=True, gc=False):
     taken_us: int
     """When the writer began to decide the frame."""
     decided_us: int
-    """When it had encoded the frame, and appended it."""
+    """When it had encoded the frame, and began to append it."""
     consumed_us: int
     """When the reader began to verify the frame."""
     projected_us: int

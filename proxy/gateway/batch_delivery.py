@@ -163,7 +163,7 @@ class Delivery:
                         timed[part.round_trip] = part, result.request_number
         for round_trip, (part, number) in timed.items():
             if not round_trip.result_us and not len(part.pending()):
-                round_trip.result_received(number, self._commands.passages)
+                round_trip.result_received(number, self._commands.stage_times)
 
     def _receive_batch(self, result: BatchResult) -> _Part | None:
         if result.first_number not in self._copies:

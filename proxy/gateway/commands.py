@@ -20,7 +20,7 @@ from infra.runtime.wall_clock import unix_us
 from proxy.gateway.admission import Admission
 from proxy.gateway.held import Held, HeldRequests, route_of
 from proxy.problems import OVERLOADED, UNAVAILABLE, Problem
-from proxy.responses.timing import Passages, Timing
+from proxy.responses.timing import RecentStageTimes, Timing
 
 _log = logging.getLogger(__name__)
 
@@ -52,7 +52,7 @@ class Commands:
         """Admission control, based on the writers' latest status reports."""
         self.on_batch_results: Callable[[Iterable[Result | BatchResult]], None] | None = None
         """Called with the results that belong to no held request."""
-        self.passages: Final = Passages()
+        self.stage_times: Final = RecentStageTimes()
         self._absent_since_ms: dict[int, int] = {}
         """For each partition whose queue is not accepting commands, the time of the first failure.
         """
@@ -169,7 +169,7 @@ class Commands:
             return
         if frame.pushed_at_us:
             self._pushes.observe(unix_us() - frame.pushed_at_us)
-        self.passages.add(frame)
+        self.stage_times.add(frame)
         acknowledged = set[int]()
         others: list[Result | BatchResult] = [*frame.batches]
         for result in frame.results:
@@ -179,7 +179,7 @@ class Commands:
                 continue
             acknowledged.add(held.partition)
             if held.round_trip is not None:
-                held.round_trip.result_received(result.request_number, self.passages)
+                held.round_trip.result_received(result.request_number, self.stage_times)
             if not held.waiter.done():
                 held.waiter.set_result(result if held.is_conclusive(result) else None)
         if others and self.on_batch_results is not None:

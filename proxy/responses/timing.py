@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from contracts.messages.frames import ResultFrame
-from contracts.messages.results import Passage
+from contracts.messages.results import StageTimes
 
 SKEW_US_MAX: Final = 2_000
 """The largest clock skew that is corrected. Beyond it, the stages would say too little."""
@@ -22,7 +22,7 @@ SKEW_US_MAX: Final = 2_000
 ROUND_TRIPS_MAX: Final = 16
 """Frames of one batch that are timed."""
 
-_RECENT_PASSAGES_MAX: Final = 2_048
+_RECENT_MAX: Final = 2_048
 
 
 class Stage(NamedTuple):
@@ -33,42 +33,40 @@ class Stage(NamedTuple):
     end_us: int
 
 
-class Passages:
-    """The latest passages that a proxy has received. One may arrive long before its result."""
+class RecentStageTimes:
+    """The latest stage times that a proxy has received, which may be long before their results."""
 
     def __init__(self) -> None:
-        self._recent: deque[Passage] = deque(maxlen=_RECENT_PASSAGES_MAX)
+        self._recent: deque[StageTimes] = deque(maxlen=_RECENT_MAX)
         self._frame = ResultFrame([], [], 0)
 
     def add(self, frame: ResultFrame) -> None:
         """Take a result frame, before any of its results is recorded."""
-        self._recent.extend(frame.passages)
+        self._recent.extend(frame.stage_times)
         self._frame = frame
 
     def stages(self, number: int, sent_us: int, result_us: int) -> list[Stage]:
         """Return the stages of a request whose result is in the latest frame; none if unknown."""
         frame = self._frame
-        for passage in reversed(self._recent):
-            if 0 <= number - passage.first_number < passage.count:
-                own = frame.results[passage.results_from : passage.results_to]
-                is_direct = passage in frame.passages and (
+        for times in reversed(self._recent):
+            if 0 <= number - times.first_number < times.count:
+                own = frame.results[times.results_from : times.results_to]
+                is_direct = times in frame.stage_times and (
                     bool(frame.batches) or any(each.request_number == number for each in own)
                 )
-                return _stages(
-                    passage, sent_us, None if is_direct else frame.pushed_at_us, result_us
-                )
+                return _stages(times, sent_us, None if is_direct else frame.pushed_at_us, result_us)
         return []
 
 
-def _stages(passage: Passage, sent_us: int, settled_us: int | None, result_us: int) -> list[Stage]:
+def _stages(times: StageTimes, sent_us: int, settled_us: int | None, result_us: int) -> list[Stage]:
     """Return consecutive stages from `sent_us` to `result_us`, or none if the clocks disagree.
 
     `settled_us` is when the reader pushed the result, if a later frame decided it. As in Jaeger's
     clock skew adjustment, each machine's timestamps move together, by the least amount that puts
     causes before effects.
     """
-    writer = [passage.taken_us, passage.decided_us]
-    reader = [passage.consumed_us, passage.projected_us]
+    writer = [times.taken_us, times.decided_us]
+    reader = [times.consumed_us, times.projected_us]
     names = ["queue", "decide", "append", "project", "push"]
     if settled_us is not None:
         reader.append(settled_us)
@@ -77,10 +75,10 @@ def _stages(passage: Passage, sent_us: int, settled_us: int | None, result_us: i
     writer_skew_us = _excess(writer[0], sent_us, consumed_by_us - (writer[-1] - writer[0]))
     writer = [at_us - writer_skew_us for at_us in writer]
     reader_skew_us = _excess(reader[0], writer[-1], consumed_by_us)
-    times = [sent_us, *writer, *(at_us - reader_skew_us for at_us in reader), result_us]
-    if max(abs(writer_skew_us), abs(reader_skew_us)) > SKEW_US_MAX or times != sorted(times):
+    edges = [sent_us, *writer, *(at_us - reader_skew_us for at_us in reader), result_us]
+    if max(abs(writer_skew_us), abs(reader_skew_us)) > SKEW_US_MAX or edges != sorted(edges):
         return []
-    return [Stage(name, *span) for name, span in zip(names, pairwise(times), strict=True)]
+    return [Stage(name, *span) for name, span in zip(names, pairwise(edges), strict=True)]
 
 
 def _excess(value: int, low: int, high: int) -> int:
@@ -111,12 +109,12 @@ class RoundTrip:
         """Record that a copy is being sent."""
         self.copies[first_number] = self._now_us()
 
-    def result_received(self, number: int, passages: Passages) -> None:
+    def result_received(self, number: int, stage_times: RecentStageTimes) -> None:
         """Record that the result of a request number has completed the round trip."""
         copy = max(first for first in self.copies if first <= number)
         copy_us = max(self.copies[copy], self.sent_us)  # this machine's clock may step too
         self.result_us = max(self._now_us(), copy_us)
-        self.stages = passages.stages(number, copy_us, self.result_us)
+        self.stages = stage_times.stages(number, copy_us, self.result_us)
         if self.stages and copy_us > self.sent_us:
             self.stages.insert(0, Stage("resend", self.sent_us, copy_us))
 

@@ -17,7 +17,7 @@ from infra.broker.port import AppendRejectedError, AppendTimeoutError, BrokerErr
 
 EXPECTED_LAST_SEQUENCE: Final = "Nats-Expected-Last-Sequence"
 NOTE: Final = "Note"
-"""The header with `StoredMessage.note`."""
+"""The header with `NotedMessage.note`."""
 
 _LEADER_CHANGE_GRACE_S: Final = 0.3
 """How long acknowledgements may still be in transit after an election is announced."""

@@ -10,35 +10,35 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.messages.frames import ResultFrame
-from contracts.messages.results import Passage, duplicate_transfer
-from proxy.responses.timing import Passages, Timing
+from contracts.messages.results import StageTimes, duplicate_transfer
+from proxy.responses.timing import RecentStageTimes, Timing
 from tests.proxy.live.live_wallet import run_live_wallet
 
 NAMES = ["queue", "decide", "append", "project", "push"]
 
 
-def passage(writer_skew: int = 0, reader_skew: int = 0, *, has_result: bool = True) -> Passage:
-    """Return the passage of requests 5 to 9."""
+def times_of(writer_skew: int = 0, reader_skew: int = 0, *, has_result: bool = True) -> StageTimes:
+    """Return the stage times of requests 5 to 9."""
     times = (1_300 + writer_skew, 1_400 + writer_skew, 2_500 + reader_skew, 2_700 + reader_skew)
-    return Passage(5, 5, *times, results_to=int(has_result))
+    return StageTimes(5, 5, *times, results_to=int(has_result))
 
 
-def frame(number: int, *passages: Passage) -> ResultFrame:
+def frame(number: int, *stage_times: StageTimes) -> ResultFrame:
     results = [duplicate_transfer(number, 1)]
-    return ResultFrame(results, [*passages], 2_900)
+    return ResultFrame(results, [*stage_times], 2_900)
 
 
 def timed(*frames: ResultFrame, copies: tuple[int, ...] = (7,)) -> Timing:
     """Received at 1,000 µs, sent at 1,100 and 1,200, result at 3,000, response at 3,200."""
     clock = iter([*[1_100, 1_200][: len(copies)], 3_000, 3_200])
-    timing, passages = Timing(lambda: next(clock), 1_000), Passages()
+    timing, stage_times = Timing(lambda: next(clock), 1_000), RecentStageTimes()
     trip = timing.begin(0)
     assert trip is not None
     for number in copies:
         trip.sent(number)
     for each in frames:
-        passages.add(each)
-    trip.result_received(frames[-1].results[0].request_number, passages)
+        stage_times.add(each)
+    trip.result_received(frames[-1].results[0].request_number, stage_times)
     return timing
 
 
@@ -47,7 +47,7 @@ def stages(timing: Timing) -> dict[str, int]:
 
 
 def test_all_stages_are_reported_when_the_clocks_agree() -> None:
-    assert timed(frame(7, passage())).header() == (
+    assert timed(frame(7, times_of())).header() == (
         "batch;dur=0.100, wallet;dur=1.900, queue;dur=0.200, decide;dur=0.100, append;dur=1.100,"
         " project;dur=0.200, push;dur=0.300, respond;dur=0.200, total;dur=2.200"
     )
@@ -55,20 +55,20 @@ def test_all_stages_are_reported_when_the_clocks_agree() -> None:
 
 def test_an_outcome_from_a_later_frame_has_the_stages_of_its_own_frame_and_then_settles() -> None:
     expected = {"queue": 200, "decide": 100, "append": 1_100, "project": 200, "settle": 200}
-    later = Passage(10, 1, 2_750, 2_760, 2_800, 2_850, 0, 1)
-    assert stages(timed(frame(8, passage()), frame(7, later))) == expected | {"push": 100}
-    assert stages(timed(frame(7, passage(has_result=False), later))) == expected | {"push": 100}
+    later = StageTimes(10, 1, 2_750, 2_760, 2_800, 2_850, 0, 1)
+    assert stages(timed(frame(8, times_of()), frame(7, later))) == expected | {"push": 100}
+    assert stages(timed(frame(7, times_of(has_result=False), later))) == expected | {"push": 100}
 
 
 def test_the_stages_are_those_of_the_copy_that_got_the_result() -> None:
-    second = stages(timed(frame(7, passage()), copies=(2, 7)))
+    second = stages(timed(frame(7, times_of()), copies=(2, 7)))
     assert (second["resend"], second["queue"]) == (100, 100)
-    first = stages(timed(frame(7, passage()), copies=(7, 12)))
+    first = stages(timed(frame(7, times_of()), copies=(7, 12)))
     assert ([*first], first["queue"]) == (NAMES, 200)
 
 
-def test_the_passage_of_other_requests_gives_no_stages() -> None:
-    assert timed(frame(10, passage()), copies=(10,)).header() == (
+def test_the_times_of_other_requests_give_no_stages() -> None:
+    assert timed(frame(10, times_of()), copies=(10,)).header() == (
         "batch;dur=0.100, wallet;dur=1.900, respond;dur=0.200, total;dur=2.200"
     )
 
@@ -77,7 +77,7 @@ def test_the_passage_of_other_requests_gives_no_stages() -> None:
 def test_a_small_clock_skew_changes_only_the_stages_between_machines(
     writer_skew: int, reader_skew: int
 ) -> None:
-    found = stages(timed(frame(7, passage(writer_skew, reader_skew))))
+    found = stages(timed(frame(7, times_of(writer_skew, reader_skew))))
     assert [*found] == NAMES
     assert (found["decide"], found["project"], sum(found.values())) == (100, 200, 1_900)
     assert min(found.values()) >= 0
@@ -86,15 +86,15 @@ def test_a_small_clock_skew_changes_only_the_stages_between_machines(
 @pytest.mark.parametrize(
     "wrong",
     [
-        passage(writer_skew=-5_000),
-        passage(writer_skew=3_600_000_000),
-        passage(reader_skew=-5_000),
-        passage(reader_skew=5_000),
-        Passage(5, 5, 1_300, 1_400, 2_700, 2_500, 0, 1),
-        Passage(5, 5, 1_100, 2_900, 2_500, 2_700, 0, 1),
+        times_of(writer_skew=-5_000),
+        times_of(writer_skew=3_600_000_000),
+        times_of(reader_skew=-5_000),
+        times_of(reader_skew=5_000),
+        StageTimes(5, 5, 1_300, 1_400, 2_700, 2_500, 0, 1),
+        StageTimes(5, 5, 1_100, 2_900, 2_500, 2_700, 0, 1),
     ],
 )
-def test_times_from_clocks_that_disagree_or_step_are_left_out(wrong: Passage) -> None:
+def test_times_from_clocks_that_disagree_or_step_are_left_out(wrong: StageTimes) -> None:
     assert stages(timed(frame(7, wrong))) == {}
 
 
@@ -127,6 +127,6 @@ def test_the_console_has_a_bar_for_every_stage() -> None:
     view = (Path(__file__).parents[3] / "proxy" / "console" / "views" / "timeline.js").read_text()
     labelled = re.findall(r'^  (\w+): \["', view, re.MULTILINE)
     measured = re.findall(
-        r"(\w+);", timed(frame(7, passage(has_result=False)), copies=(2, 7)).header()
+        r"(\w+);", timed(frame(7, times_of(has_result=False)), copies=(2, 7)).header()
     )
     assert {*labelled, "total"} == set(measured)
