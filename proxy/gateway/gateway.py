@@ -67,10 +67,10 @@ from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
-from proxy.responses.metrics import TransferMetrics
 from proxy.responses.outcomes import PENDING, BatchResult
 from proxy.responses.overview import GatewayStatus, gateway_status
 from proxy.responses.timing import Timing
+from proxy.responses.traffic import TransferMetrics
 
 _log = logging.getLogger(__name__)
 

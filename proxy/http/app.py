@@ -20,8 +20,8 @@ from proxy.live.websocket import WebSocketListener
 from proxy.metrics.exporter import Exporter
 from proxy.requests.fields import CHOICES_DEFAULT
 from proxy.requests.validation import Values
-from proxy.responses.metrics import MetricsSampler
 from proxy.responses.timing import Timing
+from proxy.responses.traffic import MetricsSampler
 from proxy.traces.sampling import Tracer
 
 

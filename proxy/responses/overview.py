@@ -17,8 +17,8 @@ from contracts.partitions import COORDINATOR, format_ranges
 from infra.runtime.memory import MEMORY_PERCENT_MAX
 from proxy.problems import FieldProblem
 from proxy.requests.timestamps import format_timestamp
-from proxy.responses.metrics import MetricsSummary
 from proxy.responses.representations import Timestamp
+from proxy.responses.traffic import MetricsSummary
 
 TipHash = Annotated[
     str,

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from contracts.histogram import BOUNDS_US
 from contracts.messages.status import ProxyStatus
 from contracts.rejections import Rejection
-from proxy.responses.metrics import MetricsSampler, TransferMetrics
+from proxy.responses.traffic import MetricsSampler, TransferMetrics
 
 
 def status(name: str, metrics: TransferMetrics) -> ProxyStatus:
