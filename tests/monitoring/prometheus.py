@@ -4,25 +4,22 @@ import json
 import re
 import shutil
 import subprocess
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import yaml
 
+from tests import polling
 from tests.monitoring.files import DEPLOY
 
 _WAIT_S_MAX: Final = 120.0
-_POLL_S: Final = 0.25
 _LISTENING: Final = re.compile(r'"Listening on".* address=(\S+)\s')
 _DIRECT: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-T = TypeVar("T")
 
 
 class Sample(NamedTuple):
@@ -64,7 +61,7 @@ class Prometheus:
         self, expression: str, is_done: Callable[[list[Sample]], object] = bool
     ) -> list[Sample]:
         """Repeat a query until `is_done` accepts its result, by default any that is not empty."""
-        return _poll(expression, lambda: self.query(expression), is_done)
+        return polling.until(lambda: self.query(expression), is_done)
 
 
 @contextmanager
@@ -88,17 +85,8 @@ def running_prometheus(folder: Path, targets: Sequence[str], key: str = "") -> I
                 assert process.poll() is None, log.read_text()
                 return log.read_text()
 
-            _poll("the log", read_log, lambda text: "Server is ready" in text)
-            (address,) = _LISTENING.findall(_poll("the log", read_log, _LISTENING.search))
+            polling.until(read_log, lambda text: "Server is ready" in text)
+            (address,) = _LISTENING.findall(polling.until(read_log, _LISTENING.search))
             yield Prometheus(f"http://{address}")
         finally:
             process.kill()
-
-
-def _poll(what: str, read: Callable[[], T], is_done: Callable[[T], object]) -> T:
-    deadline = time.monotonic() + _WAIT_S_MAX
-    while not is_done(seen := read()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"{what} is still {seen}")
-        time.sleep(_POLL_S)
-    return seen

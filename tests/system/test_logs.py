@@ -5,7 +5,6 @@ import json
 import re
 import signal
 import socket
-import time
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
@@ -15,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 from jwt.algorithms import OKPAlgorithm
 
 from ewallet.nats.permissions import Role
+from tests.polling import until
 from tests.system.commands import ewallet
 from tests.system.embedded_stack import Stack
 
@@ -59,13 +59,10 @@ def lines_of(wallet: Stack, name: str) -> list[dict[str, Any]]:
 
 
 def await_line(wallet: Stack, name: str, **fields: object) -> dict[str, Any]:
-    deadline = time.monotonic() + DEADLINE_S
-    while time.monotonic() < deadline:
-        for line in lines_of(wallet, name):
-            if fields.items() <= line.items():
-                return line
-        time.sleep(0.1)
-    raise TimeoutError(f"no line with {fields} in:\n{text_of(wallet, name)}")
+    def matching(lines: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        return [line for line in lines if fields.items() <= line.items()]
+
+    return matching(until(lambda: lines_of(wallet, name), matching))[0]
 
 
 def send(wallet: Stack, start: str, *headers: str, body: str = "") -> tuple[int, str]:
@@ -126,10 +123,7 @@ def assert_absent(wallet: Stack, *secrets: str) -> None:
 def test_frozen_and_killed_processes_are_logged_when_they_go_and_return(wallet: Stack) -> None:
     writer, reader = (lines_of(wallet, name)[0]["process"] for name in ("writer", "reader"))
     # The proxy can miss only those that it has seen.
-    deadline = time.monotonic() + DEADLINE_S
-    while (status := send(wallet, "GET /readyz")[0]) != 200:
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"/readyz responds with {status}")
+    until(lambda: send(wallet, "GET /readyz")[0], lambda status: status == 200)
     wallet.kill("writer", signal.SIGSTOP)
     try:
         wallet.kill("reader")

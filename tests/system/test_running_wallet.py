@@ -8,12 +8,12 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pytest
 from click.testing import CliRunner, Result
@@ -21,6 +21,7 @@ from click.testing import CliRunner, Result
 from contracts.slot_map import SlotMap
 from ewallet.cli.main import main
 from proxy.requests.timestamps import format_timestamp
+from tests.polling import until
 from tests.system.commands import environment
 from tests.system.embedded_stack import STOP_S_MAX, Stack
 
@@ -48,8 +49,6 @@ generation.mode = "positive" # wrong items are rejected one by one, in a 200
 """
 PHASES: Final = ("Examples", "Coverage", "Fuzzing", "Stateful")
 
-T = TypeVar("T")
-
 
 def ewallet(wallet: Stack, line: str) -> Result:
     """Run an `ewallet` command in this process, without the EWALLET_* variables of the tester."""
@@ -67,16 +66,6 @@ def output_of(wallet: Stack, line: str) -> str:
 def document(wallet: Stack, line: str) -> Any:
     """Run a command with --json, and return the document."""
     return json.loads(output_of(wallet, f"{line} --json"))
-
-
-def until(read: Callable[[], T], is_expected: Callable[[T], object]) -> T:
-    """Poll until a value is as expected, and return it. A timeout shows the last value."""
-    deadline_s = time.monotonic() + RUN_S_MAX
-    while not is_expected(value := read()):
-        if time.monotonic() > deadline_s:
-            raise TimeoutError(value)
-        time.sleep(0.05)
-    return value
 
 
 def process_environment(wallet: Stack) -> dict[str, str]:
