@@ -132,11 +132,12 @@ groups:
       # --- redundancy ---
 
       - alert: EwalletNatsServerUnhealthy
-        expr: max by (job, namespace) (ewallet_nats_servers{state="unhealthy"}) > 0
+        # `last_over_time`, because a writer whose appends fail keeps reloading, and misses scrapes.
+        expr: min by (job, namespace, server) (last_over_time(ewallet_nats_server_healthy[1m])) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "NATS servers that are unhealthy or not responding: {{ $value }}."
+          summary: The NATS server at {{ $labels.server }} is down or unhealthy.
           runbook_url: docs/operate/runbook.md#ewalletnatsserverunhealthy
 
       - alert: EwalletStandbyLost
@@ -152,8 +153,9 @@ groups:
           runbook_url: docs/operate/runbook.md#ewalletstandbylost
 
       - alert: EwalletReaderLost
+        # The median, because a reader that lacks CPU still responds now and then.
         expr: |
-          max by (job, namespace, partition) (ewallet_partition_readers) == 1
+          max by (job, namespace, partition) (quantile_over_time(0.5, ewallet_partition_readers[1m])) == 1
           and on (job, namespace, partition) max_over_time(ewallet_partition_readers[1d]) > 1
         for: 2m
         labels: {severity: warning}
@@ -186,7 +188,7 @@ groups:
         expr: |
           max by (job, namespace, code) (
             ewallet_problems{code="server_unhealthy"} > 0
-            unless on (job, namespace) ewallet_nats_servers{state="unhealthy"} > 0
+            unless on (job, namespace) ewallet_nats_server_healthy == 0
             or ewallet_problems{code=~"jwks_.*"} > 0
           )
         for: 5m
@@ -212,6 +214,20 @@ groups:
         annotations:
           summary: The {{ $labels.disk }} disk of {{ $labels.process }} has {{ $value | humanizePercentage }} free.
           runbook_url: docs/operate/runbook.md#ewalletdisklow
+
+      - alert: EwalletProcessStalling
+        # The mean delay of a timer with a period of 0.25 s: the process is stalled over half of the time.
+        # It responds to only some scrapes, which keeps resetting the `for` of the other alerts, so the
+        # last known mean is kept across gaps.
+        expr: |
+          last_over_time(max by (job, namespace, process) (
+            rate(ewallet_event_loop_delay_seconds_sum[2m]) / rate(ewallet_event_loop_delay_seconds_count[2m])
+          )[3m:15s]) > 0.25
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.process }} keeps stalling, for {{ $value | humanizeDuration }} on average."
+          runbook_url: docs/operate/runbook.md#ewalletprocessstalling
 
       - alert: EwalletMemoryHigh
         expr: max by (job, namespace, process) (ewallet_memory_used_ratio) > 0.85

@@ -100,8 +100,8 @@ A bucket, or a folder that doesn't exist, has no series.
 
 NATS doesn't report its disk. `jetstream` is a server's storage limit (`max_file_store`) and what is
 left of it, with the server's monitoring address as `process`. Other files may fill that disk before
-the limit is reached, so give NATS a disk of its own. A server that can't write is `unhealthy` in
-`ewallet_nats_servers`.
+the limit is reached, so give NATS a disk of its own. A server that can't write is 0 in
+`ewallet_nats_server_healthy`.
 
 ## Kinds of integrity faults
 

@@ -236,13 +236,13 @@ _PROCESSES: Final = (
         "1 if the responding proxy is connected to NATS.",
     ),
     Family(
-        "ewallet_nats_servers",
+        "ewallet_nats_server_healthy",
         "gauge",
-        ("state",),
+        ("server",),
         samples.nats_servers,
-        "NATS servers, as writers find them every 5 s.",
-        "`state` is `healthy`, or `unhealthy` if any writer finds the server unresponsive, failing"
-        " or without some of its messages. Both are 0 if no writer responds.",
+        "1 if a NATS server is healthy, as writers find it every 5 s.",
+        "0 if any writer finds it unresponsive, failing or without some of its messages. `server`"
+        " is its monitoring address. Absent if no writer responds.",
     ),
     Family(
         "ewallet_problems",

@@ -287,8 +287,8 @@ def nats_servers(scrape: Scrape) -> Samples:
         for address, server in writer.metrics.nats_servers.items()
     ]
     unhealthy = {address for address, is_healthy in checks if not is_healthy}
-    yield ("healthy",), len(dict(checks)) - len(unhealthy)
-    yield ("unhealthy",), len(unhealthy)
+    for address in dict(checks):
+        yield (address,), address not in unhealthy
 
 
 def problems(scrape: Scrape) -> Samples:

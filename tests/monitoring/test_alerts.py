@@ -39,7 +39,9 @@ EXITS: Final = 'ewallet_integrity_faults_total{process="proxy-1",kind="process_e
 DIVERGED: Final = 'ewallet_partition_diverged{partition="0"}'
 SERVER_PROBLEMS: Final = 'ewallet_problems{code="server_unhealthy"}'
 TIME: Final = "ewallet_time_seconds{}"
-UNHEALTHY: Final = 'ewallet_nats_servers{state="unhealthy"}'
+SERVER: Final = 'ewallet_nats_server_healthy{server="nats-2:8222"}'
+DELAY: Final = 'ewallet_event_loop_delay_seconds_sum{process="reader-1"}'
+TICKS: Final = 'ewallet_event_loop_delay_seconds_count{process="reader-1"}'
 DISK_FREE: Final = 'ewallet_disk_free_bytes{process="writer-1",disk="data"}'
 MEMORY: Final = 'ewallet_memory_used_ratio{process="writer-1"}'
 OFFSET: Final = 'ewallet_clock_offset_seconds{process="writer-1"}'
@@ -49,12 +51,14 @@ CONNECTED: Final = "ewallet_nats_connected{}"
 UP: Final = "up{}"
 
 HEALTHY: Final = {
-    **dict.fromkeys([UP, CONNECTED, LEADERS, STANDBYS, EPOCH], "1x24"),
+    **dict.fromkeys([UP, CONNECTED, LEADERS, STANDBYS, EPOCH, SERVER], "1x24"),
     **dict.fromkeys([QUARANTINED, OLDEST, REJECTED, PENDING, FAILED], "0x24"),
-    **dict.fromkeys([FAULTS, EXITS, DIVERGED, UNHEALTHY, SERVER_PROBLEMS, SKEW], "0x24"),
+    **dict.fromkeys([FAULTS, EXITS, DIVERGED, SERVER_PROBLEMS, SKEW], "0x24"),
     **dict.fromkeys([SEQUENCE, COMPLETED, IN_1_S, IN_2_S, IN_ANY], "0+3000000x24"),
     READERS: "2x24",
     LAG: "20000x24",
+    DELAY: "0+6x24",
+    TICKS: "0+96x24",
     DISK_FREE: "50x24",
     'ewallet_disk_size_bytes{process="writer-1",disk="data"}': "100x24",
     TIME: "0.5+30x24",
@@ -103,6 +107,11 @@ FAULT: Final = Alert(
     "reader-1 found a damaged file (corrupt_store).",
     {"process": "reader-1", "kind": "corrupt_store"},
 )
+SERVER_LOST: Final = Alert(
+    "EwalletNatsServerUnhealthy",
+    "The NATS server at nats-2:8222 is down or unhealthy.",
+    {"server": "nats-2:8222"},
+)
 CLOCK: Final = Alert(
     "EwalletClockSkew", "A clock of the wallet has jumped or differs from Prometheus's."
 )
@@ -123,6 +132,7 @@ QUIET: Final = [
     Case("a restarted proxy", {COMPLETED: ENDED, COMPLETED.replace("-1", "-3"): "_x10 0+9x14"}),
     Case("many rejections", {REJECTED: "0+3000000x24"}),
     Case("a few failures", {FAILED: "0+20000x24"}),
+    Case("a single long stall", {DELAY: "0x19 90x4", TICKS: "0+120x19 2281+120x4"}),
     Case("a lag that has just begun", {LAG: "0x23 900000"}),
 ]
 
@@ -151,10 +161,16 @@ FIRING: Final = [
         ALONE | {READERS: LOST, LAG: ENDED},
         Alert("EwalletNoReader", "Partition 0 has no reader.", P0),
     ),
-    Case(
-        "one of two readers is frozen",
-        {READERS: "2x9 1x14", LAG: ENDED},
-        Alert("EwalletReaderLost", "Partition 0 has lost a reader, and has only one left.", P0),
+    *(
+        Case(
+            f"one of two readers {claim}",
+            {READERS: readers, LAG: ENDED},
+            Alert("EwalletReaderLost", "Partition 0 has lost a reader, and has only one left.", P0),
+        )
+        for claim, readers in [
+            ("is frozen", "2x9 1x14"),
+            ("seldom responds", "2x9" + " 1 1 1 2" * 3 + " 1 1 1"),
+        ]
     ),
     *(
         Case(
@@ -167,6 +183,19 @@ FIRING: Final = [
             ),
         )
         for load, lag, shown in [(HEALTHY, 900_000, "900k"), (IDLE, 3, "3")]
+    ),
+    Case(
+        "a reader is stalled most of the time, and has caught up whenever it responds",
+        {
+            LAG: "0x16 stale _x3 0 stale",
+            DELAY: "0+27x16 stale _x3 567 stale",
+            TICKS: "0+9x16 stale _x3 189 stale",
+        },
+        Alert(
+            "EwalletProcessStalling",
+            "reader-1 keeps stalling, for 3s on average.",
+            {"process": "reader-1"},
+        ),
     ),
     Case(
         "transfers fail",
@@ -220,12 +249,11 @@ FIRING: Final = [
     ),
     Case("a process finds damage", {FAULTS: "0x9 1x14"}, FAULT),
     Case("a process finds damage before its first scrape", {FAULTS: "_x10 1x14"}, FAULT),
+    Case("a NATS server is lost", {SERVER: LOST, SERVER_PROBLEMS: "0x9 1x14"}, SERVER_LOST),
     Case(
-        "a NATS server is lost",
-        dict.fromkeys([UNHEALTHY, SERVER_PROBLEMS], "0x9 1x14"),
-        Alert(
-            "EwalletNatsServerUnhealthy", "NATS servers that are unhealthy or not responding: 1."
-        ),
+        "a NATS server fails, and the writer that reports it misses scrapes",
+        {SERVER: "1x10" + " stale 0" * 7},
+        SERVER_LOST,
     ),
     Case(
         "leaders keep changing",

@@ -30,7 +30,11 @@ def test_the_monitoring_page_lists_each_alert_with_its_severity() -> None:
 
 def test_alerts_and_panels_use_only_metrics_that_exist() -> None:
     used = set(re.findall(r"ewallet_\w+", " ".join([RULES, *(query for _, query in QUERIES)])))
-    exported = {each.name + ("_bucket" if each.kind == "histogram" else "") for each in FAMILIES}
+    exported = {
+        each.name + suffix
+        for each in FAMILIES
+        for suffix in (("_bucket", "_sum", "_count") if each.kind == "histogram" else ("",))
+    }
     assert used
     assert used - exported == set()
 

@@ -30,7 +30,12 @@ WINDOW_S: Final = 3_600
 """Longer than the whole run."""
 
 COMPLETED: Final = 'ewallet_transfers_total{outcome="completed"}'
-DEPEND_ON_THE_MACHINE: Final = {"EwalletDiskFull", "EwalletDiskLow", "EwalletMemoryHigh"}
+DEPEND_ON_THE_MACHINE: Final = {
+    "EwalletDiskFull",
+    "EwalletDiskLow",
+    "EwalletMemoryHigh",
+    "EwalletProcessStalling",
+}
 SELECTORS: Final = {
     selector
     for rule in ALERTS.values()

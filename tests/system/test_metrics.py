@@ -80,7 +80,7 @@ async def test_a_healthy_wallet_reports_its_partitions_disks_and_nats(wallet: St
     leaders = found.by("partition", "partition_writers", state="leader")
     assert leaders == {"0": 1, "1": 1, "coordinator": 1}
     assert found.by("partition", "partition_readers") == {"0": 1, "1": 1}
-    assert found.by("state", "nats_servers") == {"healthy": 1, "unhealthy": 0}
+    assert list(found.by("server", "nats_server_healthy").values()) == [1]
     assert "USD" in found.by("currency", "in_transit")
     for disk in ("data", "jetstream"):
         assert (

@@ -161,8 +161,8 @@ def _diagnose(url: str) -> str | None:
         f"The NATS server at {url} {_LOST_MESSAGES} {', '.join(damaged)}, though it calls itself"
         " healthy. While the other servers are intact, nothing is lost: stop it, keep a copy of"
         " its store, empty the store, start it again, and it copies everything from them. Stop or"
-        " replace no other server before that. If there is no other server, restore the newest"
-        " backup into a new folder."
+        " replace no other server before that. If every server has lost messages, empty no store:"
+        " restore the newest backup into a new folder or cluster."
     )
 
 

@@ -97,7 +97,7 @@ def test_a_healthy_wallet_shows_its_traffic_leaders_and_money_in_transit() -> No
     assert found.sum("oldest_unfinished_age_seconds") == 2.5
     assert found.by("currency", "in_transit") == {"USD": 2.5, "PTS": 7}
     assert found.by("disk", "disk_free_bytes", process="a:8222") == {"jetstream": 1}
-    assert found.by("state", "nats_servers") == {"healthy": 2, "unhealthy": 0}
+    assert found.by("server", "nats_server_healthy") == {"a:8222": 1, "b:8222": 1}
     assert found.sum("clock_offset_seconds", process="leader") == -1.5
     for name in ("problems", "partition_quarantined", "partition_diverged", "reader_lag_events"):
         assert found.sum(name) == 0, name
@@ -145,7 +145,7 @@ def test_a_deposed_leader_does_not_count() -> None:
 def test_a_nats_server_is_unhealthy_if_any_writer_says_so() -> None:
     metrics = WriterMetrics(PROCESS, 0, SERVERS | {"b:8222": NatsServer(is_healthy=False)})
     found = scrape(replace(STANDBY, metrics=metrics), LEADER)
-    assert found.by("state", "nats_servers") == {"healthy": 1, "unhealthy": 1}
+    assert found.by("server", "nats_server_healthy") == {"a:8222": 1, "b:8222": 0}
 
 
 def test_each_bucket_counts_the_durations_up_to_its_bound() -> None:
