@@ -17,7 +17,6 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -35,6 +34,7 @@ from infra.broker.archive_locations import Location
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
+from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
 
 _log = logging.getLogger(__name__)
@@ -52,8 +52,10 @@ _LISTING_MINUTES: Final = 60
 
 _SIZE_BYTES: Final = 8
 
-_THREADS: Final = ThreadPoolExecutor(4, thread_name_prefix="archive")
-"""A bulkhead: a bucket that hangs must not occupy the threads that write snapshots."""
+_THREADS: Final = DaemonThreads(4, "archive")
+"""A bulkhead: a bucket that hangs must not occupy the threads that write snapshots, or keep a
+stopping process alive. Parts are written atomically, so that work may end at any point.
+"""
 
 _T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")

@@ -162,7 +162,8 @@ def _archive(text: str) -> Archive:
             locations.append(Folder(folder))
             disks.add(folder.stat().st_dev if folder.is_dir() else folder)
     is_bucket = len(locations) == 1 and isinstance(locations[0], Bucket)
-    if not (is_bucket or len(locations) == len(disks) == _COPIES):
+    has_colon = re.search(":/(?!/)", text)  # as a separator, it would silently leave one copy
+    if has_colon or not (is_bucket or len(locations) == len(disks) == _COPIES):
         raise ValueError(
             "name a bucket (s3://bucket/prefix), or two different disks or buckets, separated by a"
             " comma (/mnt/a,/mnt/b)"

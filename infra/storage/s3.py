@@ -15,7 +15,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, Self, cast
 
 if TYPE_CHECKING:
-    from obstore import GetOptions, ObjectMeta, WritableFile
+    from obstore import GetOptions, GetResult, ObjectMeta, WritableFile
     from obstore.store import S3Store
 
 SCHEME: Final = "s3://"
@@ -44,6 +44,7 @@ _UPLOADS_IN_FLIGHT: Final = 2
 _CHUNK_BYTES: Final = 1_024 * 1_024
 """Writes are gathered to this size, because obstore keeps each one as an object of its own."""
 
+_ENDPOINT: Final = "Check AWS_ENDPOINT_URL, AWS_REGION and the service's health"
 _CREDENTIALS: Final = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the process's IAM role"
 _ADVICE: Final = {
     "NoSuchBucket": "Create the bucket, or correct its name",
@@ -94,26 +95,29 @@ class S3Path:
 
     def names(self) -> list[str]:
         """Return the keys below this prefix, relative to it. It takes a request per 1,000 keys."""
-        prefix = (self / "").key
-        with _request(self) as store:
-            return [each["path"].removeprefix(prefix) for each in store.list(prefix).collect()]
+        if names := self._list():
+            return names
+        # obstore takes any web page for an empty listing, so first make sure that S3 responds.
+        (self / "probe").exists()
+        return self._list()
 
     def exists(self) -> bool:
         """Return whether there is an object at this address."""
         try:
-            self._meta()
+            self._get()  # unlike HEAD, a failed GET has an error code
         except FileNotFoundError:
             return False
         return True
 
     def read_bytes(self) -> bytes:
         """Return the whole object."""
-        with _request(self) as store:
-            return bytes(store.get(self.key).bytes())
+        found = self._get()
+        with _request(self):
+            return bytes(found.bytes())
 
     def write_bytes(self, data: bytes, *, replace: bool) -> None:
         """Store the object atomically. Unless `replace`, raise FileExistsError if there is one."""
-        with _request(self) as store:
+        with _request(self, may_exist=not replace) as store:
             store.put(
                 self.key, data, mode="overwrite" if replace else "create", use_multipart=False
             )
@@ -123,7 +127,7 @@ class S3Path:
 
         All those files have the object's present content. If it is replaced, reads raise S3Error.
         """
-        meta = self._meta()
+        meta = self._get().meta
         return lambda: io.BufferedReader(_Download(self, meta), _RANGE_BYTES)
 
     @contextmanager
@@ -147,9 +151,18 @@ class S3Path:
         with _request(self):
             writer.close()
 
-    def _meta(self) -> "ObjectMeta":
+    def _list(self) -> list[str]:
+        prefix = (self / "").key
         with _request(self) as store:
-            return store.get(self.key).meta  # unlike HEAD, a failed GET has an error code
+            return [each["path"].removeprefix(prefix) for each in store.list(prefix).collect()]
+
+    def _get(self, options: "GetOptions | None" = None) -> "GetResult":
+        """Begin a download. Every object has an ETag, unlike a load balancer's own page."""
+        with _request(self, may_be_missing=True) as store:
+            found = store.get(self.key, options=options)
+        if not found.meta["e_tag"]:
+            raise _unusable(self, f"something other than S3 responds. {_ENDPOINT}")
+        return found
 
 
 class _Download(io.RawIOBase):
@@ -175,8 +188,9 @@ class _Download(io.RawIOBase):
         if end <= self._at:
             return 0
         options: GetOptions = {"range": (self._at, end), "if_match": self._meta["e_tag"]}
-        with _request(self._path) as store:
-            data = memoryview(store.get(self._path.key, options=options).bytes())
+        found = self._path._get(options)  # noqa: SLF001  # of this module
+        with _request(self._path):
+            data = memoryview(found.bytes())
         buffer[: len(data)] = data
         self._at += len(data)
         return len(data)
@@ -204,37 +218,45 @@ class _Upload(io.RawIOBase):
 
 
 @contextmanager
-def _request(path: S3Path) -> Iterator["S3Store"]:
-    """Yield the bucket's client, and translate its errors."""
+def _request(
+    path: S3Path, *, may_be_missing: bool = False, may_exist: bool = False
+) -> Iterator["S3Store"]:
+    """Yield the bucket's client, and translate its errors to S3Error.
+
+    The flags allow FileNotFoundError and FileExistsError. In response to other requests than a
+    download and a conditional upload, the same errors say nothing about the object.
+    """
     from obstore.exceptions import AlreadyExistsError, BaseError  # noqa: PLC0415  # see client
 
-    unusable = f"{SCHEME}{path.bucket} can't be used"
     for name, (pattern, expected) in _FORMATS.items():
         if name in os.environ and not re.fullmatch(pattern, os.environ[name], re.ASCII):
-            raise S3Error(f"{unusable}: {name} must {expected}, or be unset")
+            raise _unusable(path, f"{name} must {expected}, or be unset")
     try:
         yield client(path.bucket)
-    except AlreadyExistsError:
-        raise FileExistsError(f"{path} exists already") from None
     except BaseException as error:
         is_panic = type(error).__name__ == "PanicException"  # not an Exception, nor importable
         if not (is_panic or isinstance(error, BaseError | OSError | ValueError)):
             raise
         # Never chain or quote the error: a response may repeat the request's session token.
-        if "<Code>NoSuchKey</Code>" in str(error):
+        if may_exist and isinstance(error, AlreadyExistsError):
+            raise FileExistsError(f"{path} exists already") from None
+        if may_be_missing and "<Code>NoSuchKey</Code>" in str(error):
             raise FileNotFoundError(f"{path} does not exist") from None
-        raise S3Error(f"{unusable}: {_explain(str(error))}") from None
+        raise _unusable(path, _explain(str(error))) from None
+
+
+def _unusable(path: S3Path, why: str) -> S3Error:
+    return S3Error(f"{SCHEME}{path.bucket} can't be used: {why}")
 
 
 def _explain(error: str) -> str:
     """Say why a request failed and what to do, in the same words each time."""
-    other = "Check AWS_ENDPOINT_URL, AWS_REGION and the service's health"
     if code := re.search(r"<Code>(\w+)</Code>", error):
-        return f"it responds with {code[1]}. {_ADVICE.get(code[1], other)}"
+        return f"it responds with {code[1]}. {_ADVICE.get(code[1], _ENDPOINT)}"
     if re.search("/latest/api/token|/latest/meta-data|Missing(AccessKeyId|SecretAccessKey)", error):
         return f"there are no credentials. {_CREDENTIALS}"
     if status := re.search(r"status code: (\d+)", error):
-        return f"it responds with status {status[1]}. {other}"
+        return f"it responds with status {status[1]}. {_ENDPOINT}"
     if re.search("TimedOut|kind: Timeout|timed out", error):
         return "it does not respond in time. Check the service's health, or raise AWS_TIMEOUT"
     if "InvalidCertificate" in error:

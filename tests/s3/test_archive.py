@@ -1,6 +1,8 @@
 """Folders and buckets keep an archive alike, and an outage is never taken for a loss."""
 
 import asyncio
+import subprocess
+import sys
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -14,7 +16,8 @@ from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
 from infra.storage.s3 import S3Path
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import read
-from tests.s3.seaweed import SECRET, Seaweed, delete, new_prefix
+from tests.s3.relay import Reply, error, relay
+from tests.s3.seaweed import SECRET, WAIT_S_MAX, Seaweed, delete, new_prefix
 from tests.writer.test_archiver import JOURNAL, MESSAGES, changed, fill, wallet
 from writer.service.archiver import Archiver
 
@@ -236,6 +239,63 @@ async def test_with_wrong_settings_nothing_is_truncated_or_taken_for_lost(
     set_aws()
     assert await archiver.truncate_if_due(0)
     assert not faults
+
+
+PAGE: Final = Reply(200, b"<html><body>Down for maintenance</body></html>")
+
+
+@pytest.mark.parametrize(
+    ("requests", "reply"),
+    [
+        ("list get put", PAGE),
+        ("get", PAGE),
+        ("get", Reply(200)),
+        ("get", error(409, "OperationAborted")),
+        ("get", Reply(200, b"cut off", (("ETag", '"1"'),), missing_bytes=1)),
+        ("list put", error(404, "NoSuchKey")),  # as when the endpoint's host names the bucket
+    ],
+)
+async def test_a_faulty_response_is_an_outage_and_not_a_loss(
+    connect: Connect, archive: Archive, s3: Seaweed, set_aws: SetAws, *, requests: str, reply: Reply
+) -> None:
+    broker = await wallet(connect, archive)
+    await fill(broker)
+    assert await Archiver(broker, archive, {}).truncate_if_due(0)
+    first = (await broker.extent(JOURNAL)).first
+    with relay(s3, lambda request: reply if request in requests else None) as endpoint:
+        set_aws(AWS_ENDPOINT_URL=endpoint)
+        for each in (archive, in_another_process(archive)):
+            assert not await Archiver(broker, each, {}).truncate_if_due(0)
+        with pytest.raises(ArchiveUnavailableError):
+            await read(await wallet(connect, in_another_process(archive)), 1)
+    assert (await broker.extent(JOURNAL)).first == first
+
+
+def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(
+    archive: Archive, s3: Seaweed, set_aws: SetAws
+) -> None:
+    store(archive, slice(1))
+    replies = iter([PAGE])
+    with relay(s3, lambda _: next(replies, None)) as endpoint:
+        set_aws(AWS_ENDPOINT_URL=endpoint)
+        assert archive.locations[0].parts(JOURNAL, refresh=True) == {1}
+
+
+def test_a_process_exits_while_its_bucket_hangs(s3: Seaweed, set_aws: SetAws) -> None:
+    program = """
+import asyncio
+from infra.broker.archive import in_archive_thread
+from infra.storage.s3 import S3Path
+
+async def main():
+    listing = asyncio.create_task(in_archive_thread(S3Path("one", "").names))
+    await asyncio.wait([listing], timeout=0.5)
+
+asyncio.run(main())
+"""
+    set_aws(AWS_TIMEOUT="1h")
+    with s3.paused():
+        subprocess.run([sys.executable, "-c", program], check=True, timeout=WAIT_S_MAX)
 
 
 def test_a_missing_bucket_is_not_an_empty_archive() -> None:

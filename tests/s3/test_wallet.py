@@ -72,6 +72,9 @@ async def test_a_wallet_survives_outages_of_its_bucket_and_is_restored_from_it(
 
     read_only = {"AWS_ACCESS_KEY_ID": "reader"}
     ewallet("verify", "--backup", backups / name, **read_only)
+    assert "complete through" in ewallet("checkpoint", "--backup", backups / name, **read_only)
+    balances = ewallet("replay", "--csv", "--backup", backups / name, **read_only)
+    assert f"-{TRANSFERS}.00" in balances
     ewallet("export", tmp_path / "export", "--backup", backups / name, **read_only)
     ewallet("restore", backups / name, "--data-dir", restored.data, **read_only)
     await check(restored.start())

@@ -93,6 +93,11 @@ def test_a_malformed_bucket_address_is_never_taken_for_a_folder(address: str) ->
         read_archive(f"/mnt/a,{address}")
 
 
+def test_a_colon_does_not_turn_a_second_location_into_part_of_a_prefix() -> None:
+    with pytest.raises(FatalError, match="separated by a comma"):
+        read_archive("s3://one/archive:/mnt/a")
+
+
 def test_credentials_in_a_bucket_address_are_rejected_without_being_shown() -> None:
     with pytest.raises(FatalError, match="must not hold credentials") as caught:
         read_archive("s3://key:hunter2@one/a")

@@ -1,0 +1,39 @@
+"""A thread pool for blocking calls that may hang, and that a process may abandon when it exits."""
+
+from collections.abc import Callable
+from concurrent.futures import Executor, Future
+from functools import partial
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any, ParamSpec, TypeVar
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+class DaemonThreads(Executor):
+    """Like `ThreadPoolExecutor`, except that Python doesn't wait for its calls at exit."""
+
+    def __init__(self, count: int, name: str) -> None:
+        self._unstarted = [Thread(target=self._work, name=name, daemon=True) for _ in range(count)]
+        self._calls = SimpleQueue[tuple[Future[Any], Callable[[], Any]]]()
+
+    def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+        """Queue a call. Only one thread may submit."""
+        future = Future[_T]()
+        self._calls.put((future, partial(fn, *args, **kwargs)))
+        if self._unstarted:
+            self._unstarted.pop().start()
+        return future
+
+    def _work(self) -> None:
+        while True:
+            _run(*self._calls.get())  # a function, so that an idle thread holds no result
+
+
+def _run(future: Future[_T], call: Callable[[], _T]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(call())
+        except BaseException as error:  # noqa: BLE001  # the caller gets it
+            future.set_exception(error)

@@ -1,0 +1,59 @@
+"""An HTTP proxy in front of the S3 server, which gives faulty responses to some requests."""
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
+
+from tests.s3.seaweed import WAIT_S_MAX, Seaweed
+
+
+class Reply(NamedTuple):
+    status: int
+    body: bytes = b""
+    headers: tuple[tuple[str, str], ...] = ()
+    missing_bytes: int = 0
+    """The connection closes this many bytes before the announced end of the body."""
+
+
+def error(status: int, code: str) -> Reply:
+    return Reply(status, f"<Error><Code>{code}</Code></Error>".encode())
+
+
+@contextmanager
+def relay(s3: Seaweed, fault: Callable[[str], Reply | None]) -> Iterator[str]:
+    """Yield an endpoint. `fault` gets `list`, `get` or `put`, and returns None to pass it on."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def respond(self) -> None:
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            reply = fault("list" if "list-type" in self.path else self.command.lower())
+            reply = reply or self.forward(body)
+            self.send_response(reply.status)
+            for name, value in reply.headers:
+                self.send_header(name, value)
+            self.send_header("Content-Length", str(len(reply.body) + reply.missing_bytes))
+            self.end_headers()
+            self.wfile.write(reply.body)
+
+        do_GET = do_PUT = respond  # noqa: N815  # named by http.server
+
+        def forward(self, body: bytes) -> Reply:
+            address = s3.variables["AWS_ENDPOINT_URL"].removeprefix("http://")
+            with closing(HTTPConnection(address, timeout=WAIT_S_MAX)) as connection:
+                connection.request(self.command, self.path, body, dict(self.headers))
+                response = connection.getresponse()
+                headers = [each for each in response.getheaders() if each[0].lower() == "etag"]
+                return Reply(response.status, response.read(), tuple(headers))
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
