@@ -13,8 +13,9 @@ from aiohttp.test_utils import TestServer
 
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError, UnknownOutcomeError
 from ewallet_client._retries import Backoff, is_retryable
-from ewallet_client._transport import wait_s
+from ewallet_client._transport import DECISIONS, wait_s
 from ewallet_client.types import LegRequest
+from proxy.problems import BY_REJECTION
 
 DONE = {
     "status": "completed",
@@ -163,6 +164,17 @@ async def test_an_api_key_that_lapses_between_attempts_leaves_the_outcome_unknow
     wallet.script = [(202, {"status": "pending"}), (401, UNKNOWN_CLIENT)]
     with pytest.raises(UnknownOutcomeError, match="unauthenticated"):
         await transfer(wallet)
+
+
+@pytest.mark.parametrize("code", [403, "Forbidden", "invalid_request", "headers_too_large"])
+async def test_after_a_lost_response_only_a_writer_rejects(wallet: Wallet, code: object) -> None:
+    wallet.script = [(CUT, {}), (403, {"code": code})]
+    with pytest.raises(UnknownOutcomeError):
+        await transfer(wallet)
+
+
+def test_the_client_knows_every_rejection_of_a_writer() -> None:
+    assert set(DECISIONS) == {kind.code for kind in BY_REJECTION.values()}
 
 
 async def test_an_account_that_changes_owner_between_attempts_leaves_a_hold_unknown(

@@ -37,6 +37,9 @@ export async function* subscribe(
     let connection: Connection | undefined;
     let loss: UnavailableError;
     let isSuspended = false;
+    // The consumer may never ask for another update, so an abort must not wait for that.
+    const close = () => connection?.close();
+    signal?.addEventListener("abort", close);
     try {
       const key = await within(transport.timeoutMs, signal, () => transport.key());
       const requests = subscribeMessages(accounts, cursors);
@@ -59,7 +62,8 @@ export async function* subscribe(
       if (error instanceof RejectedError) throw error;
       loss = error instanceof UnavailableError ? error : transport.unreachable(error);
     } finally {
-      connection?.close();
+      signal?.removeEventListener("abort", close);
+      close();
     }
     if (connection?.hasOverflowed && loss.problem === undefined) continue; // not an outage
     outage ??= new Backoff(transport.timeoutMs);

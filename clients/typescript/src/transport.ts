@@ -2,23 +2,13 @@
 
 import { RejectedError, UnavailableError, UnknownOutcomeError, describeProblem } from "./errors.js";
 import type { WalletError } from "./errors.js";
-import { Backoff, isRetryable, within } from "./retries.js";
-import type { CallOptions, ClientOptions, ErrorCode, Problem, TransferOptions } from "./types.js";
+import { Backoff, isDecision, isRetryable, within } from "./retries.js";
+import type { CallOptions, ClientOptions, Problem, TransferOptions } from "./types.js";
 
 const TIMEOUT_MS = 30_000;
 
 /** The longest `Prefer: wait` that the API accepts. */
 const WAIT_S_MAX = 60;
-
-/** Rejections that come before the idempotency check, and so say nothing about earlier attempts. */
-const ACCESS_DENIED = new Set<ErrorCode | undefined>([
-  "unauthenticated",
-  "insufficient_scope",
-  "host_not_allowed",
-  "origin_not_allowed",
-  "account_not_found",
-  undefined, // no problem document, so it comes from a server in between
-]);
 
 /** Returns the document in a successful response, or undefined if no wallet would have sent it. */
 export type Parser<T> = (text: string) => T | undefined;
@@ -41,7 +31,9 @@ export class Transport {
   readonly #key: ClientOptions["key"];
 
   constructor(url: string | URL, { key, timeoutMs = TIMEOUT_MS }: ClientOptions) {
-    const { href, protocol } = new URL(url);
+    const { href, protocol, username, password } = new URL(url);
+    // fetch refuses such a URL, and every error would quote it.
+    if (username || password) throw new TypeError("The URL must not hold credentials. Use `key`.");
     if (!/^https?:$/.test(protocol)) throw new TypeError(`${url} must start with http(s)://`);
     if (!(timeoutMs > 0)) throw new RangeError("timeoutMs must be above zero");
     this.url = href.replace(/\/+$/, "");
@@ -104,7 +96,7 @@ export class Transport {
       if ("document" in attempt) return attempt.document;
       const { error, retryAfterMs } = attempt;
       if (error instanceof RejectedError) {
-        throw isInDoubt && ACCESS_DENIED.has(error.code) ? unknownOutcome(write, error) : error;
+        throw isInDoubt && !isDecision(error.code) ? unknownOutcome(write, error) : error;
       }
       if (error.status === 429) backoff.rateLimited(retryAfterMs);
       else isInDoubt = true;

@@ -48,6 +48,12 @@ export class Relay {
     for (const socket of this.#sockets) socket.destroy();
   }
 
+  /** Wait until the first client ends its WebSocket. */
+  async webSocketClosed(): Promise<void> {
+    const [client] = this.#sockets;
+    await once(client!, "end", { signal: AbortSignal.timeout(60_000) });
+  }
+
   /** Keep the WebSockets open, but forward nothing more. */
   freezeWebSockets(): void {
     for (const socket of this.#sockets) socket.unpipe();

@@ -81,6 +81,27 @@ test("a key that expires after a lost response does not turn a payment into a re
   assert.equal(await balanceOf(payee), "1.00");
 });
 
+test("after a lost response, only the ledger's decision is a rejection", async (t) => {
+  const { payment } = await twoAccounts();
+  for (const fault of [
+    { status: 403, body: { code: 403, message: "A gateway's own error." } },
+    problem(404, "NotFound"),
+    problem(400, "invalid_request"),
+    problem(431, "headers_too_large"),
+  ]) {
+    const client = clientOf((await Relay.start(t, "lose", fault)).url);
+    await assert.rejects(client.transfer(payment("t")), { name: "UnknownOutcomeError" });
+    await assert.rejects(client.transfer(payment("u")), { name: "RejectedError" });
+  }
+  const client = clientOf((await Relay.start(t, "lose", "pass")).url);
+  const expected = { name: "RejectedError", code: "insufficient_funds" };
+  await assert.rejects(client.transfer(payment("v", "1000.01")), expected);
+});
+
+test("a password in the URL is refused without being shown", () => {
+  assert.throws(() => clientOf("https://me:hunter2@wallet"), /^(?!.*hunter2).*credentials/);
+});
+
 test("a change of an account is retried only while it can't have taken effect", async (t) => {
   const { payee } = await twoAccounts();
   const relay = await Relay.start(t, { status: 429 }, "lose", "pass");

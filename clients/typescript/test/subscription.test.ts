@@ -119,6 +119,15 @@ test("a signal ends the wait for the next update", async () => {
   await assert.rejects(next, { name: "AbortError" });
 });
 
+test("a signal closes the connection even if nobody waits for an update", async (t) => {
+  const [relay, controller] = [await Relay.start(t), new AbortController()];
+  const { signal } = controller;
+  await clientOf(relay.url).subscribe([(await twoAccounts()).payee], { signal }).next();
+  const closed = relay.webSocketClosed();
+  controller.abort();
+  await closed;
+});
+
 test("an error of the consumer ends the subscription", async () => {
   const live = wallet.subscribe([(await twoAccounts()).payee]);
   await live.next();

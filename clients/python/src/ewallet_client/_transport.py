@@ -32,10 +32,36 @@ a dead machine, which would otherwise use up the whole deadline.
 
 CLOSED: Final = "This client is closed. Create a new one."
 
-_ACCESS_DENIED: Final = frozenset(
-    {"unauthenticated", "insufficient_scope", "host_not_allowed", "account_not_found"}
+DECISIONS: Final = (
+    "wrong_partition",
+    "account_not_owned",
+    "idempotency_conflict",
+    "asset_exists",
+    "too_many_assets",
+    "account_exists",
+    "account_changed",
+    "account_in_use",
+    "same_account",
+    "from_account_not_found",
+    "to_account_not_found",
+    "from_account_not_open",
+    "to_account_closed",
+    "currency_mismatch",
+    "insufficient_funds",
+    "balance_limit_exceeded",
+    "hold_expired",
+    "coordination_timed_out",
+    "cancelled",
+    "hold_not_found",
+    "hold_captured",
+    "hold_voided",
+    "hold_exceeded",
+    "expiry_in_past",
+    "too_many_holds",
 )
-"""Rejections that come before the idempotency check, and so say nothing about earlier attempts."""
+"""The rejections that a writer gives, after its idempotency check. Any other comes from a proxy or
+from a server in between, and says nothing about earlier attempts.
+"""
 
 
 class Write(Struct, frozen=True):
@@ -161,7 +187,7 @@ class Transport:
                 retry_after_s = response.retry_after_s
                 return _result(response, parse)
             except RejectedError as error:
-                if is_in_doubt and (error.code is None or error.code in _ACCESS_DENIED):
+                if is_in_doubt and error.code not in DECISIONS:
                     raise _unknown_outcome("", error) from error
                 raise
             except UnavailableError as error:
