@@ -6,6 +6,7 @@ exports from a thread with a bounded queue, which drops the oldest spans when it
 
 import logging
 import random
+import re
 import threading
 from collections.abc import Iterator
 from http import HTTPMethod, HTTPStatus
@@ -33,6 +34,10 @@ _EXPORT_LOGGERS: Final = (
     "opentelemetry.exporter.otlp.proto.http.trace_exporter",
     "opentelemetry.sdk._shared_internal",
 )
+_QUOTED_SETTINGS: Final = re.compile(
+    r"(?:(?<=header value: )|(?<=header name: )|(?<=Failed to parse: )).*|(?<=\?)\S+", re.DOTALL
+)
+"""Where an export failure quotes a malformed header or URL, or the query, which may hold a key."""
 _SAMPLED: Final = TraceFlags(TraceFlags.SAMPLED)
 _UNSET: Final = Status()
 _FAILED: Final = Status(StatusCode.ERROR)
@@ -53,7 +58,7 @@ class _ExportLog(logging.Handler):
             _log.warning(
                 "Spans may be lost, but requests are not affected. Check the collector at"
                 " OTEL_EXPORTER_OTLP_ENDPOINT. The exporter says: %s",
-                record.getMessage(),
+                _QUOTED_SETTINGS.sub("[redacted]", record.getMessage()),
             )
 
 

@@ -70,6 +70,23 @@ def test_a_collector_that_rejects_spans_is_logged_once(
     assert "secret" not in line
 
 
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("HEADERS", "authorization=hunter2%0Ax"), ("TRACES_ENDPOINT", "http://me:hunter2/x@host")],
+)
+@pytest.mark.usefixtures("collector")
+def test_a_malformed_credential_is_not_logged(
+    name: str, value: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv(f"OTEL_EXPORTER_OTLP_{name}", value)
+    exporter = SpanExporter("proxy-1")
+    export(exporter, range(1, 2))
+    exporter._processor.force_flush()  # noqa: SLF001  # unlike `close`, it has no deadline
+    exporter.close()
+    assert "Spans may be lost" in caplog.text
+    assert "hunter2" not in caplog.text
+
+
 def test_a_failure_and_a_missing_result_are_errors_without_stages(collector: Collector) -> None:
     timing = Timing(lambda: 2_000, 1_000)
     timing.begin(0)  # never sent
