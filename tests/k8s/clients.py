@@ -18,13 +18,15 @@ import aiohttp
 from ewallet_client import AsyncWalletClient, UnknownOutcomeError
 from tests.e2e.clients.audit import check
 from tests.e2e.clients.costs import Cost
-from tests.e2e.clients.load import PAUSE_S, REQUEST_S_MAX, Load, PacedBank, loaded
+from tests.e2e.clients.load import REQUEST_S_MAX, Load, PacedBank, loaded
 from tests.k8s.cluster import HANG_S, Cluster
 from tests.system.bank import ACCOUNTS
 
 APPLICATIONS: Final = [f"application-{number}" for number in range(8)]
 """Their accounts. Each pays all the others in turn."""
 CONNECT_S_MAX: Final = 3.0
+PAUSE_S: Final = 0.4
+"""Between a client's requests. The whole cluster may have to share two cores."""
 
 
 @dataclass
@@ -98,7 +100,7 @@ class Clients:
             self.balances.update({payer: -1, payee: 1})
             self.calls[payer] += 1
             work.progressed.set()
-            await asyncio.sleep(2 * PAUSE_S)
+            await asyncio.sleep(PAUSE_S)
 
 
 @dataclass

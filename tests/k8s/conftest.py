@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.clients.costs import terminal
 from tests.e2e.clients.load import PacedBank
-from tests.k8s.clients import Clients
+from tests.k8s.clients import PAUSE_S, Clients
 from tests.k8s.cluster import COMMANDS, Cluster
 
 _CLIENTS = pytest.StashKey[Clients]()
@@ -30,7 +30,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="session")
 def clients(cluster: Cluster, pytestconfig: pytest.Config) -> Clients:
-    return pytestconfig.stash.setdefault(_CLIENTS, Clients(cluster, PacedBank(cluster.url)))
+    bank = PacedBank(cluster.url, pause_s=PAUSE_S)
+    return pytestconfig.stash.setdefault(_CLIENTS, Clients(cluster, bank))
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:

@@ -43,6 +43,8 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "prometheusRule": {"enabled": True},
             "labels": {"release": "prometheus"},
         },
+        "extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}],
+        "extraVolumeMounts": [{"name": "ca", "mountPath": "/ca"}],
         "podAnnotations": {"a": "b"},
         "priorityClassName": "high",
     },

@@ -156,6 +156,8 @@ serviceAccount:
   annotations: {}
 
 extraEnv: [] # for proxies, writers, readers and jobs; see docs/reference/settings.md
+extraVolumes: [] # for the same pods, such as the private CA that SSL_CERT_FILE names
+extraVolumeMounts: []
 podAnnotations: {}
 priorityClassName: ""
 podSecurityContext:

@@ -143,6 +143,9 @@ env:
 {{- define "ewallet.mounts" -}}
 - {name: nats, mountPath: /secrets/nats, readOnly: true}
 - {name: tmp, mountPath: /tmp}
+{{- range .Values.extraVolumeMounts }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* A pod gets only the password of its role, and no private key of NATS. */}}
@@ -161,6 +164,9 @@ env:
       {{- end }}
 - name: tmp
   emptyDir: {}
+{{- range .root.Values.extraVolumes }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* The spec of a job that runs `ewallet` with `part.args` and the writers' password. */}}
@@ -183,7 +189,7 @@ template:
         {{- include "ewallet.containerSecurity" . | nindent 8 }}
         resources: {{ toJson .root.Values.backup.resources }}
         volumeMounts:
-          {{- include "ewallet.mounts" . | nindent 10 }}
+          {{- include "ewallet.mounts" .root | nindent 10 }}
     volumes:
       {{- include "ewallet.volumes" $part | nindent 6 }}
 {{- end }}
