@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -118,8 +119,8 @@ def hold_acknowledgement(
         await acknowledge.wait()
         return await stored
 
-    async def hold(subject: str, data: bytes, *, expected_last_sequence: int) -> asyncio.Task[int]:
-        stored = await append(subject, data, expected_last_sequence=expected_last_sequence)
+    async def hold(subject: str, data: bytes, **options: Any) -> asyncio.Task[int]:
+        stored = await append(subject, data, **options)
         return asyncio.create_task(tell(stored))
 
     monkeypatch.setattr(connection, "append", hold)
@@ -139,7 +140,7 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_still_finishes(
         append = connection.append
 
         async def lose_first_credit(
-            subject: str, data: bytes, *, expected_last_sequence: int
+            subject: str, data: bytes, **options: Any
         ) -> asyncio.Future[int]:
             events = EVENT_FRAME.decode(data).events
             if not lost and any(isinstance(event, CreditApplied) for event in events):
@@ -147,7 +148,7 @@ async def test_a_transfer_whose_step_was_lost_with_a_leader_still_finishes(
                 unknown = asyncio.get_running_loop().create_future()
                 unknown.set_exception(AppendTimeoutError("no response"))
                 return unknown
-            return await append(subject, data, expected_last_sequence=expected_last_sequence)
+            return await append(subject, data, **options)
 
         monkeypatch.setattr(connection, "append", lose_first_credit)
         for partition, account_id in enumerate(ids):
