@@ -364,7 +364,6 @@ class Cluster:
             "EWALLET_TAG": TAG,
             "EWALLET_PARTITIONS": "4",
             "EWALLET_COORDINATION_CHOICES": "choreography,orchestration,tcc,2pc",
-            "EWALLET_HEALTH_INTERVAL": "2s",  # for `up --wait`
             "COMPOSE_FILE": ":".join(FILES),
             "COMPOSE_PROJECT_NAME": self.project,
         }

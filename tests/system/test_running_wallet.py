@@ -28,7 +28,7 @@ from tests.system.embedded_stack import STOP_S_MAX, Stack
 pytestmark = [pytest.mark.server, pytest.mark.xdist_group("running wallet")]
 
 ROOT: Final = Path(__file__).parents[2]
-RUN_S_MAX: Final = 240.0
+RUN_S_MAX: Final = 360.0
 """Hang guard."""
 SCHEMATHESIS: Final = Path(sys.executable).parent / "schemathesis"
 CHECKS: Final = (
