@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from importlib.metadata import version
-from inspect import getdoc
+from inspect import cleandoc, getdoc
 from itertools import groupby
 from typing import Any, Final
 
@@ -129,6 +129,8 @@ def _schemas(endpoints: Iterable[Endpoint]) -> dict[str, Any]:
     kinds = [kind for each in named for kind in (each.kinds if isinstance(each, OneOf) else [each])]
     _, schemas = msgspec.json.schema_components(dict.fromkeys(kinds), ref_template=_REF)
     for schema in schemas.values():
+        if "description" in schema:  # a docstring, which only Python 3.13 and later dedent
+            schema["description"] = cleandoc(schema["description"])
         for field in schema["properties"].values():
             _describe_default(field)
     unions = {each.name: _union(each, schemas) for each in named if isinstance(each, OneOf)}

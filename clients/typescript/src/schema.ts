@@ -1660,7 +1660,7 @@ export interface components {
          * ChangeMessage
          * @description One change to an account, with the resulting balances.
          *
-         *         A transaction makes one change for each of its transfers, all with the same `sequence`.
+         *     A transaction makes one change for each of its transfers, all with the same `sequence`.
          */
         ChangeMessage: {
             account_id: string;

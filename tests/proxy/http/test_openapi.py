@@ -39,6 +39,10 @@ def test_the_document_is_valid_openapi_3_1() -> None:
     assert [str(error) for error in OPENAPI_31_VALIDATOR.iter_errors(DOCUMENT)] == []
 
 
+def test_no_description_is_indented_because_markdown_would_show_it_as_code() -> None:
+    assert [name for name, each in SCHEMAS.items() if "\n " in each.get("description", "")] == []
+
+
 def test_every_reference_resolves() -> None:
     schemas = DOCUMENT["components"]["schemas"]
     named = re.findall(r'"#/components/schemas/(\w+)"', orjson.dumps(DOCUMENT).decode())
