@@ -120,8 +120,8 @@ def test_a_lagging_reader_is_named_and_does_not_affect_money_in_transit() -> Non
 
 
 def test_different_hashes_at_one_sequence_are_a_divergence() -> None:
-    for witness in (LEADER, READER):
-        found = scrape(witness, other_reader(tip_hash="cc"))
+    for process in (LEADER, READER):
+        found = scrape(process, other_reader(tip_hash="cc"))
         assert found.by("partition", "partition_diverged") == {"0": 1, "1": 0}
 
 
