@@ -406,8 +406,8 @@ TOO_MANY_HOLDS: Final = ProblemKind(
 INTERNAL_ERROR: Final = ProblemKind(
     "internal_error",
     500,
-    "The request failed because of a bug. Retrying is always safe. If the error persists,"
-    " contact the operator.",
+    "The request failed because of a bug. Retrying is safe, except for a change to an account. If"
+    " the error persists, contact the operator.",
 )
 OVERLOADED: Final = ProblemKind(
     "overloaded",

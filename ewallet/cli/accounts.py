@@ -89,7 +89,11 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
 )
 @wallet_options
 def change_account(wallet: Wallet, **settings: Any) -> None:
-    """Change the settings of account ID. Omitted options keep their values."""
+    """Change the settings of account ID. Omitted options keep their values.
+
+    Exit code 75 means that the outcome is unknown. Check the account before you run the command
+    again, which could undo someone else's later change.
+    """
     wallet.show(
         lambda client: client.change_account(**settings),
         lambda account: render_documents(ACCOUNT_FIELDS, [account]),

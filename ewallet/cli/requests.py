@@ -18,7 +18,7 @@ from ewallet_client import AsyncWalletClient, RejectedError, UnknownOutcomeError
 Response = TypeVar("Response")
 
 EXIT_UNKNOWN_OUTCOME: Final = os.EX_TEMPFAIL
-"""75: the change may or may not have been applied. Rerun the command to find out."""
+"""75: the change may or may not have been applied."""
 
 
 class UnknownOutcomeExit(click.ClickException):

@@ -90,7 +90,7 @@ async function bySameCaller(work, isRetry) {
   return response;
 }
 
-/** Retry a write until its outcome is known, which is safe because writes are idempotent.
+/** Retry an idempotent write until its outcome is known.
  * `onDelay(sentence)` explains each delay. */
 export async function retryUntilSettled(work, onDelay) {
   for (let requests = 0; ;) {

@@ -61,7 +61,7 @@ FinalTimestamp = Annotated[
     Meta(
         description=(
             "After this time the request can no longer take effect. If it has not done so, retry"
-            " it. Retrying earlier is safe too."
+            " it. Retrying earlier is safe too, except for a change to an account."
         ),
         examples=["2031-02-03T04:07:26.789Z"],
         extra_json_schema={"format": "date-time"},

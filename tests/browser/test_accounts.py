@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
 import pytest
-from playwright.sync_api import Locator, Page, expect
+from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
 from tests.browser.wallet import BrowsedWallet
@@ -68,6 +68,27 @@ def test_an_account_is_opened_shown_and_frozen(visit: Visit, wallet: BrowsedWall
     expect(dialog).to_be_hidden()
     expect(page.get_by_role("heading", level=1)).to_contain_text("Frozen")
     assert wallet.account("opened-here")["overdraft_limit"] == "50.00"
+
+
+def test_a_change_whose_response_was_lost_does_not_undo_a_later_one(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    visit.expected = "net::ERR_"
+    page = visit.go(f"accounts/{wallet.open('contested')}")
+
+    def lose_the_response(route: Route) -> None:
+        route.fetch()
+        wallet.change("contested", status="frozen")
+        route.abort()
+
+    page.get_by_role("button", name="Change account").click()
+    dialog = page.get_by_role("dialog", name="Change account")
+    dialog.get_by_label("Overdraft limit").fill("5")
+    page.route("**/wallet/accounts/contested", lose_the_response, times=1)
+    dialog.get_by_role("button", name="Change").click()
+    expect(dialog).to_contain_text("Check the account before you change it again")
+    account = wallet.account("contested")
+    assert (account["overdraft_limit"], account["status"]) == ("5.00", "frozen")
 
 
 def test_an_id_that_is_taken_leads_to_its_account(visit: Visit, wallet: BrowsedWallet) -> None:

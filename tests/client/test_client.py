@@ -139,6 +139,17 @@ async def test_a_change_sends_only_the_given_settings(wallet: Wallet) -> None:
     ]
 
 
+@pytest.mark.parametrize("status", [CUT, 202, 503])
+async def test_a_change_is_retried_only_while_it_cannot_have_taken_effect(
+    wallet: Wallet, status: int
+) -> None:
+    wallet.script = [(429, {}), (status, {}), (200, {"account_id": "a"})]
+    async with AsyncWalletClient(wallet.url, timeout_s=60) as client:
+        with pytest.raises(UnknownOutcomeError):
+            await client.change_account("a", status="open")
+    assert len(wallet.requests) == 2
+
+
 async def test_a_rejection_is_final_and_has_a_one_line_message(wallet: Wallet) -> None:
     wallet.script = [(422, POOR)]
     with pytest.raises(RejectedError) as rejected:

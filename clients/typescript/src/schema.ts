@@ -27,6 +27,9 @@ export interface paths {
          * Update an account's owner, overdraft limit or status
          * @description Omitted fields are left unchanged. An owner other than you requires the `every-account` scope.
          *     Raising the overdraft limit, or changing the owner of an account that has one, requires `issue`.
+         *
+         *     A change has no idempotency key, so a retry could undo someone else's later change. If the
+         *     outcome is unknown, retrieve the account before you send the change again.
          */
         patch: operations["change_account"];
         trace?: never;
@@ -535,7 +538,7 @@ export interface components {
             account_id: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too.
+             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -841,7 +844,7 @@ export interface components {
             currency: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too.
+             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -972,7 +975,7 @@ export interface components {
         TransactionPending: {
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too.
+             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -1433,7 +1436,7 @@ export interface components {
             account_id: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too.
+             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
@@ -1499,7 +1502,7 @@ export interface components {
             code: string;
             /**
              * Format: date-time
-             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too.
+             * @description After this time the request can no longer take effect. If it has not done so, retry it. Retrying earlier is safe too, except for a change to an account.
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;

@@ -101,7 +101,7 @@ export class Transport {
       if (error.status === 429) backoff.rateLimited(retryAfterMs);
       else isInDoubt = true;
       failure = moreTelling(error, failure);
-      // A PATCH has no idempotency key: a second copy could undo what someone else did meanwhile.
+      // A PATCH has no idempotency key: a retry could undo someone else's later change.
       const mayRetry = method !== "PATCH" || !isInDoubt;
       if (!mayRetry || !(await backoff.wait(signal, retryAfterMs))) {
         throw unknownOutcome(write, failure);

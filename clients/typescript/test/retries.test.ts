@@ -1,6 +1,9 @@
 /** Whatever happens to responses, money moves once, and the caller learns what is known. */
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:net";
+import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 
 import { Relay } from "./relay.js";
@@ -109,6 +112,19 @@ test("a change of an account is retried only while it can't have taken effect", 
   await assert.rejects(change, { name: "UnknownOutcomeError" });
   assert.equal(relay.bodies.length, 2);
   assert.equal((await wallet.account(payee)).status, "frozen");
+});
+
+test("a write retries a connection that hangs, here in the TLS handshake", async (t) => {
+  const server = createServer((socket) => t.after(() => socket.destroy()));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  const client = clientOf(`https://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  const controller = new AbortController();
+  let connections = 0;
+  server.on("connection", () => ++connections === 2 && controller.abort());
+  const opening = client.openAccount("ann", { currency: "USD" }, { signal: controller.signal });
+  await assert.rejects(opening, { name: "UnknownOutcomeError" });
+  assert.equal(connections, 2);
 });
 
 test("a query survives a lost response, and takes no other server's page for a result", async (t) => {

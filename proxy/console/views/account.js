@@ -1,7 +1,7 @@
 // One account: its balance as it changes, its balance over time, its open holds, and its statement.
 
 import { AccountSubscription } from "../account_subscription.js";
-import { accountPath, request, problemText, UnreachableError, retryUntilResponse, retryUntilSettled } from "../api.js";
+import { accountPath, request, problemText, UnreachableError, retryUntilResponse } from "../api.js";
 import { BalanceHistory, RANGES, rangeSince } from "../parts/balance_history.js";
 import { formDialog } from "../parts/dialog.js";
 import { amountField } from "../parts/fields.js";
@@ -228,9 +228,13 @@ export class AccountView {
   #change = async (event) => {
     event.preventDefault();
     const body = Object.fromEntries(new FormData(event.target));
-    const response = await retryUntilSettled(() => request("PATCH", accountPath(this.#id), { body }),
-      (text) => this.#showChangeFeedback(text));
-    if (response.ok) event.target.closest("dialog").close();
+    // Sent only once: a change has no idempotency key, so a retry could undo someone else's later change.
+    const response = await request("PATCH", accountPath(this.#id), { body }).catch((error) => {
+      if (!(error instanceof UnreachableError)) throw error;
+    });
+    if (!response || response.status === 202) {
+      this.#showChangeFeedback("The outcome is unknown. Check the account before you change it again.");
+    } else if (response.ok) event.target.closest("dialog").close();
     else this.#showChangeFeedback(problemText(response.body));
   };
 

@@ -83,6 +83,9 @@ async def change_account(app: App, request: Request) -> WholeResponse:
 
     Omitted fields are left unchanged. An owner other than you requires the `every-account` scope.
     Raising the overdraft limit, or changing the owner of an account that has one, requires `issue`.
+
+    A change has no idempotency key, so a retry could undo someone else's later change. If the
+    outcome is unknown, retrieve the account before you send the change again.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     account_id = request.values["account_id"]

@@ -51,7 +51,7 @@ CONNECTIONS: Final = 100
 class AsyncWalletClient:
     """An asyncio client for one wallet. Use it in `async with`, or call `close`.
 
-    Writes are idempotent, so the client retries them with backoff until their outcome is known.
+    Writes other than `change_account` are retried with backoff until their outcome is known.
     `timeout_s` is the deadline for a query, and for a write with all its retries. `key` is an API
     key or a token. `ca_file` is a PEM file with the authority of the wallet's certificate, if the
     system does not trust it.
@@ -136,6 +136,9 @@ class AsyncWalletClient:
         """Change an account's settings. Arguments that are None change nothing.
 
         The status is `open`, `frozen` (can't pay) or `closed` (can neither pay nor receive).
+
+        A change has no idempotency key, so it is not retried once it may have taken effect. After
+        UnknownOutcomeError, read the account.
         """
         limit = None if overdraft_limit is None else amount_text(overdraft_limit)
         body = _json(owner=owner, overdraft_limit=limit, status=status)

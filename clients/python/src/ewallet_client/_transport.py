@@ -65,7 +65,7 @@ from a server in between, and says nothing about earlier attempts.
 
 
 class Write(Struct, frozen=True):
-    """An idempotent request that changes the wallet."""
+    """A request that changes the wallet. All but a PATCH are idempotent."""
 
     method: str
     path: str
@@ -193,6 +193,8 @@ class Transport:
             except UnavailableError as error:
                 if error.status == HTTPStatus.TOO_MANY_REQUESTS:
                     backoff.rate_limited(retry_after_s)
+                elif request.method == "PATCH":  # a retry could undo someone else's later change
+                    raise _unknown_outcome("", error) from error
                 else:
                     is_in_doubt = True
                 # A timeout at the deadline says less than the failure before it.
