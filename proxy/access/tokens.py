@@ -94,7 +94,8 @@ class Tokens:
                 raise Problem(UNAVAILABLE, why)
             return self._verify_with_known_keys(token)
         except (jwt.PyJWTError, RecursionError) as error:  # deep JSON exhausts the stack
-            why = f"The token is not accepted: {error}. Get a new one from your issuer."
+            reason = str(error).encode("unicode_escape").decode()  # it may quote the token's header
+            why = f"The token is not accepted: {reason}. Get a new one from your issuer."
             raise Problem(UNAUTHENTICATED, why) from error
 
     def _verify_with_known_keys(self, token: str) -> Identity:

@@ -71,7 +71,10 @@ class Connection(web.RequestHandler):
     async def start(self) -> None:
         """Serve requests, unless the connection was rejected: aiohttp would log a traceback."""
         if self.transport is not None:
-            await super().start()
+            try:
+                await super().start()
+            except UnicodeError:  # aiohttp can't decode the host of a target such as http://xn--/
+                self.force_close()
 
     def begin(self, request: web.BaseRequest) -> None:
         """Record the request that is about to be handled, and give its task the request id."""
@@ -185,6 +188,11 @@ class Connection(web.RequestHandler):
     def _log_response(self, request: web.BaseRequest, response: WholeResponse) -> None:
         fields = request_fields(request, self.route) | {"location": response.location}
         self.app.request_log.record(response.status, response.problem, fields)
+
+    def log_exception(self, *args: Any, **options: Any) -> None:
+        """Log a traceback, ours or aiohttp's, unless there have been too many."""
+        if self.app.request_log.admit_traceback():
+            super().log_exception(*args, **options)
 
     def pause_writing(self) -> None:
         """Apply backpressure to the WebSocket outbox, because the client reads too slowly."""

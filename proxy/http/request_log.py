@@ -37,7 +37,7 @@ class RequestLog:
 
     It writes `lines_max` lines for each error code in a fixed window of `window_s`, and then the
     number that it suppressed. The codes are a fixed set, so memory is bounded, and a flood of one
-    error can't hide another.
+    error can't hide another. Tracebacks have the same limit, because a client can repeat a bug.
     """
 
     def __init__(self, lines_max: int = 100, window_s: float = 60.0) -> None:
@@ -47,6 +47,7 @@ class RequestLog:
         self._window_s = window_s
         self._counts = Counter[tuple[int, str]]()
         """Responses in the current window, by status and code."""
+        self._tracebacks = 0
 
     def new_id(self) -> str:
         """Return an id that no other request has: this process's random prefix, and a counter."""
@@ -63,9 +64,7 @@ class RequestLog:
         `problem` is None for a 202.
         """
         code = "pending" if problem is None else problem.kind.code
-        if not self._counts:
-            # In an empty context, or the summary would carry this request's id.
-            asyncio.get_running_loop().call_later(self._window_s, self.flush, context=Context())
+        self._open_window()
         self._counts[status, code] += 1
         if self._counts[status, code] <= self._lines_max:
             detail = "The outcome was not known in time." if problem is None else problem.detail
@@ -76,6 +75,17 @@ class RequestLog:
                 detail[:_DETAIL_LENGTH_MAX],
                 extra={"fields": {**fields, "status": status, "code": code}},
             )
+
+    def admit_traceback(self) -> bool:
+        """Count a traceback, and return whether it is within the limit."""
+        self._open_window()
+        self._tracebacks += 1
+        return self._tracebacks <= self._lines_max
+
+    def _open_window(self) -> None:
+        if not (self._counts or self._tracebacks):
+            # In an empty context, or the summary would carry this request's id.
+            asyncio.get_running_loop().call_later(self._window_s, self.flush, context=Context())
 
     def flush(self) -> None:
         """End the window, and log how many lines were suppressed in it."""
@@ -90,6 +100,7 @@ class RequestLog:
                     extra={"fields": {"status": status, "code": code, "suppressed": suppressed}},
                 )
         self._counts.clear()
+        self._tracebacks = 0
 
 
 def request_fields(request: web.BaseRequest, route: str | None) -> dict[str, Any]:

@@ -62,7 +62,7 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
         max_msg_size=MESSAGE_BYTES_MAX,
         heartbeat=HEARTBEAT_S,
     )
-    if http.method != hdrs.METH_GET or not websocket.can_prepare(http).ok:
+    if not _is_handshake(http, websocket):
         raise Problem(UPGRADE_REQUIRED, headers=_UPGRADE)
     websocket.headers[REQUEST_ID_HEADER] = REQUEST_ID.get() or ""
     await websocket.prepare(http)
@@ -82,6 +82,13 @@ async def subscribe(app: App, request: Request) -> web.StreamResponse:
         connection.listener = None
         app.websockets.discard(listener)
     return websocket
+
+
+def _is_handshake(request: web.BaseRequest, websocket: web.WebSocketResponse) -> bool:
+    try:
+        return request.method == hdrs.METH_GET and websocket.can_prepare(request).ok
+    except ValueError:  # aiohttp expects these headers to be ASCII
+        return False
 
 
 async def _make_transfer(

@@ -3,7 +3,9 @@
 import json
 import logging
 import re
+from base64 import urlsafe_b64encode
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
 from infra.runtime.logs import LogFormatter
 from proxy.http.request_log import RequestLog
 from proxy.problems import NOT_READY, UNAUTHENTICATED, Problem
+from tests.proxy.access.issuer import Issuer, authenticator_for
 from tests.proxy.conftest import Wallet, run_wallet
 
 ID = "X-Request-Id"
@@ -113,3 +116,48 @@ async def test_a_flood_of_one_error_is_counted_and_hides_no_other(lines: Lines) 
     log.record(401, Problem(UNAUTHENTICATED), {})
     found = [(line["status"], line.get("suppressed")) for line in lines()]
     assert found == [(401, None), (401, None), (503, None), (401, 998), (401, None)]
+
+
+async def test_a_bug_that_a_client_can_repeat_logs_a_limited_number_of_tracebacks(
+    lines: Lines,
+) -> None:
+    log = RequestLog(lines_max=2)
+    async with run_wallet(request_log=log) as wallet:
+        wallet.gateway.raises = RuntimeError("a bug")
+        for _ in range(2):
+            for _ in range(5):
+                assert (await wallet.transfer("t1", "1"))["status"] == 500
+            log.flush()
+    assert sum("exception" in line for line in lines()) == 4
+    assert [line["suppressed"] for line in lines() if "suppressed" in line] == [3, 3]
+
+
+@pytest.mark.parametrize("name", ["Upgrade", "Sec-WebSocket-Version", "Sec-WebSocket-Key"])
+async def test_a_handshake_with_binary_headers_is_rejected_without_a_line(
+    wallet: Wallet, lines: Lines, name: str
+) -> None:
+    headers = {"Upgrade": "websocket", "Sec-WebSocket-Version": "13", name: "\xff"}
+    head = "GET /wallet/subscribe HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade, close\r\n"
+    head += "".join(f"{key}: {value}\r\n" for key, value in headers.items())
+    assert (await wallet.exchange(f"{head}\r\n".encode("latin-1"))).split()[1] == b"426"
+    assert lines() == []
+
+
+async def test_a_target_with_an_undecodable_host_ends_the_connection_without_a_line(
+    wallet: Wallet, lines: Lines
+) -> None:
+    assert await wallet.exchange(b"GET http://xn--/ HTTP/1.1\r\nHost: localhost\r\n\r\n") == b""
+    assert lines() == []
+
+
+async def test_text_that_a_token_chose_is_escaped_and_cut_short(
+    lines: Lines, tmp_path: Path
+) -> None:
+    header = json.dumps({"alg": "EdDSA", "crit": ["\n\ud800" + "x" * 5_000]}).encode()
+    token = urlsafe_b64encode(header).rstrip(b"=").decode() + ".e30.AAAA"
+    async with run_wallet(authenticator=authenticator_for(Issuer(tmp_path))) as wallet:
+        response = await wallet.get("/session", headers={"Authorization": f"Bearer {token}"})
+    (line,) = lines()
+    assert response["status"] == line["status"] == 401
+    assert r"\n\ud800xxx" in line["message"]
+    assert len(line["message"]) < 400
