@@ -32,7 +32,7 @@ export class Transport {
 
   constructor(url: string | URL, { key, timeoutMs = TIMEOUT_MS }: ClientOptions) {
     const { href, protocol, username, password } = new URL(url);
-    // fetch refuses such a URL, and every error would quote it.
+    // fetch rejects such a URL, and every error would quote it.
     if (username || password) throw new TypeError("The URL must not hold credentials. Use `key`.");
     if (!/^https?:$/.test(protocol)) throw new TypeError(`${url} must start with http(s)://`);
     if (!(timeoutMs > 0)) throw new RangeError("timeoutMs must be above zero");

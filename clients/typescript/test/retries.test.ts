@@ -101,7 +101,7 @@ test("after a lost response, only the ledger's decision is a rejection", async (
   await assert.rejects(client.transfer(payment("v", "1000.01")), expected);
 });
 
-test("a password in the URL is refused without being shown", () => {
+test("a password in the URL is rejected without being shown", () => {
   assert.throws(() => clientOf("https://me:hunter2@wallet"), /^(?!.*hunter2).*credentials/);
 });
 
