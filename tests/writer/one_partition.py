@@ -65,6 +65,8 @@ class World:
         """The step sender of its process."""
         self.needs_callers = False
         """Whether authentication is on for writers that are started from now on."""
+        self.clock = Clock()
+        """The clock of writers that are started from now on."""
         self._folder = folder
         self._requests = count(1)
         self.leaderships: dict[str, Leadership] = {}
@@ -97,7 +99,7 @@ class World:
                 self.slots,
                 steps,
                 GroupCommit(),
-                Clock(),
+                self.clock,
                 lambda: _KEY,
                 self.needs_callers,
             )

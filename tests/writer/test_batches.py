@@ -6,9 +6,12 @@ from pathlib import Path
 import pytest
 
 from contracts.coordination import Step
-from contracts.messages.commands import Caller, OpenAccount, Transfer
+from contracts.limits import DUE_EVENTS_MAX
+from contracts.messages.commands import Caller, OpenAccount, PlaceHold, Transfer
 from contracts.messages.events import (
     AccountOpened,
+    HoldExpired,
+    HoldPlaced,
     StepTaken,
     TransferCompleted,
     TransferDeduplicated,
@@ -20,6 +23,7 @@ from contracts.messages.steps import TakeStep
 from contracts.subjects import command_subject, journal_stream
 from tests.transfer_batches import batch_frame_of
 from tests.writer.one_partition import OPENINGS, World, transfer
+from writer.service.clock import Clock
 
 pytestmark = pytest.mark.virtual_time
 
@@ -56,6 +60,26 @@ async def test_a_single_transfer_waits_for_one_batch_at_most(world: World) -> No
         await world.until(TransferCompleted, 4)
     moved = [each.transaction_id for each in world.events() if isinstance(each, TransferCompleted)]
     assert moved == ["first", "single", "second", "third"]
+
+
+@pytest.mark.parametrize("hold_count", [1, 2 * DUE_EVENTS_MAX])
+async def test_a_batch_spends_what_expired_holds_release_but_waits_for_them_only_once(
+    world: World, hold_count: int
+) -> None:
+    expires_at_ms = 1_700_000_000_000
+    world.clock = Clock(lambda: 0, lambda: (expires_at_ms - 1) * 1_000_000)
+    async with world.writer():
+        await world.send(OpenAccount("a", "USD", hold_count), OpenAccount("b", "USD", 0))
+        for number in range(hold_count):
+            await world.send(PlaceHold("a", f"h{number}", 1, expires_at_ms))
+        await world.until(HoldPlaced, hold_count)
+    await send_batch(world, [transfer("t")], 1)
+    world.clock = Clock(lambda: 0, lambda: expires_at_ms * 1_000_000)
+    async with world.writer():
+        await world.until(HoldExpired, hold_count)
+        await world.until(TransferCompleted, 1)
+    kinds = [type(event) for event in world.events()]
+    assert kinds[: kinds.index(TransferCompleted)].count(HoldExpired) <= DUE_EVENTS_MAX
 
 
 async def test_a_strangers_batch_stores_no_content_and_does_not_hold_up_others(

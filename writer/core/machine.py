@@ -210,9 +210,10 @@ class Machine:
     ) -> Decision:
         """Decide all messages of the frames in order, and chain their events to the tip.
 
-        The group has at least one frame and a weight of at most GROUP_COMMANDS_MAX. Events are
-        timestamped now, regardless of when their messages were sent. `stored` maps each of the
-        group's `keys` to its record on disk, or to empty bytes if there is none.
+        The group has a weight of at most GROUP_COMMANDS_MAX, and may be empty: time-triggered
+        events come first. Events are timestamped now, regardless of when their messages were sent.
+        `stored` maps each of the group's `keys` to its record on disk, or to empty bytes if there
+        is none.
         """
         self.rules.outcomes.prefetch(list(stored), stored)
         self._observe(group, now_ms)
@@ -251,8 +252,8 @@ class Machine:
         """Decide a batch, and chain its events to the tip.
 
         Return None without changing anything if the batch must be decided in parts, by `decide`.
-        `stored` holds the on-disk records of the batch's keys. Time-triggered events wait for the
-        next group, which a tick provides.
+        `stored` holds the on-disk records of the batch's keys. Its frame can't hold time-triggered
+        events, so let `decide` expire holds first.
         """
         transfers = queued.frame
         if self.fences.blocks(transfers.sender_id, transfers.caller, transfers.first_number):

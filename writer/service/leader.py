@@ -75,6 +75,8 @@ class Leader:
         self._taken = asyncio.Event()
         """Set when a group is taken from the buffer."""
         self._is_tick_due = False
+        self._postponed = 0
+        """Queue sequence of the latest batch that waited for holds to expire."""
 
     @property
     def epoch(self) -> int:
@@ -232,6 +234,13 @@ class Leader:
         if isinstance(group, tuple):
             return machine.decide_credits(group, now_ms)
         if isinstance(group, QueuedBatch):
+            # Like a single transfer, a batch can spend what expired holds release. It waits for
+            # them only once, or a steady stream of expiries would starve it.
+            may_expire = machine.partition.holds.may_expire(machine.timestamp(now_ms))
+            if may_expire and group.sequence != self._postponed:
+                self._postponed = group.sequence
+                self._buffer.appendleft(group)
+                return machine.decide([], now_ms, {})
             batch = machine.batch(group, now_ms)
             stored = self._snapshots.find(batch.records["key"])
             decision = machine.decide_batch(group, batch, stored)

@@ -81,6 +81,10 @@ class Holds:
 
     # --- decide ---
 
+    def may_expire(self, at_ms: int) -> bool:
+        """Return False if `expired` is certain to return no events at this time."""
+        return bool(self._expiries) and self._expiries[0][0] <= at_ms
+
     def expired(self, at_ms: int, count_max: int) -> list[Event]:
         """Return the events that end expired holds. Evolve them before anything is decided."""
         self._due_ms = at_ms
