@@ -86,7 +86,7 @@ class IdempotencyStore:
         self.flushing = Memtable(RECORD_BYTES)
         """The immutable memtable: records being flushed to a sorted run."""
         self.known: dict[bytes, bytes] = {}
-        """Prefetched records for the keys that `find` may be called with; empty bytes if none."""
+        """Prefetched records for the keys that may be looked up; empty bytes if there is none."""
 
     @property
     def key(self) -> bytes | None:
@@ -98,14 +98,14 @@ class IdempotencyStore:
         if self.fingerprints is None:
             self.fingerprints = TransferFingerprints(key)
 
-    def key_fingerprint(self, transfer: HasKey) -> bytes:
-        """Return the fingerprint of a transfer's idempotency key."""
-        return self._fingerprints().of_key(transfer.from_account_id, transfer.transaction_id)
+    def fingerprint(self, from_account_id: str, transaction_id: str) -> bytes:
+        """Return the fingerprint of an idempotency key."""
+        return self._fingerprints().of_key(from_account_id, transaction_id)
 
     def find(self, from_account_id: str, transaction_id: str) -> IdempotencyRecord | None:
         """Return the record for an idempotency key, or None if it has no outcome here."""
         fingerprint = self._fingerprints().of_key(from_account_id, transaction_id)
-        # KeyError unless the key was prefetched: it may have a record on disk.
+        # This is `get`, inlined because every single transfer passes here.
         record = self.recent.get(fingerprint) or self.known[fingerprint]
         return _decoded(record) if record else None
 
@@ -120,10 +120,6 @@ class IdempotencyStore:
         fingerprint = self._fingerprints().of_key(transfer.from_account_id, transfer.transaction_id)
         self.put(fingerprint, sequence, self.content(transfer), reason)
 
-    def fingerprint(self, from_account_id: str, transaction_id: str) -> bytes:
-        """Return the fingerprint of an idempotency key."""
-        return self._fingerprints().of_key(from_account_id, transaction_id)
-
     def hold_fingerprint(self, account_id: str, hold_id: str) -> bytes:
         """Return the fingerprint of a hold's key, which no transfer's key has."""
         return self._fingerprints().of_hold(account_id, hold_id)
@@ -133,7 +129,10 @@ class IdempotencyStore:
         return self._fingerprints().content_of(msgpack.encode(fields))
 
     def get(self, fingerprint: bytes) -> IdempotencyRecord | None:
-        """Return the record with a prefetched key fingerprint, or None if there is none."""
+        """Return the record with a key fingerprint, or None if there is none.
+
+        Raise KeyError unless the key is recent or was prefetched: it may have a record on disk.
+        """
         record = self.recent.get(fingerprint) or self.known[fingerprint]
         return _decoded(record) if record else None
 
@@ -146,7 +145,7 @@ class IdempotencyStore:
         self.recent[fingerprint] = fingerprint + position + content + outcome
 
     def prefetch(self, keys: FingerprintList, stored: dict[bytes, bytes]) -> None:
-        """Prepare `find` for these keys. `stored` holds their records from the sorted runs."""
+        """Prepare lookups of these keys. `stored` holds their records from the sorted runs."""
         self.known = stored | self.memtable.find(keys) | self.flushing.find(keys)
 
     def gather(self) -> None:

@@ -197,10 +197,10 @@ class Machine:
     def keys(self, group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up for a group."""
         messages = chain(self.waits.blocked_messages, *(queued.messages for queued in group))
-        rules, fingerprint, keys = self.rules, self.rules.outcomes.key_fingerprint, []
+        rules, fingerprint, keys = self.rules, self.rules.outcomes.fingerprint, []
         for message in messages:
             if isinstance(message, _KEYED_MESSAGES):
-                keys.append(fingerprint(message))
+                keys.append(fingerprint(message.from_account_id, message.transaction_id))
             elif type(message) is not Credit and isinstance(rules, Partition):
                 keys += rules.keys(message)
         return keys

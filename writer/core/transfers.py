@@ -189,7 +189,7 @@ class Transfers:
         if self._driven and key in self._driven:
             return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
         outboxes = self._outboxes
-        if outboxes.unsettled and (sent := outboxes.find(self._outcomes.key_fingerprint(command))):
+        if outboxes.unsettled and (sent := outboxes.find(self._outcomes.fingerprint(*key))):
             receiver, content = sent
             if content != self._outcomes.content(command):
                 return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)

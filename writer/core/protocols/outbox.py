@@ -242,7 +242,8 @@ class Outboxes:
         """Debit the payer of a single transfer, and append the transfer to its outbox."""
         payer = self._accounts.numbers[event.from_account_id]
         self._accounts.post_move(SEND, payer, event.amount_minor)
-        self.append(_Row(event, payer, self._outcomes.key_fingerprint(event), sequence, at_ms))
+        key = self._outcomes.fingerprint(event.from_account_id, event.transaction_id)
+        self.append(_Row(event, payer, key, sequence, at_ms))
 
     def append(self, entry: _Entry) -> None:
         """Append transfers whose payers were debited."""

@@ -344,7 +344,7 @@ class Transactions:
     def _record(
         self, transaction: OfTransaction, hold_id: str, sequence: int, reason: Rejection | None
     ) -> None:
-        fingerprint = self._outcomes.key_fingerprint(transaction)
+        fingerprint = self._outcomes.fingerprint(*key_of(transaction))
         self._outcomes.put(fingerprint, sequence, self._content(transaction, hold_id), reason)
 
     # --- snapshots ---
