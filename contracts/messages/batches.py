@@ -44,6 +44,7 @@ DUPLICATE: Final = 255
 """Outcome code of a transfer that was already decided."""
 
 Numbers = NDArray[np.int64]
+Mask = NDArray[np.bool_]
 Texts = NDArray[np.bytes_]
 """Fixed-width byte strings. The width is the longest length, rounded up to a multiple of 4."""
 
@@ -238,8 +239,13 @@ class Outcomes(StrictStruct, frozen=True):
         """One byte per transfer: 1 if it was decided earlier, else 0. Empty if none was."""
         if not self.first_codes:
             return b""
-        is_replayed: NDArray[np.bool_] = np.frombuffer(self.codes, np.uint8) == DUPLICATE
+        is_replayed: Mask = np.frombuffer(self.codes, np.uint8) == DUPLICATE
         return is_replayed.tobytes()
+
+
+def codes_of(transfers: TransferBatch, outcomes: Outcomes) -> NDArray[np.uint8]:
+    """Return the outcome code of each transfer of a batch, as a read-only array."""
+    return np.frombuffer(outcomes.codes or bytes(transfers.count), np.uint8)
 
 
 class SentRange(NamedTuple):

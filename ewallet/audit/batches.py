@@ -18,10 +18,12 @@ from contracts.messages.batches import (
     SENT,
     Columns,
     InvalidBatchError,
+    Mask,
     Numbers,
     Outcomes,
     ReceivedRange,
     TransferBatch,
+    codes_of,
     columns_of,
     events_of,
     sent_ranges,
@@ -33,8 +35,6 @@ from contracts.postings import PostingColumn, batch_postings, net_changes
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from ewallet.audit.books import Books
 from ewallet.audit.findings import ViolationError
-
-Mask = NDArray[np.bool_]
 
 _SAFE_MINOR: Final = 2**60
 """While balances and the sum of a batch stay below this, no intermediate result overflows."""
@@ -83,7 +83,7 @@ class Batch(NamedTuple):
 def read_batch(books: Books, part: Part) -> Batch:
     """Decode and validate a batch. Raise ViolationError."""
     transfers, outcomes, is_decided = part.transfers, part.outcomes, isinstance(part, DecidedBatch)
-    codes = np.frombuffer(outcomes.codes or bytes(transfers.count), np.uint8)
+    codes = codes_of(transfers, outcomes)
     try:
         ids, payers, payees, amounts, _ = columns = columns_of(transfers)
         if not (_are_consistent(outcomes, codes) if is_decided else _IS_CREDIT_CODE[codes].all()):

@@ -22,6 +22,7 @@ from contracts.messages.batches import (
     Numbers,
     Outcomes,
     TransferBatch,
+    codes_of,
     numbers_of,
     sent_ranges,
 )
@@ -103,7 +104,7 @@ def _add_events(state: State, partition: int, frame: EventFrame) -> None:
 
 
 def _add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
-    batch, codes = frame.transfers, _codes(frame.transfers, frame.outcomes)
+    batch, codes = frame.transfers, codes_of(frame.transfers, frame.outcomes)
     shared = {"currency": state.currency(batch.currency), "time": frame.at_ms}
     columns = BatchColumns(batch, frame.first_sequence, partition=partition, **shared)
     caller = batch.caller.name if batch.caller else ""
@@ -135,16 +136,12 @@ def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
         batch, outcomes = received.transfers, received.outcomes
         shared = {"currency": state.currency(batch.currency), "time": frame.at_ms}
         columns = BatchColumns(batch, sequence, partition=partition, **shared)
-        credited = RECEIVE.posted * columns.amounts_minor * (_codes(batch, outcomes) == COMPLETED)
+        credited = RECEIVE.posted * columns.amounts_minor * (codes_of(batch, outcomes) == COMPLETED)
         posted = np.column_stack((np.zeros_like(credited), credited))
         accounts = _accounts_of(state, partition, batch, outcomes)
         state.entries.add_batch(columns.entries(posted, accounts))
         state.post_clearing(-postings.total_minor(credited), batch.currency, frame.at_ms, partition)
         sequence += batch.count
-
-
-def _codes(batch: TransferBatch, outcomes: Outcomes) -> Any:
-    return np.frombuffer(outcomes.codes or bytes(batch.count), np.uint8)
 
 
 def _accounts_of(state: State, partition: int, batch: TransferBatch, outcomes: Outcomes) -> Numbers:

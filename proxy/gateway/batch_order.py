@@ -21,9 +21,9 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from contracts.messages.batches import COMPLETED, DUPLICATE, Numbers
+from contracts.messages.batches import COMPLETED, DUPLICATE, Mask, Numbers
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from proxy.gateway.batch_split import BatchOutcomes, Lanes, Mask
+from proxy.gateway.batch_split import BatchOutcomes, Lanes
 from proxy.requests.columns import Transfers
 
 _TURNOVER_MAX: Final = 2**61

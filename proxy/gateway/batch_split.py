@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec.msgpack import Encoder
-from numpy.typing import NDArray
 
 from contracts.coordination import COORDINATED, Coordination
 from contracts.limits import (
@@ -20,7 +19,15 @@ from contracts.limits import (
     BATCH_FRAME_TRANSFERS_MAX,
     COMMAND_FRAME_COMMANDS_MAX,
 )
-from contracts.messages.batches import COMPLETED, DEFERRED, DUPLICATE, SENT, Numbers, TransferBatch
+from contracts.messages.batches import (
+    COMPLETED,
+    DEFERRED,
+    DUPLICATE,
+    SENT,
+    Mask,
+    Numbers,
+    TransferBatch,
+)
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.messages.results import BatchResult, Result
 from contracts.slot_map import SlotMap
@@ -29,7 +36,6 @@ from proxy.problems import BY_REJECTION
 from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import PENDING, Codes, code_of
 
-Mask = NDArray[np.bool_]
 Frame = TransferBatch | CommandFrame
 Part = tuple[Numbers, Frame]
 """The request indexes of some transfers, and the frame that carries them."""

@@ -16,10 +16,12 @@ from contracts.messages.batches import (
     DEFERRED,
     DUPLICATE,
     SENT,
+    Mask,
     Numbers,
     Texts,
     TransferBatch,
     accounts_of,
+    codes_of,
     references_of,
     texts_in,
 )
@@ -37,8 +39,6 @@ from reader.core.fingerprints import (
     records_of,
 )
 from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
-
-Mask = NDArray[np.bool_]
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
@@ -171,8 +171,7 @@ class DecidedRows(ColumnarRows):
         self._payers = np.frombuffer(batch.payers, "<u4")
         self._payees = np.frombuffer(batch.payees, "<u4")
         self._amounts = np.frombuffer(batch.amounts_minor, "<i8")
-        codes = np.frombuffer(decided.outcomes.codes or bytes(batch.count), np.uint8)
-        self._codes = codes
+        self._codes = codes = codes_of(batch, decided.outcomes)
         self._is_completed = codes == COMPLETED
         self._is_sent = codes == SENT
         super().__init__(decided, _HAS_ROW.take(codes), self._is_completed | self._is_sent)
@@ -306,8 +305,8 @@ class ReceivedRows(ColumnarRows):
         """Take the posted balances of all accounts before the batch."""
         ranges = received.ranges
         self._batches = [_without_references(each.transfers) for each in ranges]
-        codes = b"".join(each.outcomes.codes or bytes(each.transfers.count) for each in ranges)
-        is_applied = np.frombuffer(codes, np.uint8) == COMPLETED
+        codes = np.concatenate([codes_of(each.transfers, each.outcomes) for each in ranges])
+        is_applied = codes == COMPLETED
         super().__init__(received, is_applied, is_applied)
         self._payees: Numbers = np.concatenate(
             [

@@ -62,6 +62,17 @@ from reader.queries.transfers import TransferQueryHandler
 QUERY_WAIT_S: Final = SEQUENCE_WAIT_MS / 1_000
 """Longest time that a query waits for events which this reader has not projected yet."""
 
+_WITHOUT_MIN_SEQUENCE: Final = (
+    AssetsQuery,
+    ClockQuery,
+    CreditStepsQuery,
+    FeedQuery,
+    FundsQuery,
+    TipQuery,
+    TransfersQuery,
+    UnfinishedQuery,
+)
+
 
 class QueryDispatcher:
     """The query side of one partition."""
@@ -239,12 +250,7 @@ class QueryDispatcher:
 
 def _required_sequence(query: Query) -> int:
     """Return the sequence that must be reached before a query is served."""
-    if isinstance(query, FeedQuery | TipQuery):
-        return 0
-    if isinstance(
-        query,
-        AssetsQuery | CreditStepsQuery | UnfinishedQuery | ClockQuery | TransfersQuery | FundsQuery,
-    ):
+    if isinstance(query, _WITHOUT_MIN_SEQUENCE):
         return 0
     if isinstance(query, AccountQuery) and query.at_sequence is not None:
         return max(query.min_sequence, query.at_sequence)

@@ -25,11 +25,13 @@ from contracts.messages.batches import (
     DUPLICATE,
     SENT,
     Columns,
+    Mask,
     Numbers,
     Outcomes,
     ReceivedRange,
     Texts,
     TransferBatch,
+    codes_of,
     columns_of,
     commands_of,
     numbers_of,
@@ -48,7 +50,6 @@ from writer.core.idempotency import Records
 from writer.core.partition import Partition
 from writer.core.protocols.outbox import Range
 
-Mask = NDArray[np.bool_]
 Codes = NDArray[np.uint8]
 
 _INDEXED_PER_BATCH: Final = 65_536
@@ -236,7 +237,7 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
     batch = Batch(
         transfers, columns, numbers, numbers[:0], records, decided.first_sequence, decided.at_ms
     )
-    codes = np.frombuffer(decided.outcomes.codes or bytes(decided.count), np.uint8)
+    codes = codes_of(transfers, decided.outcomes)
     done, sent = codes == COMPLETED, codes == SENT
     assert _may_be_debited(partition, batch)[columns.payers[done | sent]].all(), (
         f"an event from {decided.first_sequence} on was forbidden to {transfers.caller}"
@@ -408,7 +409,7 @@ def replay_received(partition: Partition, frame: ReceivedBatch) -> None:
     for received in frame.ranges:
         transfers = received.transfers
         numbers = numbers_of(transfers, partition.accounts.numbers, received.outcomes)
-        codes = np.frombuffer(received.outcomes.codes or bytes(transfers.count), np.uint8)
+        codes = codes_of(transfers, received.outcomes)
         payees = np.frombuffer(transfers.payees, "<u4")[codes == COMPLETED]
         amounts = np.frombuffer(transfers.amounts_minor, "<i8")[codes == COMPLETED]
         partition.accounts.post_moves(RECEIVE, numbers[payees], amounts)
