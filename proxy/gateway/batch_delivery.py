@@ -18,7 +18,13 @@ from contracts.messages.batches import Numbers
 from contracts.messages.results import BatchResult, Result
 from contracts.rejections import PROVISIONAL
 from proxy.gateway.admission import Admission
-from proxy.gateway.batch_split import FRAME_TRANSFERS_MAX, BatchOutcomes, Frame, Lane, encoded
+from proxy.gateway.batch_split import (
+    COMMAND_FRAME_TRANSFERS_MAX,
+    BatchOutcomes,
+    Frame,
+    Lane,
+    encoded,
+)
 from proxy.gateway.commands import Commands
 from proxy.responses.timing import RoundTrip, Timing
 
@@ -27,7 +33,7 @@ _BATCHED_IN_FLIGHT_MAX: Final = 2 * BATCH_FRAME_TRANSFERS_MAX
 which single requests wait.
 """
 
-_INDIVIDUAL_IN_FLIGHT_MAX: Final = 2 * FRAME_TRANSFERS_MAX
+_INDIVIDUAL_IN_FLIGHT_MAX: Final = 2 * COMMAND_FRAME_TRANSFERS_MAX
 """Transfers that may be in flight from one partition to another as individual commands. The limit
 is per route, so that a partition without a leader can't use up the capacity of others (a bulkhead).
 """

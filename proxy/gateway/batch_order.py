@@ -47,7 +47,7 @@ class Wave(NamedTuple):
     """For each, whether it must be in one frame with all earlier transfers of its lane and wave."""
 
 
-class Reading(NamedTuple):
+class FundsRead(NamedTuple):
     """A read of some accounts' funds that is in progress."""
 
     accounts: Numbers
@@ -96,28 +96,26 @@ class Planner:
         self._available_minor = np.zeros(account_count, np.int64)
         """Lower bound of each account's funds, if no pending transfer took effect."""
         self._spent_minor = np.zeros(account_count, np.int64)
-        self._received_minor = _totals(payees, self._amounts_minor, account_count)
+        self._received_minor = _sums_by_account(payees, self._amounts_minor, account_count)
         self._is_huge = np.zeros(account_count, np.bool_)
         if int(self._amounts_minor.max()) * count >= _TURNOVER_MAX // 2:
             turnover = np.bincount(payers, self._amounts_minor, account_count)
             turnover += np.bincount(payees, self._amounts_minor, account_count)
             self._is_huge = turnover >= _TURNOVER_MAX
-        self._is_inert = np.zeros(count, np.bool_)
+        self._is_key_used = np.zeros(count, np.bool_)
         """Transfers whose key is known to be used, so that they move no more money."""
         self._may_be_in_funds = np.zeros(count, np.bool_)
         """Transfers whose credit a read may already include."""
-        self._repeated_keys = _repeated_keys(transfers)
+        self._duplicate_keys = _duplicate_keys(transfers)
 
-    def begin_reading(self, accounts: Numbers) -> Reading:
+    def begin_read(self, accounts: Numbers) -> FundsRead:
         """Note that a linearizable read of these accounts is about to be sent."""
-        return Reading(accounts, self._spent_minor[accounts])
+        return FundsRead(accounts, self._spent_minor[accounts])
 
-    def end_reading(
-        self, reading: Reading, available_minor: Numbers, headroom_minor: Numbers
-    ) -> None:
+    def end_read(self, read: FundsRead, available_minor: Numbers, headroom_minor: Numbers) -> None:
         """Take the response to a read. It may or may not include transfers that overlapped it."""
-        accounts = reading.accounts
-        spent_since = self._spent_minor[accounts] - reading.spent_minor
+        accounts = read.accounts
+        spent_since = self._spent_minor[accounts] - read.spent_minor
         self._available_minor[accounts] = np.minimum(available_minor, _TURNOVER_MAX) - spent_since
         may_overflow = headroom_minor < self._received_minor[accounts]
         self._is_exclusive[accounts] = may_overflow | self._is_huge[accounts]
@@ -129,36 +127,36 @@ class Planner:
     def record(self, rows: Numbers, outcomes: BatchOutcomes) -> None:
         """Release the locks of transfers that have just got their outcomes."""
         self.is_pending[rows] = False
-        rows = rows[~self._is_inert[rows]]
+        rows = rows[~self._is_key_used[rows]]
         codes = outcomes.codes[rows]
         # A replay may have moved its money before the read or after it, so assume the worse case.
         self._spend(rows[(codes == COMPLETED) | (codes == DUPLICATE)])
         paid = rows[(codes == COMPLETED) & ~outcomes.replayed[rows] & ~self._may_be_in_funds[rows]]
         np.add.at(self._available_minor, self._payees[paid], self._amounts_minor[paid])
-        is_repeated = self._repeated_keys[rows] >= 0
-        if is_repeated.any():
-            self._release_repeats(rows[is_repeated & np.isin(codes, _KEY_USED)])
+        is_duplicate = self._duplicate_keys[rows] >= 0
+        if is_duplicate.any():
+            self._release_duplicates(rows[is_duplicate & np.isin(codes, _KEY_USED)])
 
-    def _release_repeats(self, rows: Numbers) -> None:
+    def _release_duplicates(self, rows: Numbers) -> None:
         """Release the locks of unsent transfers whose keys these transfers have used.
 
-        Otherwise each repetition would take a wave, in every retry.
+        Otherwise each duplicate would take a wave, in every retry.
         """
-        keys, used = self._repeated_keys, set(self._transfers.names(rows))
-        repeats = np.flatnonzero(np.isin(keys, keys[rows]) & ~self.is_sent & ~self._is_inert)
-        self._is_inert[repeats] = [key in used for key in self._transfers.names(repeats)]
+        keys, used = self._duplicate_keys, set(self._transfers.keys_of(rows))
+        duplicates = np.flatnonzero(np.isin(keys, keys[rows]) & ~self.is_sent & ~self._is_key_used)
+        self._is_key_used[duplicates] = [key in used for key in self._transfers.keys_of(duplicates)]
 
     def record_decided(self, rows: Numbers) -> None:
         """Release the locks of transfers whose keys are used. They are sent only to be replayed."""
-        rows = rows[self.is_pending[rows] & ~self._is_inert[rows]]
-        self._is_inert[rows] = True
+        rows = rows[self.is_pending[rows] & ~self._is_key_used[rows]]
+        self._is_key_used[rows] = True
         self._spend(rows)
 
     def next_wave(self, horizon: int) -> Wave:
         """Return the unsent transfers that may be sent now, among the first `horizon` pending."""
         rows = np.flatnonzero(self.is_pending)[:horizon]
         must_wait, is_chained = self.is_sent.copy(), np.zeros(len(self.is_sent), np.bool_)
-        locks = self._contended_locks(rows[~self._is_inert[rows]])
+        locks = self._contended_locks(rows[~self._is_key_used[rows]])
         if locks is not None:
             has_conflict = locks.conflicts_with(np.ones(len(locks.rows), np.bool_))
             is_chained[locks.rows[has_conflict]] = True
@@ -173,20 +171,20 @@ class Planner:
 
     def _contended_locks(self, rows: Numbers) -> _Locks | None:
         """Return these transfers' requests for resources that anyone wants exclusively, if any."""
-        payers, payees, keys = self._payers[rows], self._payees[rows], self._repeated_keys[rows]
+        payers, payees, keys = self._payers[rows], self._payees[rows], self._duplicate_keys[rows]
         is_uncovered = self._is_exclusive[payers] | self._are_uncovered(rows, payers)
         is_wanted = self._is_exclusive.copy()
         is_wanted[payers[is_uncovered]] = True
         debits, credits_ = np.flatnonzero(is_wanted[payers]), np.flatnonzero(is_wanted[payees])
-        repeats = np.flatnonzero(keys >= 0)
-        if not len(debits) + len(credits_) + len(repeats):
+        duplicates = np.flatnonzero(keys >= 0)
+        if not len(debits) + len(credits_) + len(duplicates):
             return None
-        requesters = rows[np.concatenate([debits, credits_, repeats])]
+        requesters = rows[np.concatenate([debits, credits_, duplicates])]
         resources = np.concatenate(
-            [payers[debits], payees[credits_], len(is_wanted) + keys[repeats]]
+            [payers[debits], payees[credits_], len(is_wanted) + keys[duplicates]]
         )
         is_exclusive = np.concatenate(
-            [is_uncovered[debits], self._is_exclusive[payees[credits_]], keys[repeats] >= 0]
+            [is_uncovered[debits], self._is_exclusive[payees[credits_]], keys[duplicates] >= 0]
         )
         # The credit of a cross-partition transfer is applied later, by another partition. Its debit
         # frees headroom only then too, which matters for a payer near the balance limit.
@@ -201,7 +199,7 @@ class Planner:
     def _are_uncovered(self, rows: Numbers, payers: Numbers) -> Mask:
         """Return which debits exceed their payer's funds, together with its earlier ones."""
         amounts_minor, available_minor = self._amounts_minor[rows], self._available_minor
-        is_short = _totals(payers, amounts_minor, len(available_minor)) > available_minor
+        is_short = _sums_by_account(payers, amounts_minor, len(available_minor)) > available_minor
         chosen = np.flatnonzero((is_short & self.is_contended & ~self._is_exclusive)[payers])
         # Sorting one packed column is several times as fast as a stable argsort.
         chosen = np.sort(payers[chosen] << 32 | chosen) & 0xFFFF_FFFF
@@ -225,13 +223,13 @@ def _propagate(locks: _Locks, must_wait: Mask, is_chained: Mask) -> None:
     must_wait[added.min() :] |= is_chained[added.min() :]
 
 
-def _totals(accounts: Numbers, amounts_minor: Numbers, account_count: int) -> Numbers:
-    totals = np.zeros(account_count, np.int64)
-    np.add.at(totals, accounts, amounts_minor)
-    return totals
+def _sums_by_account(accounts: Numbers, amounts_minor: Numbers, account_count: int) -> Numbers:
+    sums = np.zeros(account_count, np.int64)
+    np.add.at(sums, accounts, amounts_minor)
+    return sums
 
 
-def _repeated_keys(transfers: Transfers) -> Numbers:
+def _duplicate_keys(transfers: Transfers) -> Numbers:
     """Number the idempotency keys that occur more than once. Other transfers get -1.
 
     Keys are compared by hash. A collision only orders two transfers needlessly.
@@ -241,8 +239,8 @@ def _repeated_keys(transfers: Transfers) -> Numbers:
         hashes *= _HASH_MULTIPLIER
         hashes += words
     ordered = np.sort(hashes)
-    repeated = np.unique(ordered[1:][ordered[1:] == ordered[:-1]])
-    if not len(repeated):
+    duplicated = np.unique(ordered[1:][ordered[1:] == ordered[:-1]])
+    if not len(duplicated):
         return np.full(len(hashes), -1)
-    numbers = np.searchsorted(repeated, hashes).clip(max=len(repeated) - 1)
-    return np.where(repeated[numbers] == hashes, numbers, -1)
+    numbers = np.searchsorted(duplicated, hashes).clip(max=len(duplicated) - 1)
+    return np.where(duplicated[numbers] == hashes, numbers, -1)

@@ -41,7 +41,7 @@ _WAVE_WAIT_S: Final = 0.1
 _HORIZON_MIN: Final = 2 * BATCH_FRAME_TRANSFERS_MAX
 """Pending transfers that a plan considers at least. That costs about as much as a round trip."""
 
-_PROBE_TRANSFERS: Final = 16 * OUTCOMES_QUERY_KEYS_MAX
+_LOOKUP_KEYS_MAX: Final = 16 * OUTCOMES_QUERY_KEYS_MAX
 """Keys that are looked up at a time to skip the decided part of a retry."""
 _CHEAP_REPLAYS_MIN: Final = 256
 """A wave with this many replays is cheaper than looking up their keys."""
@@ -109,7 +109,7 @@ class _Submission:
         self._has_failed_read = False
         self._is_visible = np.full(len(transfers.account_ids), transfers.owner is None)
         """Accounts that the caller is known to be allowed to read."""
-        self._is_probed = np.zeros(len(transfers), np.bool_)
+        self._is_looked_up = np.zeros(len(transfers), np.bool_)
 
     async def run(self) -> None:
         """Send all transfers. Return when each has an outcome, or cannot be sent for now."""
@@ -126,11 +126,11 @@ class _Submission:
 
     async def _send_waves(self, planner: Planner) -> None:
         count = horizon = len(self._transfers)
-        await self._read(planner, may_probe=False)
+        await self._read(planner, may_look_up=False)
         while not planner.is_sent.all():
             # Replays make the bounds of the funds too low.
             if (replays := self._record(planner)) or self._has_failed_read:
-                await self._read(planner, may_probe=0 < replays < _CHEAP_REPLAYS_MIN)
+                await self._read(planner, may_look_up=0 < replays < _CHEAP_REPLAYS_MIN)
                 self._record(planner)
             self._changed.clear()
             if admission := self._delivery.admission:
@@ -175,7 +175,7 @@ class _Submission:
 
     # --- reads ---
 
-    async def _read(self, planner: Planner, *, may_probe: bool) -> None:
+    async def _read(self, planner: Planner, *, may_look_up: bool) -> None:
         """Read the funds that unsent transfers depend on, in each partition independently."""
         transfers, is_unsent = self._transfers, ~planner.is_sent
         is_wanted = np.zeros(len(transfers.account_ids), np.bool_)
@@ -185,17 +185,17 @@ class _Submission:
         reads, self._has_failed_read = [], False
         for partition, chosen in group_by(self._lanes.partitions[accounts], accounts):
             if partition not in self._reads or self._reads[partition].done():
-                read = self._read_partition(planner, partition, chosen, may_probe=may_probe)
+                read = self._read_partition(planner, partition, chosen, may_look_up=may_look_up)
                 self._reads[partition] = self._start(read)
                 reads.append(self._reads[partition])
         if reads:
             await asyncio.wait(reads, timeout=_READ_WAIT_S)
 
     async def _read_partition(
-        self, planner: Planner, partition: int, accounts: Numbers, *, may_probe: bool
+        self, planner: Planner, partition: int, accounts: Numbers, *, may_look_up: bool
     ) -> None:
         try:
-            while may_probe and await self._probe(planner, partition):
+            while may_look_up and await self._look_up_keys(planner, partition):
                 self._changed.set()
             for at in range(0, len(accounts), FUNDS_QUERY_ACCOUNTS_MAX):
                 chunk = accounts[at : at + FUNDS_QUERY_ACCOUNTS_MAX]
@@ -205,28 +205,28 @@ class _Submission:
 
     async def _read_funds(self, planner: Planner, partition: int, accounts: Numbers) -> None:
         account_ids = " ".join(self._transfers.account_ids[accounts].tolist())
-        reading = planner.begin_reading(accounts)
+        read = planner.begin_read(accounts)
         response = await self._query(partition, FundsQuery(account_ids, self._transfers.owner))
         if isinstance(response, FundsResponse):
             available_minor = np.frombuffer(response.available_minor, "<i8")
             headroom_minor = np.frombuffer(response.headroom_minor, "<i8")
             self._is_visible[accounts] |= available_minor >= 0
-            self._lanes.trust(self._is_visible)
-            planner.end_reading(reading, available_minor, headroom_minor)
+            self._lanes.note_owned(self._is_visible)
+            planner.end_read(read, available_minor, headroom_minor)
         else:
             self._has_failed_read = True
 
-    async def _probe(self, planner: Planner, partition: int) -> bool:
+    async def _look_up_keys(self, planner: Planner, partition: int) -> bool:
         """Look up the keys of a partition's next unsent transfers. Return whether any was used.
 
         Without this, a retry of a long chain would spend its time on replaying the same waves.
         """
         transfers = self._transfers
         is_here = self._is_visible & (self._lanes.partitions == partition)
-        is_next = is_here[transfers.payers] & ~planner.is_sent & ~self._is_probed
-        rows = np.flatnonzero(is_next)[:_PROBE_TRANSFERS]
-        self._is_probed[rows] = True
-        keys, size = transfers.names(rows), OUTCOMES_QUERY_KEYS_MAX
+        is_next = is_here[transfers.payers] & ~planner.is_sent & ~self._is_looked_up
+        rows = np.flatnonzero(is_next)[:_LOOKUP_KEYS_MAX]
+        self._is_looked_up[rows] = True
+        keys, size = transfers.keys_of(rows), OUTCOMES_QUERY_KEYS_MAX
         queries = [OutcomesQuery(keys[at : at + size]) for at in range(0, len(keys), size)]
         responses = await asyncio.gather(*(self._query(partition, query) for query in queries))
         used = {

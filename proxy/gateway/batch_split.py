@@ -43,7 +43,7 @@ Part = tuple[Numbers, Frame]
 BATCH_FRAME_TRANSFERS_MIN: Final = 32
 """Smaller groups are cheaper to send as individual commands."""
 
-FRAME_TRANSFERS_MAX: Final = COMMAND_FRAME_COMMANDS_MAX // 4
+COMMAND_FRAME_TRANSFERS_MAX: Final = COMMAND_FRAME_COMMANDS_MAX // 4
 """Individual commands per frame."""
 
 _FRAME_BYTES_MAX: Final = BATCH_FRAME_BYTES_MAX - 9
@@ -98,25 +98,25 @@ class Lanes:
             self._is_individual, self._payees, slots.partition_count + transfers.currencies
         )
         self.keys: Numbers = 2 * (self._payers * width + within)
-        """For each transfer, a number that identifies its lane. It is odd while it is suspect."""
-        self._would_be_ordered = self.is_ordered
-        self._has_suspects = (
+        """For each transfer, the number of its lane. It is odd while its debit may be forbidden."""
+        self._is_ordered_if_owned = self.is_ordered
+        self._splits_by_owner = (
             transfers.owner is not None
             and not self.is_local.all()
             and bool((transfers.payers != transfers.payers[0]).any())
         )
-        self.trust(np.zeros(len(transfers.account_ids), np.bool_))
+        self.note_owned(np.zeros(len(transfers.account_ids), np.bool_))
 
-    def trust(self, is_owned: Mask) -> None:
-        """Say which accounts the caller is known to own. Debits of others have separate lanes.
+    def note_owned(self, is_owned: Mask) -> None:
+        """Note which accounts the caller is known to own. Debits of others have separate lanes.
 
         A writer splits a frame with a forbidden transfer into individual commands. Among those, one
         that waits for a cross-partition transfer to settle can be overtaken.
         """
-        if self._has_suspects:
-            is_suspect = ~is_owned[self._transfers.payers]
-            self.keys = self.keys & ~1 | is_suspect
-            self.is_ordered = self._would_be_ordered & (self.is_local | ~is_suspect)
+        if self._splits_by_owner:
+            may_be_forbidden = ~is_owned[self._transfers.payers]
+            self.keys = self.keys & ~1 | may_be_forbidden
+            self.is_ordered = self._is_ordered_if_owned & (self.is_local | ~may_be_forbidden)
 
     @property
     def fit_one_frame(self) -> bool:
@@ -184,8 +184,8 @@ def group_by(keys: Numbers, values: Numbers) -> Iterator[tuple[int, Numbers]]:
 
 def command_frames_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Iterator[Part]:
     """Yield frames of individual commands, each with the indexes of its transfers."""
-    for start in range(0, len(indexes), FRAME_TRANSFERS_MAX):
-        chunk = indexes[start : start + FRAME_TRANSFERS_MAX]
+    for start in range(0, len(indexes), COMMAND_FRAME_TRANSFERS_MAX):
+        chunk = indexes[start : start + COMMAND_FRAME_TRANSFERS_MAX]
         yield chunk, command_frame_of(transfers, chunk, sender_id)
 
 

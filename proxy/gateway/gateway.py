@@ -67,7 +67,7 @@ from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import Readers
 from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
-from proxy.responses.outcomes import PENDING, BatchResult
+from proxy.responses.outcomes import PENDING, OutcomeColumns
 from proxy.responses.overview import GatewayStatus, gateway_status
 from proxy.responses.timing import Timing
 from proxy.responses.traffic import TransferMetrics
@@ -177,7 +177,7 @@ class Gateway:
 
     async def submit_all(
         self, transfers: Transfers, *, wait_ms: int, timing: Timing | None = None
-    ) -> BatchResult:
+    ) -> OutcomeColumns:
         """Send a batch, and return the outcomes of deciding its transfers one after the other.
 
         An outcome is PENDING if it is not known within `wait_ms`, or if the transfer could not be
@@ -187,16 +187,16 @@ class Gateway:
         outcomes = await self._batch_sender.submit(transfers, wait_ms, timing)
         codes, duplicate = outcomes.codes, np.flatnonzero(outcomes.codes == DUPLICATE)
         if len(duplicate):
-            names = transfers.names(duplicate)
+            keys = transfers.keys_of(duplicate)
             sequences = outcomes.sequences[duplicate].tolist()
-            duplicates = dict(zip(names, sequences, strict=True))
+            duplicates = dict(zip(keys, sequences, strict=True))
             until_s = max(until_s, self._loop.time() + _REPLAY_LOOKUP_S)
             found = await self._original_outcomes(duplicates, until_s)
             codes[duplicate] = [
-                (found[name].rejection or COMPLETED) if name in found else PENDING for name in names
+                (found[key].rejection or COMPLETED) if key in found else PENDING for key in keys
             ]
         self.metrics.record_batch(perf_counter() - started_s, codes)
-        return BatchResult(codes, outcomes.replayed & (codes != PENDING))
+        return OutcomeColumns(codes, outcomes.replayed & (codes != PENDING))
 
     async def _original_outcomes(
         self, duplicates: Mapping[IdempotencyKey, int], until_s: float
@@ -207,15 +207,15 @@ class Gateway:
         deadline on the event loop's clock.
         """
         by_partition: dict[int, list[IdempotencyKey]] = defaultdict(list)
-        for name in duplicates:
-            by_partition[self.slots.partition_of(name[0])].append(name)
+        for key in duplicates:
+            by_partition[self.slots.partition_of(key[0])].append(key)
         found: dict[IdempotencyKey, TransferResponse] = {}
         with suppress(TimeoutError, Problem):
             async with asyncio.timeout_at(until_s):
-                for partition, names in by_partition.items():
-                    for at in range(0, len(names), OUTCOMES_QUERY_KEYS_MAX):
-                        chunk = names[at : at + OUTCOMES_QUERY_KEYS_MAX]
-                        query = OutcomesQuery(chunk, max(duplicates[name] for name in chunk))
+                for partition, keys in by_partition.items():
+                    for at in range(0, len(keys), OUTCOMES_QUERY_KEYS_MAX):
+                        chunk = keys[at : at + OUTCOMES_QUERY_KEYS_MAX]
+                        query = OutcomesQuery(chunk, max(duplicates[key] for key in chunk))
                         response = await self.query_partition(partition, query)
                         # Otherwise the reader did not reach the sequence in time.
                         if isinstance(response, TransfersResponse):

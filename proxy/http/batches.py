@@ -28,7 +28,7 @@ from proxy.requests.json_batch import parse_transfers, split_items, transaction_
 from proxy.requests.schemas import parse_transfer
 from proxy.responses.outcomes import (
     INVALID,
-    BatchResult,
+    OutcomeColumns,
     TransferOutcome,
     outcomes_of,
     rejection_of,
@@ -57,7 +57,7 @@ class _ParsedBatch(NamedTuple):
     size: int
     """Number of transfers, including invalid ones."""
     valid: Transfers
-    response: Callable[[BatchResult], WholeResponse]
+    response: Callable[[OutcomeColumns], WholeResponse]
     """Builds the response from the outcomes of the valid transfers."""
 
 
@@ -131,7 +131,7 @@ async def _read_json(app: App, request: Request, coordination: Coordination) -> 
     transfers, rejected = await app.gateway.assets.parse_async(parse)
     transaction_ids = [*map(bytes.decode, transfers.transaction_ids.tolist())]
 
-    def respond(result: BatchResult) -> WholeResponse:
+    def respond(result: OutcomeColumns) -> WholeResponse:
         outcomes = _in_order(outcomes_of(transaction_ids, result), rejected)
         return json_outcomes(outcomes, is_lines=is_lines)
 
@@ -163,9 +163,9 @@ def _parse_arrow(
         raise Problem(UNSUPPORTED_MEDIA_TYPE, _NO_ARROW) from None
     batch = read_transfers(body, coordination, caller, lookup)
 
-    def respond(result: BatchResult) -> WholeResponse:
+    def respond(result: OutcomeColumns) -> WholeResponse:
         size = len(batch.is_valid)
-        all_results = BatchResult(np.full(size, INVALID, np.uint8), np.zeros(size, np.bool_))
+        all_results = OutcomeColumns(np.full(size, INVALID, np.uint8), np.zeros(size, np.bool_))
         all_results.codes[batch.is_valid], all_results.replayed[batch.is_valid] = result
         return WholeResponse(200, ARROW, write_outcomes(batch.transaction_ids, all_results))
 

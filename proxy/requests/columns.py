@@ -44,7 +44,7 @@ class Transfers(Struct, frozen=True):
         """Owner of the accounts that the caller may read and debit; None if it may use all."""
         return None if self.caller is None or self.caller.may_debit_any else self.caller.name
 
-    def names(self, indices: Numbers) -> list[tuple[str, str]]:
+    def keys_of(self, indices: Numbers) -> list[tuple[str, str]]:
         """Return the idempotency keys (payer, transaction id) of the given rows."""
         payers = self.account_ids[self.payers[indices]].tolist()
         return list(zip(payers, map(bytes.decode, self.transaction_ids[indices]), strict=True))

@@ -6,7 +6,7 @@ import numpy as np
 import orjson
 import pyarrow as pa
 
-from proxy.responses.outcomes import BY_CODE, BatchResult
+from proxy.responses.outcomes import BY_CODE, OutcomeColumns
 
 _INDEXES: Final = np.zeros(256, np.int8)
 """Maps each code to its index in `BY_CODE`."""
@@ -17,7 +17,7 @@ _DETAILS: Final = orjson.dumps(
 )
 
 
-def write_outcomes(transaction_ids: Any, result: BatchResult) -> bytes:
+def write_outcomes(transaction_ids: Any, result: OutcomeColumns) -> bytes:
     """Return a stream with the columns `transaction_id`, `status`, `code` and `replayed`.
 
     `transaction_ids` is an Arrow array of strings. The schema's metadata `details` is a JSON object

@@ -29,9 +29,10 @@ Codes = NDArray[np.uint8]
 
 PENDING: Final = 254
 INVALID: Final = 253
+"""Only the proxy has these two codes. From a writer, the same numbers mean SENT and DEFERRED."""
 
 
-class BatchResult(NamedTuple):
+class OutcomeColumns(NamedTuple):
     """The outcomes of a batch as columns, in request order."""
 
     codes: Codes
@@ -93,7 +94,7 @@ def outcome_of(transaction_id: str, result: Result | None) -> TransferOutcome:
     return outcome
 
 
-def outcomes_of(transaction_ids: Iterable[str], result: BatchResult) -> list[TransferOutcome]:
+def outcomes_of(transaction_ids: Iterable[str], result: OutcomeColumns) -> list[TransferOutcome]:
     """Describe the outcomes of a batch."""
     outcomes: list[TransferOutcome] = [
         {**BY_CODE[code], "transaction_id": transaction_id}

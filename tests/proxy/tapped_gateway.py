@@ -11,7 +11,7 @@ from contracts.messages.results import Result
 from proxy.gateway.gateway import Gateway
 from proxy.problems import QUERY_TIMEOUT, Problem
 from proxy.requests.columns import Transfers
-from proxy.responses.outcomes import BatchResult
+from proxy.responses.outcomes import OutcomeColumns
 from proxy.responses.timing import Timing
 
 
@@ -55,7 +55,7 @@ class TappedGateway(Gateway):
 
     async def submit_all(
         self, transfers: Transfers, *, wait_ms: int, timing: Timing | None = None
-    ) -> BatchResult:
+    ) -> OutcomeColumns:
         """Send the transfers of a batch."""
         self.submitted += 1
         return await super().submit_all(transfers, wait_ms=wait_ms, timing=timing)

@@ -80,12 +80,12 @@ class Request:
 
     def read(self) -> Iterator[None]:
         accounts = np.flatnonzero(self.planner.is_contended)
-        reading = self.planner.begin_reading(accounts)
+        read = self.planner.begin_read(accounts)
         yield
         ids = self.columns.account_ids[accounts]
         funds = np.array([self.ledger.balances.get(each, 0) for each in ids], np.int64)
         yield
-        self.planner.end_reading(reading, funds, AMOUNT_MINOR_MAX - funds)
+        self.planner.end_read(read, funds, AMOUNT_MINOR_MAX - funds)
 
     def release(self, horizon: int) -> list[list[int]]:
         """Return the next wave as runs of transfers. Only the order within a run is kept."""
@@ -108,7 +108,7 @@ class Request:
             transfer = self.transfers[row]
             key = transfer.from_account_id, transfer.transaction_id
             lacks_funds = self.ledger.balances.get(key[0], 0) < transfer.amount_minor
-            if lacks_funds or key in self.columns.names(np.array(outbox, np.int64)):
+            if lacks_funds or key in self.columns.keys_of(np.array(outbox, np.int64)):
                 yield from self._settle(outbox)
             is_replay, code = key in self.ledger.decided, self.ledger.debit(transfer)
             if code is None and not self.lanes.is_local[row]:
@@ -141,7 +141,7 @@ class Request:
             if steps > 0 and random.random() < 0.05:
                 running.append(self.read())
             if steps > 0 and random.random() < 0.05:
-                keys = self.columns.names(np.arange(len(self.transfers)))
+                keys = self.columns.keys_of(np.arange(len(self.transfers)))
                 used = np.flatnonzero([key in self.ledger.decided for key in keys])
                 self.planner.record_decided(used[~self.planner.is_sent[used]])
             chosen = random.choice(running)
