@@ -189,7 +189,7 @@ def make_writers(
         outbox_capacity,
     )
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
-    reading = asyncio.Lock()
+    restore_lock = asyncio.Lock()
     quarantine = Quarantine([partition for partition in led if partition != COORDINATOR] or led)
     writers = Writers(shared, election, quarantine, [], archive=settings.archive)
     for partition, leadership in election.leaderships.items():
@@ -200,7 +200,7 @@ def make_writers(
             partition,
             PartitionStore(history_folder(settings.data_dir, partition, name)),
             due_events=settings.snapshot_events,
-            reading=reading,
+            restore_lock=restore_lock,
         )
         context = PartitionContext(shared, partition, leadership, high_water_mark, snapshots)
         writers.all_partitions.append(PartitionWriter(context))

@@ -18,7 +18,7 @@ Stages = Sequence[Sequence[Child]]
 
 
 @dataclass(frozen=True)
-class ProcessGroup:
+class Children:
     """The children of one wallet, and the tasks of those that were started."""
 
     start_order: Stages
@@ -27,7 +27,7 @@ class ProcessGroup:
 
 
 async def supervise(
-    group: ProcessGroup, stop: asyncio.Event, when_ready: Callable[[], None]
+    children: Children, stop: asyncio.Event, when_ready: Callable[[], None]
 ) -> bool:
     """Run the children until `stop` is set. Return False if one had to be killed.
 
@@ -36,28 +36,28 @@ async def supervise(
     """
     stop_requested = asyncio.create_task(stop.wait())
     try:
-        if await _start(group, stop_requested):
+        if await _start(children, stop_requested):
             when_ready()
             await asyncio.wait(
-                {stop_requested, *group.tasks.values()}, return_when="FIRST_COMPLETED"
+                {stop_requested, *children.tasks.values()}, return_when="FIRST_COMPLETED"
             )
     finally:
         stop_requested.cancel()
-        await _stop(group)
-    errors = [error for task in group.tasks.values() if (error := task.exception())]
+        await _stop(children)
+    errors = [error for task in children.tasks.values() if (error := task.exception())]
     if errors:
         raise errors[0]
-    return all(child.stopped_cleanly for child in group.tasks)
+    return all(child.stopped_cleanly for child in children.tasks)
 
 
-async def _start(group: ProcessGroup, stop_requested: asyncio.Task[bool]) -> bool:
+async def _start(children: Children, stop_requested: asyncio.Task[bool]) -> bool:
     """Start stage by stage. Return False if a child refuses to run or a stop is requested."""
-    for stage in group.start_order:
-        group.tasks.update({child: asyncio.create_task(child.run()) for child in stage})
+    for stage in children.start_order:
+        children.tasks.update({child: asyncio.create_task(child.run()) for child in stage})
         ready = asyncio.create_task(_all_ready(stage))
         try:
             await asyncio.wait(
-                {ready, stop_requested, *group.tasks.values()}, return_when="FIRST_COMPLETED"
+                {ready, stop_requested, *children.tasks.values()}, return_when="FIRST_COMPLETED"
             )
             if not ready.done():
                 return False
@@ -71,9 +71,9 @@ async def _all_ready(stage: Sequence[Child]) -> None:
         await child.ready.wait()
 
 
-async def _stop(group: ProcessGroup) -> None:
-    for stage in group.stop_order:
-        tasks = [group.tasks[child] for child in stage if child in group.tasks]
+async def _stop(children: Children) -> None:
+    for stage in children.stop_order:
+        tasks = [children.tasks[child] for child in stage if child in children.tasks]
         for child in stage:
             child.stop()
         if tasks:

@@ -22,7 +22,7 @@ from contracts.partitions import format_ranges, split_into_groups
 from ewallet.embedded.child import Child, Program
 from ewallet.embedded.data_folder import DataFolder, lock_folder, open_data_folder
 from ewallet.embedded.ports import http_url, reserve_http_port
-from ewallet.embedded.supervisor import ProcessGroup, supervise
+from ewallet.embedded.supervisor import Children, supervise
 from ewallet.nats.binary import check_version, find_nats_server
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
@@ -98,13 +98,13 @@ async def _run(settings: UpSettings) -> bool:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
         plan = await _preflight(settings)
-        group = _processes(plan)
+        children = _children(plan)
     except OSError as error:
         raise FatalError(
             f"The data folder {settings.data_dir.absolute()} can't be used: {error}. Free up disk "
             "space, or make sure that it and its files belong to the user who runs this."
         ) from error
-    return await supervise(group, stop, lambda: _announce(plan, group))
+    return await supervise(children, stop, lambda: _announce(plan, children))
 
 
 async def _preflight(settings: UpSettings) -> Plan:
@@ -148,7 +148,7 @@ def _check_groups(settings: UpSettings, partitions: int) -> None:
         )
 
 
-def _processes(plan: Plan) -> ProcessGroup:
+def _children(plan: Plan) -> Children:
     server = Child(plan.server)
     settings = plan.settings
     names = ["writer", *(f"writer-{number}" for number in range(2, settings.writers + 1))]
@@ -161,7 +161,7 @@ def _processes(plan: Plan) -> ProcessGroup:
         Child(_service(plan, Role.PROXY, f"proxy-{number}"))
         for number in range(1, settings.proxies + 1)
     ]
-    return ProcessGroup(
+    return Children(
         start_order=[[server], [*writers, *readers, *proxies]],
         # Senders stop before receivers, so that in-flight requests drain.
         stop_order=[proxies, writers, readers, [server]],
@@ -203,7 +203,7 @@ async def await_ready_line(process: asyncio.subprocess.Process) -> bool:
     return False
 
 
-def _announce(plan: Plan, group: ProcessGroup) -> None:
+def _announce(plan: Plan, children: Children) -> None:
     """Print all addresses and paths, and last the line `ready`.
 
     The terminal may be closed by now, as after `nohup`.
@@ -216,7 +216,7 @@ def _announce(plan: Plan, group: ProcessGroup) -> None:
         ("partitions", str(plan.partitions)),
         ("NATS", f"127.0.0.1:{plan.nats.port}, monitoring {plan.nats.monitor_url}"),
         ("NATS server", f"{plan.nats_binary} {plan.nats_version}"),
-        *((child.program.name, _process_and_log(child)) for child in group.tasks),
+        *((child.program.name, _process_and_log(child)) for child in children.tasks),
     ]
     with suppress(OSError):
         for title, text in rows:

@@ -42,8 +42,8 @@ from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, TRANSFER_TAG, Rejectio
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
-_SPARE_BYTES: Final = 375
-"""So many bytes of references make one transfer count as an ordinary event, not as a slim one."""
+_REFERENCE_BYTES_PER_EVENT: Final = 375
+"""Bytes of references for which one transfer of a batch counts as an ordinary event."""
 
 
 class ColumnarRows(ABC):
@@ -65,10 +65,10 @@ class ColumnarRows(ABC):
             self._references = np.concatenate([references_of(each)[0] for each in batches])
 
     @property
-    def slim_count(self) -> int:
+    def columnar_count(self) -> int:
         """Number of transfers that take little memory: all, less an allowance for references."""
         reference_bytes = 0 if self._references is None else self._references.nbytes
-        return max(len(self._has_row) - reference_bytes // _SPARE_BYTES, 0)
+        return max(len(self._has_row) - reference_bytes // _REFERENCE_BYTES_PER_EVENT, 0)
 
     # --- lookups ---
 

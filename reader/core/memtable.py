@@ -102,7 +102,7 @@ class Memtable:
         """Parts that are being flushed."""
         self._closed: Sequence[AnyRows] = ()
         """Immutable parts, oldest first, starting with those that are being flushed."""
-        self.slim_count = 0
+        self.columnar_count = 0
         """Number of transfers in batches that take little memory, excluding those being flushed."""
 
     @property
@@ -117,13 +117,13 @@ class Memtable:
         """Append the rows of a batch."""
         self._close()
         self._closed = [*self._closed, part]
-        self.slim_count += part.slim_count
+        self.columnar_count += part.columnar_count
 
     def begin_flush(self) -> Sequence[AnyRows]:
         """Seal and return all parts for a flush. Only one flush may be in progress."""
         assert not self.writing, "one flush at a time"
         self._close()
-        self.writing, self.slim_count = self._closed, 0
+        self.writing, self.columnar_count = self._closed, 0
         return self.writing
 
     def finish_flush(self) -> None:

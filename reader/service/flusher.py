@@ -27,7 +27,7 @@ from reader.queries.history import store
 
 _log = logging.getLogger(__name__)
 
-_SLIM_OF_EVENT: Final = 4
+_BATCH_TRANSFERS_PER_EVENT: Final = 4
 """How many transfers of a batch take as much memory as one ordinary event. They
 accumulate for longer, which makes compactions less frequent.
 """
@@ -97,8 +97,10 @@ class Flusher:
 
     async def added(self) -> None:
         """Start a flush if one is due, after waiting for the previous flush to finish."""
-        sequence, slim = self._projection.cursor.tip.sequence, self._memtable.slim_count
-        new_events = sequence - self._taken_sequence - slim + slim // _SLIM_OF_EVENT
+        sequence, columnar = self._projection.cursor.tip.sequence, self._memtable.columnar_count
+        new_events = (
+            sequence - self._taken_sequence - columnar + columnar // _BATCH_TRANSFERS_PER_EVENT
+        )
         state_size = len(self._projection.accounts) + len(self._projection.transactions.holds)
         if not self._snapshotter.is_due(new_events, state_size):
             return

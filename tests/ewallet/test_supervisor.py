@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from ewallet.embedded.child import Child, Program
-from ewallet.embedded.supervisor import ProcessGroup, supervise
+from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
 from infra.runtime.process import FatalError
 
@@ -89,8 +89,8 @@ class Stage:
     def supervise(self, *children: Child) -> asyncio.Task[bool]:
         """Start children in order, and stop them in the reverse order."""
         stages: Sequence[Sequence[Child]] = [[child] for child in children]
-        group = ProcessGroup(start_order=stages, stop_order=stages[::-1])
-        return asyncio.create_task(supervise(group, self.stop, self.note_ready))
+        supervised = Children(start_order=stages, stop_order=stages[::-1])
+        return asyncio.create_task(supervise(supervised, self.stop, self.note_ready))
 
     def note_ready(self) -> None:
         self.was_ready = True
@@ -163,10 +163,10 @@ async def test_only_the_first_of_two_simultaneous_fatal_errors_is_reported(
 ) -> None:
     sound = stage.child("a").program
     children = [Child(replace(sound, name=name, arguments=["/gone"])) for name in ("a", "b")]
-    group = ProcessGroup(start_order=[children], stop_order=[children])
+    supervised = Children(start_order=[children], stop_order=[children])
     with pytest.raises(FatalError, match="a cannot be started: /gone"):
-        await supervise(group, stage.stop, stage.note_ready)
-    group.tasks.clear()
+        await supervise(supervised, stage.stop, stage.note_ready)
+    supervised.tasks.clear()
     gc.collect()  # asyncio then logs exceptions that were never retrieved
     assert "Traceback" not in caplog.text
 
@@ -247,7 +247,7 @@ import asyncio, os, sys
 from pathlib import Path
 import uvloop
 from ewallet.embedded.child import Child, Program
-from ewallet.embedded.supervisor import ProcessGroup, supervise
+from ewallet.embedded.supervisor import Children, supervise
 from ewallet.embedded.up import await_ready_line
 
 async def main(script, trace):
@@ -257,9 +257,9 @@ async def main(script, trace):
                       await_ready=await_ready_line))
         for name, behaviour in (("a", "run"), ("b", "stubborn"))
     ]
-    crew = ProcessGroup([children], [children])
+    supervised = Children([children], [children])
     pids = lambda: print(*(child.process_id for child in children), flush=True)
-    await supervise(crew, asyncio.Event(), pids)
+    await supervise(supervised, asyncio.Event(), pids)
 
 uvloop.run(main(*sys.argv[1:]))
 """

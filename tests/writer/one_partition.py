@@ -91,7 +91,7 @@ class World:
                 0,
                 PartitionStore(self.folder_of(name)),
                 due_events=snapshot_events,
-                reading=asyncio.Lock(),
+                restore_lock=asyncio.Lock(),
             )
             shared = Shared(
                 name,

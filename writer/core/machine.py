@@ -192,7 +192,7 @@ class Machine:
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         self._evolve(draft, opened)
         draft.outgoing += self.rules.pending_requests()
-        return self._chain(self.tip.epoch + 1, draft)
+        return self._chain_events(self.tip.epoch + 1, draft)
 
     def keys(self, group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up for a group."""
@@ -239,7 +239,7 @@ class Machine:
                 frame = queued.frame
                 self.position = Position(queued.sequence, frame.sender_id, frame.first_number)
                 break
-        return self._chain(self.tip.epoch, draft)
+        return self._chain_events(self.tip.epoch, draft)
 
     def batch(self, queued: QueuedBatch, now_ms: int) -> batches.Batch:
         """Prepare a queued batch for `decide_batch`."""
@@ -275,7 +275,7 @@ class Machine:
         )
         self.position = _position_after(frame, self.position)
         outgoing = [*chain.from_iterable(map(self.partition.outboxes.credits, ranges))]
-        return self._chained(frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms)
+        return self._chain(frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms)
 
     def decide_credits(self, group: Sequence[QueuedCredits], now_ms: int) -> Decision:
         """Decide ranges of credits, and chain their events to the tip.
@@ -296,7 +296,7 @@ class Machine:
         outgoing = partition.inboxes.acknowledgements(self.tip.sequence + frame.count)
         if not frame.ranges:
             return Decision(None, self.tip, outgoing)
-        return self._chained(frame, RECEIVED_BATCH.encode(frame), outgoing, now_ms)
+        return self._chain(frame, RECEIVED_BATCH.encode(frame), outgoing, now_ms)
 
     def replay(self, data: bytes) -> Chained | Unchained:
         """Apply a frame of the journal, and assert that its callers were allowed to cause it.
@@ -424,8 +424,8 @@ class Machine:
         if isinstance(rules, Partition):
             rules.woken.clear()
 
-    def _chain(self, epoch: int, draft: Draft) -> Decision:
-        """Make the frame and advance the tip."""
+    def _chain_events(self, epoch: int, draft: Draft) -> Decision:
+        """Make an event frame of a draft, and chain it."""
         callers, caller_indexes = draft.callers()
         position = self.position
         frame = EventFrame(
@@ -438,11 +438,12 @@ class Machine:
             callers=callers,
             caller_indexes=caller_indexes,
         )
-        return self._chained(frame, EVENT_FRAME.encode(frame), draft.outgoing, draft.now_ms)
+        return self._chain(frame, EVENT_FRAME.encode(frame), draft.outgoing, draft.now_ms)
 
-    def _chained(
+    def _chain(
         self, frame: JournalFrame, data: bytes, outgoing: list[Outgoing], now_ms: int
     ) -> Decision:
+        """Advance the tip past a frame, whose encoding is `data`."""
         self.tip = advance_tip(self.tip, frame, data)
         return Decision(data, self.tip, outgoing, self._resume(now_ms))
 

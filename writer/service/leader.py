@@ -167,8 +167,8 @@ class Leader:
         # The journal may refer to part of a batch, or to a frame that overtook earlier batches.
         # Whatever is skipped as a result is resent by its sender.
         parts = parts_of(queued) if isinstance(queued, QueuedBatch) else [queued]
-        names = [(part.frame.sender_id, part.frame.first_number) for part in parts]
-        return message if (position.sender_id, position.first_number) in names else None
+        origins = [(part.frame.sender_id, part.frame.first_number) for part in parts]
+        return message if (position.sender_id, position.first_number) in origins else None
 
     async def _buffer_queued(self) -> None:
         assert self._queue is not None, "it has begun"
@@ -249,9 +249,9 @@ class Leader:
             first, *rest = parts_of(group)
             group = [first]
             self._buffer.extendleft(reversed(rest))
-        names = machine.keys(group)
+        keys = machine.keys(group)
         return machine.decide(
-            group, now_ms, {**dict.fromkeys(names, b""), **self._snapshots.find(names)}
+            group, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
         )
 
     async def _next_group(self) -> Group:

@@ -39,17 +39,17 @@ class Snapshots:
         history: PartitionStore,
         *,
         due_events: int,
-        reading: asyncio.Lock,
+        restore_lock: asyncio.Lock,
     ) -> None:
         """Take a snapshot every `due_events` events, or less often if there are many accounts.
 
-        `reading` lets only one partition of the process restore its files at a time.
+        `restore_lock` lets only one partition of the process restore its files at a time.
         """
         self._broker = broker
         self._partition = partition
         self._name = partition_title(partition)
         self._history = history
-        self._reading = reading
+        self._restore_lock = restore_lock
         self._snapshotter = Snapshotter(
             self._name, history, due_events=due_events, compaction=asyncio.Lock()
         )
@@ -76,7 +76,7 @@ class Snapshots:
         """
         await self._snapshotter.interrupt()
         machine, last = fresh(), None
-        async with self._reading:
+        async with self._restore_lock:
             load = partial(_load_checked, machine)
             head = await asyncio.to_thread(restored, self._name, self._history, load)
         if head is None:
@@ -92,12 +92,12 @@ class Snapshots:
 
     # --- idempotency records ---
 
-    def find(self, names: FingerprintList) -> dict[bytes, bytes]:
+    def find(self, keys: FingerprintList) -> dict[bytes, bytes]:
         """Return the on-disk records of these idempotency keys.
 
         Raise CorruptFileError if a file is damaged; the caller must then recover.
         """
-        return self._history.find(names)
+        return self._history.find(keys)
 
     # --- new snapshots ---
 

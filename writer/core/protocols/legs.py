@@ -77,7 +77,7 @@ class _Snapshot(Struct, frozen=True, array_like=True):
     hold_ends_ms: list[tuple[IdempotencyKey, int]]
 
 
-class Resending(Protocol):
+class Requester(Protocol):
     """A transfer that resends a request until another partition responds."""
 
     ticks: int
@@ -335,7 +335,7 @@ def content_of(transfer: HasContent) -> Content:
     )
 
 
-def count_tick(requester: Resending) -> bool:
+def count_tick(requester: Requester) -> bool:
     """Count a tick, and return whether it is time to resend the request."""
     requester.ticks += 1
     return requester.ticks == RESEND_TICKS or requester.ticks % RESEND_TICKS_MAX == 0
