@@ -150,7 +150,7 @@ SEQUENCE_WAIT_MS: Final = 10_000
 """How long a read waits for a sequence that its reader has not reached yet."""
 
 TICK_MS: Final = 500
-"""Interval between the ticks that a partition receives while it waits for other partitions."""
+"""Interval between the ticks of a partition that has anything to resend, forget or expire."""
 
 RESEND_TICKS: Final = 2
 """Ticks before a step without a response is first resent."""
@@ -163,7 +163,7 @@ ticks while the coordinator is down, so its own downtime never times a leg out.
 """
 
 HOLD_MS: Final = 30_000
-"""Time after which a hold expires, unless it was captured or released."""
+"""Time after which a TCC transfer's hold expires, unless it was confirmed or cancelled."""
 
 CLOSE_AHEAD_MS_MAX: Final = 24 * 3_600_000
 """How far beyond a writer's own clock a proxy may close a timestamp. A journal's time never goes

@@ -1,8 +1,7 @@
 """Closed timestamps (as in CockroachDB): make point-in-time reads repeatable.
 
-A writer stamps each event with its current time. Once a journal holds an event later than a
-timestamp, no event can be added at or before that timestamp. The `CloseTimestamp` command produces
-such an event.
+Timestamps never decrease within a journal. So once it holds an event later than a timestamp, no
+event can be added at or before that timestamp. The `CloseTimestamp` command produces such an event.
 """
 
 import asyncio
@@ -130,7 +129,7 @@ class ClosedTimestamps:
 async def _wait_until_past(at_ms: int, reached_ms: int) -> None:
     """Wait until a clock that showed `reached_ms` has passed `at_ms`.
 
-    Clocks are advanced only after this, so no number of queries can make the wallet's run fast.
+    Clocks are advanced only after this, so no number of queries can make time run fast.
     """
     if at_ms >= reached_ms:
         await asyncio.sleep((at_ms + 1 - reached_ms) / 1_000)  # noqa: TID251  # real time must pass

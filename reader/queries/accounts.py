@@ -38,6 +38,7 @@ from reader.queries.history import History
 from reader.queries.lookups import Lookups
 
 _MISSING_HEADROOM_MINOR: Final = 2**62
+"""See `FundsResponse`."""
 
 
 class AccountQueryHandler:

@@ -68,7 +68,7 @@ class QueuedFrame(Struct, frozen=True):
     """A frame consumed from the queue."""
 
     sequence: int
-    """Stream sequence in the queue; 0 if it came directly from another partition in this process.
+    """Stream sequence in the queue; 0 if it was sent within this process, or resumes after a wait.
     """
     frame: CommandFrame | StepFrame
     is_part: bool = False

@@ -87,7 +87,7 @@ class Election:
 
     @property
     def can_store(self) -> bool:
-        """Whether the broker has stored this process's lease within the last ABSENCE_MS_MAX.
+        """Whether the broker has stored this process's lease in the last QUEUE_OUTAGE_MS_MAX.
 
         A NATS cluster without a quorum accepts no writes, so no transfer can be executed.
         """

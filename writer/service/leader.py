@@ -193,7 +193,7 @@ class Leader:
         self._woken.set()
 
     async def _send_ticks(self) -> None:
-        """Send ticks while transfers are unfinished, because the state machine has no timers."""
+        """Send ticks while the state machine needs them, because it has no timers."""
         while True:
             await asyncio.sleep(TICK_MS / 1_000)  # noqa: TID251  # the state machine's timer
             if self.machine.needs_ticks and self._broker.is_connected:

@@ -46,8 +46,8 @@ Lane = tuple[int, bool]
 """A destination: the payee's partition, and whether the coordinator is needed."""
 
 LANE_TRANSFERS_MAX: Final = 4_096
-"""Unfinished transfers that one partition may have per destination. This is a bulkhead: transfers
-stuck on a leaderless partition don't use up the capacity for other destinations.
+"""Unfinished coordinated transfers, or transactions, that one partition may have per destination.
+It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography.
 """
 
 
