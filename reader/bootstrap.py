@@ -9,7 +9,6 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
-from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import Broker
 from infra.runtime.coalescer import Coalescer
@@ -81,7 +80,6 @@ async def serve_on(
         Lookups(ThreadPoolExecutor(1, "past")),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
         JournalCache(broker),
-        SlotMap(settings.partition_count),
     )
     with ExitStack() as files:
         factories: dict[int, Callable[[], Partition]] = {}

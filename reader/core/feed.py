@@ -39,8 +39,8 @@ class _Content(Protocol):
 class Publisher(Struct, frozen=True):
     """Translates one partition's events. Its functions supply what a few of them don't carry."""
 
-    is_local: Callable[[str], bool]
-    """Whether an account id belongs to this partition."""
+    drives: Callable[[IdempotencyKey], bool]
+    """Whether this partition is the driver of a transaction in which it has a share."""
     currency_of: Callable[[str], str]
     """The currency of one of its accounts."""
     transfer_of: Callable[[IdempotencyKey], _Content]
@@ -84,14 +84,14 @@ class Publisher(Struct, frozen=True):
             case events.TransferReturned():
                 return events.TransferRejected(*_content(event), event.reason, event.reference)
             case events.TransferFinished() if event.reason is not None:
-                started = self.transfer_of((event.from_account_id, event.transaction_id))
+                started = self.transfer_of(_key(event))
                 return events.TransferRejected(*_content(started), event.reason, started.reference)
-            case events.SharePosted() if self.is_local(event.from_account_id):
+            case events.SharePosted() if self.drives(_key(event)):
                 transaction = (event.transaction_id, event.transfers)
                 return events.TransactionCompleted(*transaction, event.capture)
-            case events.ShareReleased() if self.is_local(event.from_account_id):
+            case events.ShareReleased() if self.drives(_key(event)):
                 failure = (event.reason, event.transfer_index, (event.from_account_id,))
-                hold_id = self.hold_of((event.from_account_id, event.transaction_id))
+                hold_id = self.hold_of(_key(event))
                 return events.TransactionRejected(
                     event.transaction_id, event.transfers, hold_id, *failure
                 )
@@ -102,6 +102,12 @@ class Publisher(Struct, frozen=True):
                 return None
             case _:
                 return event if isinstance(event, PublicEvent) else None
+
+
+def _key(
+    event: events.TransferFinished | events.SharePosted | events.ShareReleased,
+) -> IdempotencyKey:
+    return event.from_account_id, event.transaction_id
 
 
 def _content(transfer: _Content) -> tuple[str, str, int, str, str]:

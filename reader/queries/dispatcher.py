@@ -46,7 +46,6 @@ from contracts.messages.queries import (
     encode_response,
 )
 from contracts.postings import PAYING_STEPS
-from contracts.slot_map import SlotMap
 from infra.runtime.waits import Progress
 from infra.storage.checked_file import CorruptFileError
 from reader.core.projection import Projection
@@ -88,7 +87,6 @@ class QueryDispatcher:
         lookups: Lookups,
         on_damage: Callable[[CorruptFileError], None],
         journal: JournalCache,
-        slots: SlotMap,
     ) -> None:
         """`projected` counts sequences. `catch_up` is that of the partition's ReadIndex."""
         self._partition = partition
@@ -97,7 +95,7 @@ class QueryDispatcher:
         self._account_handler = AccountQueryHandler(partition, projection, history, lookups)
         self._hold_handler = HoldQueryHandler(partition, projection, history)
         self.transfers = TransferQueryHandler(partition, projection, history, lookups)
-        publisher = publisher_of(partition, slots, projection.directory, self.transfers)
+        publisher = publisher_of(projection.directory, self.transfers)
         self._feed = FeedQueryHandler(partition, journal, publisher)
         self._projected = projected
         self._catch_up = catch_up

@@ -19,7 +19,6 @@ from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.feed import HASH_PREFIX_BYTES, FeedQuery, FeedRecord, FeedResponse, Position
 from contracts.messages.frames import FrameDecodeError, decode_events, frame_hash
 from contracts.messages.queries import Missing, TransferQuery, TransferResponse
-from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier, Link
@@ -41,10 +40,15 @@ SLICES_MAX: Final = 256
 _RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - 1_024
 
 
-def publisher_of(
-    partition: int, slots: SlotMap, directory: Directory, transfers: TransferQueryHandler
-) -> Publisher:
+def publisher_of(directory: Directory, transfers: TransferQueryHandler) -> Publisher:
     """Return the publisher for events that a partition has already projected."""
+
+    def drives(key: IdempotencyKey) -> bool:
+        # Not by the slot map, which readers can't read: nothing checks their EWALLET_PARTITIONS.
+        if directory.account(key[0]) is not None:
+            return True
+        # Only the driver records a transaction, even one whose first payer was never opened.
+        return isinstance(transfers.transfer(TransferQuery(*key)), TransferResponse)
 
     def currency_of(account_id: str) -> str:
         account = directory.account(account_id)
@@ -61,9 +65,7 @@ def publisher_of(
         assert transaction is not None, "only a begun transaction is aborted"
         return transaction.hold_id
 
-    return Publisher(
-        lambda account: slots.partition_of(account) == partition, currency_of, transfer_of, hold_of
-    )
+    return Publisher(drives, currency_of, transfer_of, hold_of)
 
 
 class FeedQueryHandler:

@@ -10,7 +10,6 @@ from msgspec import Struct
 
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.status import ReaderPartition
-from contracts.slot_map import SlotMap
 from contracts.subjects import READER_QUEUE, journal_stream, query_all_subject, query_subject
 from infra.broker.high_water_mark import HighWaterMark, HighWaterMarkFile
 from infra.broker.port import Broker, Consumer, StoredMessage, SubjectSubscription
@@ -46,7 +45,6 @@ class Shared(Struct, frozen=True):
     due_events: int
     """Number of new events after which a partition flushes its memtable."""
     journal: JournalCache
-    slots: SlotMap
 
 
 class Partition:
@@ -206,7 +204,6 @@ class Partition:
             lookups=self._shared.lookups,
             on_damage=self.flusher.give_up,
             journal=self._shared.journal,
-            slots=self._shared.slots,
         )
         handler = dispatcher.response_bytes
         self._served += [

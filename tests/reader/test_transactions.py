@@ -9,6 +9,8 @@ from contracts.cursors import parse_cursor
 from contracts.limits import CHANGE_FRAME_CHANGES_MAX, PAGE_ENTRIES_MAX, TRANSACTION_TRANSFERS_MAX
 from contracts.messages.changes import Change, ChangeFrame, Direction, Kind
 from contracts.messages.commands import LinkedTransfer, PlaceHold, Transaction
+from contracts.messages.events import TransactionCompleted, TransactionRejected
+from contracts.messages.feed import FeedQuery, FeedResponse, Position
 from contracts.messages.queries import (
     ChangesQuery,
     ChangesResponse,
@@ -29,7 +31,7 @@ from tests.reader.histories import marketplace_writer, opened_writer, transfer
 from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running
 from tests.reader.test_changes import Heard
-from tests.reader.transaction_events import Proceed
+from tests.reader.transaction_events import Proceed, Share
 
 
 def transaction(name: str, *transfers: tuple[str, str, int], hold_id: str = "") -> Transaction:
@@ -74,6 +76,22 @@ async def test_an_aborted_transaction_leaves_no_entry(tmp_path: Path) -> None:
         for account_id in ("anna", "bert"):
             page = await reader.query(StatementQuery(account_id, 0, writer.tip.sequence))
             assert page == EntriesResponse(0, writer.tip.sequence, "USD", [], None)
+
+
+@pytest.mark.parametrize(("choice", "kind"), [(1, TransactionCompleted), (0, TransactionRejected)])
+async def test_only_the_driver_publishes_a_transaction_whatever_partition_count_a_reader_has(
+    tmp_path: Path, choice: int, kind: type[TransactionCompleted | TransactionRejected]
+) -> None:
+    journals, writer = Journals(), opened_writer()
+    driven = transaction("here", ("anna", "bert", 20), ("bert", "far-1", 2))
+    other = transaction("there", ("far-1", "bert", 20), ("far-1", "anna", 2))
+    writer.write([("p1", 1, [driven, *[Proceed(0, choice)] * 4, *[Share(other, choice)] * 4])])
+    await journals.append(writer.frames)
+    async with Running(journals, tmp_path) as reader:  # it assumes one partition
+        page = await reader.query(FeedQuery(Position(), PAGE_ENTRIES_MAX))
+    assert isinstance(page, FeedResponse)
+    published = [record.event for record in page.records]
+    assert [each.transaction_id for each in published if isinstance(each, kind)] == ["here"]
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -21,7 +21,6 @@ from contracts.messages.queries import (
     TransfersQuery,
     TransfersResponse,
 )
-from contracts.slot_map import SlotMap
 from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from reader.core.projection import COLUMNS_MIN
@@ -70,7 +69,6 @@ async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> Non
             lookups=Lookups(thread),
             on_damage=lambda _: None,
             journal=JournalCache(MemoryServer(lambda: 0).connect()),
-            slots=SlotMap(1),
         )
         for change in changes[:: 1 + len(changes) // 20]:
             cursor = change.account_id, change.sequence

@@ -45,7 +45,6 @@ from contracts.messages.queries import (
     UnfinishedQuery,
 )
 from contracts.rejections import Rejection
-from contracts.slot_map import SlotMap
 from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from infra.storage import rows, segments
@@ -288,7 +287,6 @@ async def _check(desk: Desk, books: TransactionBooks, requests: list[Query]) -> 
             lookups=Lookups(threads),
             on_damage=_no_damage,
             journal=JournalCache(MemoryServer(lambda: 0).connect()),
-            slots=SlotMap(1),
         )
         for query in requests:
             if _claimed(query) > tip:
