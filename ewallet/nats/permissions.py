@@ -122,6 +122,8 @@ def _reader(partitions: Sequence[int]) -> Permissions:
                 f"{API_PREFIX}STREAM.INFO.{stream}"
                 for stream in (*journals, subjects.WALLET_STREAM)
             ),
+            # `ewallet sql` checks that the wallet has no further partition.
+            f"{API_PREFIX}STREAM.INFO.{subjects.journal_stream(len(partitions))}",
             *(f"{API_PREFIX}STREAM.MSG.GET.{stream}" for stream in journals),
             *(f"{API_PREFIX}CONSUMER.DELETE.{stream}.*" for stream in journals),
             *(subjects.consumer_subject(stream) for stream in journals),

@@ -15,6 +15,9 @@ import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.slot_map import SlotMap
+from ewallet.embedded.data_folder import DataFolder
+from ewallet.nats.configuration import read_urls
+from ewallet.nats.permissions import Role
 from ewallet_client import AsyncWalletClient
 from tests.system.bank import PROTOCOLS
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet
@@ -153,6 +156,21 @@ def test_results_can_be_piped_and_errors_are_explained(wallet: Stack) -> None:
     mistaken = sql(wallet, "SELECT amont FROM transfers")
     assert mistaken.returncode == 1
     assert 'Referenced column "amont" not found' in mistaken.stderr
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [((), "EWALLET_PARTITIONS must be set"), (("--partitions", "1"), "more partitions than 1")],
+)
+def test_external_servers_need_the_wallets_partition_count(
+    wallet: Stack, tmp_path: Path, options: tuple[str, ...], error: str
+) -> None:
+    url, _ = read_urls(DataFolder(wallet.data).nats_configuration.read_text(), Role.READER)
+    copy = str(tmp_path / "copy.duckdb")
+    ended = sql(wallet, "FROM totals", "--nats-url", url, "--database", copy, *options)
+    assert error in ended.stderr
+    assert "Traceback" not in ended.stderr
+    assert ended.returncode
 
 
 def test_files_with_account_data_are_private_and_never_half_written(

@@ -10,7 +10,7 @@ import os
 import select
 import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -18,12 +18,20 @@ import click
 import uvloop
 
 from contracts.chain import UnsupportedFormatError
+from contracts.limits import PARTITION_COUNT_MAX
+from contracts.subjects import journal_stream
 from ewallet.cli.options import Function, setting
 from ewallet.embedded.data_folder import DataFolder
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.port import Broker, BrokerError, FatalBrokerError, NoResponseError
+from infra.broker.port import (
+    Broker,
+    BrokerError,
+    FatalBrokerError,
+    JournalLostError,
+    NoResponseError,
+)
 from infra.runtime.connection import connect as connect_to
 from infra.runtime.process import FatalError, run_until
 from infra.runtime.settings import JournalSettings, ServerSettings, read_settings
@@ -133,8 +141,11 @@ def exit_fatal(why: str) -> NoReturn:
 
 
 def reader_settings(servers: Mapping[str, Any]) -> JournalSettings:
-    """Return the settings with which a reader of these servers runs."""
-    return read_settings(JournalSettings, environment_of(Role.READER, servers))
+    """Return the settings with which a reader of these servers runs. Raise click.UsageError."""
+    try:
+        return read_settings(JournalSettings, environment_of(Role.READER, servers))
+    except FatalError as error:
+        raise click.UsageError(str(error)) from error
 
 
 async def read_as_reader(
@@ -151,8 +162,23 @@ async def read_as_reader(
     os.nice(_NICENESS)
     settings = reader_settings(servers)
     async with connected(name, servers, Role.READER) as broker:
+        await _check_partition_count(broker, settings.partition_count)
         watchdog = _watch_for_disconnect(settings, servers, restart_hint)
         await run_until(asyncio.Event(), watchdog, read(broker))
+
+
+async def _check_partition_count(broker: Broker, partition_count: int) -> None:
+    """Raise FatalError if the wallet has more partitions, which would silently be left out.
+
+    Readers can't read the slot map, because it shares a bucket with the API keys.
+    """
+    if partition_count < PARTITION_COUNT_MAX:
+        with suppress(JournalLostError):
+            await broker.extent(journal_stream(partition_count))
+            raise FatalError(
+                f"The wallet has more partitions than {partition_count}. Set --partitions to their"
+                " number, which `ewallet status` shows."
+            )
 
 
 async def _watch_for_disconnect(
