@@ -115,6 +115,7 @@ async def test_an_append_to_a_lost_leader_times_out_and_the_new_leader_accepts_t
 async def test_a_server_hands_over_its_journal_during_a_graceful_shutdown(
     cluster: NatsCluster, leader: int, broker: NatsBroker
 ) -> None:
+    await until_replicas_are_current(broker)
     assert await asyncio.to_thread(cluster.retire, leader) == 0
     await append(broker, b"after")
     (ended,) = cluster.logged(leader, "Server Exiting")
@@ -125,6 +126,17 @@ async def test_a_server_hands_over_its_journal_during_a_graceful_shutdown(
         if at < ended
     ]
     assert max(elected)[1] != leader, "it ended first"
+
+
+async def until_replicas_are_current(broker: NatsBroker) -> None:
+    """A handover to a lagging follower fails, and `/healthz` passes while one still lags."""
+    for _ in range(round(HANG_S / RETRY_S)):
+        response = await broker.api(f"STREAM.INFO.{STREAM}")
+        followers = response.get("cluster", {}).get("replicas", [])
+        if [each["current"] for each in followers] == [True] * (SERVERS - 1):
+            return
+        await asyncio.sleep(RETRY_S)
+    raise TimeoutError(f"the journal's followers have not caught up: {response}")
 
 
 @pytest.mark.usefixtures("leader")
