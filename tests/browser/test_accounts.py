@@ -1,5 +1,6 @@
 """Accounts in the console: the listing, live balances, statements and past balances."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 
@@ -182,13 +183,19 @@ def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedW
 def test_a_busy_account_shows_samples_of_its_balance(visit: Visit, wallet: BrowsedWallet) -> None:
     """A page of a statement has 500 entries at most."""
     payer, payee = wallet.open("busy-payer", "1000"), wallet.open("busy-payee")
+    first_at = wallet.pay(payer, payee, "1.00", "busy-first")["completed_at"]
     with ThreadPoolExecutor(8) as threads:
-        names = [f"busy-{number}" for number in range(501)]
+        names = [f"busy-{number}" for number in range(500)]
         list(threads.map(lambda name: wallet.pay(payer, payee, "1.00", name), names))
+    # A minute has a sample for each second, so the last one is at the first payment.
+    visit.page.clock.set_fixed_time(datetime.fromisoformat(first_at) + timedelta(seconds=1))
     visit.expected = "status of 404"  # it was not open yet at the first samples
     page = visit.go(f"accounts/{payee}")
-    page.get_by_label("Show").select_option("1 hour")
     slider = page.get_by_role("slider", name="Balance over time")
+    expect(slider).to_have_attribute("max", re.compile(r"^(?![01]$)"))  # samples are shown
     slider.focus()
-    page.keyboard.press("ArrowLeft")
-    expect(readout(page)).to_contain_text("· 501.00 USD")
+    for balance in ("501.00 USD", "1.00 USD"):
+        page.keyboard.press("ArrowLeft")
+        expect(readout(page)).to_contain_text(f"· {balance}")
+    with page.expect_request(lambda request: "?at=" in request.url):
+        page.get_by_label("Show").select_option("1 hour")
