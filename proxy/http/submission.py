@@ -70,7 +70,13 @@ _UPDATES: Final = (ChangeAccount, VoidHold)
 """The commands that create nothing, and so succeed with 200."""
 
 _Response = TypeVar(
-    "_Response", AccountResponse, EntriesResponse, TransferResponse, HoldResponse, HoldsResponse
+    "_Response",
+    AccountResponse,
+    CreditStepsResponse,
+    EntriesResponse,
+    HoldResponse,
+    HoldsResponse,
+    TransferResponse,
 )
 
 
@@ -131,9 +137,8 @@ def _failed_leg(command: ClientCommand, result: Result) -> int | None:
 
 
 async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord]:
-    """Return the steps that the payee's partition took for a transfer."""
-    found = await app.gateway.query(query)
-    return found.steps if isinstance(found, CreditStepsResponse) else ()
+    """Return the steps that the payee's partition took for a transfer. Raise Problem."""
+    return (await query_reader(app, query, CreditStepsResponse)).steps
 
 
 def _pending(app: App, command: ClientCommand) -> WholeResponse:

@@ -25,6 +25,7 @@ from proxy.http.endpoints.endpoint import (
 )
 from proxy.http.submission import query_reader, submit
 from proxy.http.whole_response import WholeResponse, json_response
+from proxy.problems import Problem
 from proxy.requests.parameters import HoldIdParameters, HoldParameters, HoldsParameters
 from proxy.requests.transactions import HoldRequest, parse_hold
 from proxy.responses.holds import Hold, HoldPage, HoldPending, hold_list, hold_state
@@ -46,12 +47,18 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
 
 async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) -> str:
     """Return the currency of a hold to be placed. Raise Problem if the client may not know it."""
-    account = await app.gateway.query(AccountQuery(account_id, owner=owner))
-    if isinstance(account, AccountResponse):
-        return account.currency
-    # A former owner can't read the account, but may retry a hold that it placed.
-    query = HoldQuery(account_id, hold_id, owner=owner)
-    return (await query_reader(app, query, HoldResponse)).currency
+    try:
+        account = await query_reader(app, AccountQuery(account_id, owner=owner), AccountResponse)
+    except Problem as problem:
+        if problem.kind is not problems.ACCOUNT_NOT_FOUND:
+            raise
+        # A former owner can't read the account, but may retry a hold that it placed.
+        query = HoldQuery(account_id, hold_id, owner=owner)
+        try:
+            return (await query_reader(app, query, HoldResponse)).currency
+        except Problem as second:  # if only the hold is missing, the account was opened meanwhile
+            raise (problem if second.kind is problems.HOLD_NOT_FOUND else second) from None
+    return account.currency
 
 
 async def void_hold(app: App, request: Request) -> WholeResponse:

@@ -7,8 +7,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from contracts.messages.queries import AccountQuery, CreditStepsQuery
 from contracts.slot_map import SlotMap
 from proxy.access.identity import Scope
+from proxy.gateway.gateway import OneAccountQuery
+from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.timestamps import format_timestamp
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
 from tests.proxy.conftest import Wallet, run_wallet
@@ -240,6 +243,42 @@ async def test_an_expired_hold_can_be_neither_captured_nor_voided(wallet: Wallet
     assert (await call(wallet, "PUT", HOLD, body)).body["status"] == "expired"
     assert (await call(wallet, "PUT", f"{HOLD}-late", body)).error == (422, "expiry_in_past", None)
     assert await books(wallet, "held") == NOTHING
+
+
+def time_out(kind: type[OneAccountQuery], wallet: Wallet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give the reader no time to learn the journal's end, for one kind of query."""
+    send = wallet.gateway.query
+
+    async def query(sent: OneAccountQuery) -> object:
+        with monkeypatch.context() as patch:
+            if isinstance(sent, kind):
+                patch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0)
+            return await send(sent)
+
+    monkeypatch.setattr(wallet.gateway, "query", query)
+
+
+async def test_a_hold_whose_account_cant_be_read_in_time_gets_503_and_can_be_retried(
+    wallet: Wallet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    time_out(AccountQuery, wallet, monkeypatch)
+    assert (await call(wallet, "PUT", HOLD, {"amount": "80.00"})).status == 503
+    monkeypatch.undo()
+    assert (await call(wallet, "PUT", HOLD, {"amount": "80.00"})).status == 201
+
+
+async def test_a_transfer_whose_payees_steps_cant_be_read_in_time_is_not_shown_without_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with run_wallet(4) as wallet:
+        await wallet.open(BANK, overdraft="1000.00")
+        body = leg(BANK, ANN, "1.00") | {"transaction_id": "t1"}
+        sent = await call(wallet, "POST", "/wallet/transfer", body, **{COORDINATION_HEADER: "tcc"})
+        assert sent.body["code"] == "to_account_not_found"
+        path = f"/wallet/accounts/{BANK}/transfers/t1"
+        assert (await call(wallet, "GET", path)).status == 200
+        time_out(CreditStepsQuery, wallet, monkeypatch)
+        assert (await call(wallet, "GET", path)).status == 503
 
 
 async def test_a_rejected_hold_consumes_its_id(wallet: Wallet) -> None:
