@@ -156,11 +156,23 @@ class Cluster:
         return any(True for _ in self._monitored("/healthz", server))
 
     def down(self, *, forget: bool = False) -> None:
-        """Stop and remove the containers and networks, and with `forget` the volumes."""
+        """Stop and remove the containers and networks, and with `forget` the volumes.
+
+        Docker can miscount a network's endpoints when containers join or leave it concurrently,
+        and then won't remove the empty network until the engine restarts (moby/moby#42119). Such
+        a network is left behind, and `up` reuses it.
+        """
         self._note_quarantines()
         if forget:
             self._end_helper()
-        self._compose("down", *(["--volumes", "--timeout", "0"] if forget else []))
+        try:
+            self._compose("down", *(["--volumes", "--timeout", "0"] if forget else []))
+        except AssertionError as failure:
+            if "has active endpoints" not in str(failure):
+                raise
+            assert not self._compose("ps", "--all", "--quiet"), "containers were left behind"
+            volumes = self._docker("volume", "ls", "--quiet", f"--filter=name={self.project}_")
+            assert not (forget and volumes), "volumes were left behind"
 
     def restart(self, service: str) -> None:
         self._docker("restart", self._name(service))
