@@ -160,7 +160,7 @@ class Cluster:
 
         Docker can miscount a network's endpoints when containers join or leave it concurrently,
         and then won't remove the empty network until the engine restarts (moby/moby#42119). Such
-        a network is left behind, and `up` reuses it.
+        a network is left behind for `up` to reuse, or for `docker network prune` after a restart.
         """
         self._note_quarantines()
         if forget:
@@ -170,9 +170,10 @@ class Cluster:
         except AssertionError as failure:
             if "has active endpoints" not in str(failure):
                 raise
-            assert not self._compose("ps", "--all", "--quiet"), "containers were left behind"
+        assert not self._compose("ps", "--all", "--quiet"), "containers were left behind"
+        if forget:
             volumes = self._docker("volume", "ls", "--quiet", f"--filter=name={self.project}_")
-            assert not (forget and volumes), "volumes were left behind"
+            assert not volumes, f"volumes were left behind: {volumes}"
 
     def restart(self, service: str) -> None:
         self._docker("restart", self._name(service))
