@@ -11,6 +11,7 @@ import pytest
 from aiohttp import web
 from nats.aio.client import Client
 from nats.aio.transport import TcpTransport
+from nats.protocol.parser import Parser
 
 from infra.broker.nats import wire
 from proxy.http import connection
@@ -29,10 +30,12 @@ def attributes_read_by(kind: type) -> set[str]:
     ("ours", "theirs", "names"),
     [
         (wire, Client, {"_transport", "_nuid", "_process_info", "_current_server"}),
+        (wire, Client, {"_attempt_reconnect", "_status"}),
+        (wire, Parser, {"_process_pong"}),
         (wire, TcpTransport, {"_io_writer"}),
         (connection, web.RequestHandler, {"_request_count"}),
     ],
-    ids=["nats-py client", "nats-py transport", "aiohttp"],
+    ids=["nats-py client", "nats-py reconnect", "nats-py parser", "nats-py transport", "aiohttp"],
 )
 def test_the_library_still_uses_the_private_attributes_that_we_rely_on(
     ours: ModuleType, theirs: type, names: set[str]

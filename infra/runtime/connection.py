@@ -12,6 +12,7 @@ async def connect(
     role: str,
     replicas: int = 1,
     append_timeout_s: float = APPEND_S_MAX,
+    reconnect_timeout_s: float = 0,
     inbox: str | None = None,
 ) -> NatsBroker:
     """See NatsBroker.connect."""
@@ -22,6 +23,7 @@ async def connect(
         password=settings.nats_password,
         replicas=replicas,
         append_timeout_s=append_timeout_s,
+        reconnect_timeout_s=reconnect_timeout_s,
         ca_file=settings.nats_ca_file,
         archive=settings.archive,
         inbox=inbox,

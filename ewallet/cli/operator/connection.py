@@ -39,6 +39,8 @@ from infra.runtime.settings import JournalSettings, ServerSettings, read_setting
 _DATA_DIR: Final = Path(".ewallet")
 _STDOUT: Final = 1
 _CHECK_S: Final = 0.5
+_RECONNECT_TIMEOUT_S: Final = 30.0
+"""NATS drops a client that stalls for 6 s. Unlike a service, a command would lose all its work."""
 _NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
 
@@ -106,7 +108,9 @@ async def connected(
     no other may change the API keys or read the coordinator's journal.
     """
     settings = read_settings(ServerSettings, environment_of(role, servers))
-    broker = await connect_to(settings, name=name, role=role.value, **options)
+    broker = await connect_to(
+        settings, name=name, role=role.value, reconnect_timeout_s=_RECONNECT_TIMEOUT_S, **options
+    )
     try:
         yield broker
     finally:

@@ -70,12 +70,13 @@ replaced within one 1 s heartbeat.
 class NatsBroker(ArchivedJournals, NatsMessages):
     """A `Broker` on NATS, created by `connect`. It reconnects until it is closed."""
 
-    def __init__(self, client: Client, *, replicas: int, append_timeout_s: float) -> None:
-        super().__init__(client)
+    def __init__(
+        self, client: Client, *, replicas: int, append_timeout_s: float, reconnect_timeout_s: float
+    ) -> None:
+        super().__init__(client, reconnect_timeout_s=reconnect_timeout_s)
         self._replicas = replicas
         self._appends = Appends(client, timeout_s=append_timeout_s)
         self._consumers: set[NatsConsumer] = set()
-        self._reconnected = asyncio.Event()
         self._last_logged = ""
         """The last client error that was logged."""
         self._server = ""
@@ -93,6 +94,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         password: str | None = None,
         replicas: int = 1,
         append_timeout_s: float = APPEND_S_MAX,
+        reconnect_timeout_s: float = 0,
         ca_file: str | None = None,
         archive: Archive | None = None,
         inbox: str | None = None,
@@ -102,12 +104,18 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         `url` holds the comma-separated addresses of one cluster's servers. The role is also the
         user name, unless the addresses contain credentials. `replicas` is the replication factor of
         streams that this connection creates. After `append_timeout_s` without an acknowledgement,
-        an append's outcome is unknown. `ca_file` holds the CA certificates for tls:// addresses, if
-        not the system's. `archive` holds the messages truncated from journals. `inbox` replaces
-        the prefix of the role's inbox.
+        an append's outcome is unknown. While the connection is down, a request waits for up to
+        `reconnect_timeout_s` before it fails. `ca_file` holds the CA certificates for tls://
+        addresses, if not the system's. `archive` holds the messages truncated from journals.
+        `inbox` replaces the prefix of the role's inbox.
         """
         client = Client()
-        broker = cls(client, replicas=replicas, append_timeout_s=append_timeout_s)
+        broker = cls(
+            client,
+            replicas=replicas,
+            append_timeout_s=append_timeout_s,
+            reconnect_timeout_s=reconnect_timeout_s,
+        )
         broker.archive = archive
         servers = [each.strip() for each in url.split(",")]
         shuffle(servers)  # once, not on each reconnect, so that a lost server is tried last
@@ -287,12 +295,6 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         with suppress(nats.errors.Error):
             await self._client.flush(_FLUSH_S_MAX)
         await self._client.close()
-
-    async def connected(self) -> None:
-        """See the port."""
-        while not self._client.is_connected:
-            self._reconnected.clear()
-            await self._reconnected.wait()
 
     async def _on_leader_elected(self, message: Msg) -> None:
         stream = message.subject.rpartition(".")[2]

@@ -44,8 +44,10 @@ class NatsSubscription:
 class NatsMessages:
     """The part of `NatsBroker` that consumes no stream."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, *, reconnect_timeout_s: float) -> None:
         self._client = client
+        self._reconnect_timeout_s = reconnect_timeout_s
+        self._reconnected = asyncio.Event()
         self._responses: set[asyncio.Task[None]] = set()
         self._closed = asyncio.Event()
         self._bug: Exception | None = None
@@ -54,6 +56,12 @@ class NatsMessages:
     def is_connected(self) -> bool:
         """See the port."""
         return self._client.is_connected
+
+    async def connected(self) -> None:
+        """See the port."""
+        while not self._client.is_connected:
+            self._reconnected.clear()
+            await self._reconnected.wait()
 
     async def publish(self, subject: str, data: bytes) -> None:
         """See the port."""
@@ -110,6 +118,10 @@ class NatsMessages:
         headers: Mapping[str, str] | None = None,
     ) -> bytes:
         """See the port."""
+        if self._reconnect_timeout_s:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._reconnect_timeout_s):
+                    await self.connected()
         if not self._client.is_connected:  # nats-py would leak a future
             raise NoResponseError(f"{subject}: not connected")
         cancellations = _cancellations()
@@ -178,17 +190,18 @@ class NatsMessages:
     ) -> dict[str, Any]:
         """Return the decoded response to a JetStream API request, including error responses.
 
-        The request is retried on timeout, so it must be idempotent.
+        The request is retried on timeout, so it must be idempotent. `timeout_s` sets the number of
+        attempts, not a deadline, which a stall of this process would use up.
         """
         data = b"" if body is None else msgspec.json.encode(body)
-        deadline_s = asyncio.get_running_loop().time() + timeout_s
         retry_s = min(timeout_s, _API_RETRY_S)
+        attempts_left = int(timeout_s / retry_s)
         while True:
             try:
                 response = await self.request(f"$JS.API.{verb}", data, timeout_s=retry_s)
             except NoResponseError as failure:
-                is_over = asyncio.get_running_loop().time() + retry_s > deadline_s
-                if is_over or not isinstance(failure.__cause__, TimeoutError):
+                attempts_left -= 1
+                if not attempts_left or not isinstance(failure.__cause__, TimeoutError):
                     raise
             else:
                 decoded: dict[str, Any] = msgspec.json.decode(response)

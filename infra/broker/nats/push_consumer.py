@@ -3,7 +3,6 @@
 Each new push consumer has its own name and inbox, so late messages from an old one are ignored.
 """
 
-import asyncio
 import logging
 from contextlib import suppress
 from secrets import token_hex
@@ -24,8 +23,8 @@ HEARTBEAT_S: Final = 0.5
 """How often a consumer sends a heartbeat while it has nothing to deliver."""
 REQUEST_S: Final = 0.5
 """Timeout after which the request for a consumer is retried."""
-_ELECTION_S: Final = 8.0
-"""How long requests are retried without getting a response."""
+_ATTEMPTS_MAX: Final = 16
+"""Requests that may time out in a row. Together they outlast an election."""
 _TIMEOUT_S: Final = 0.25
 _TIMEOUT_S_MAX: Final = 8.0
 _CONSUMER_EXISTS: Final = 10148
@@ -117,14 +116,14 @@ class PushConsumer:
     async def _request(self, name: str, inbox: str, first_sequence: int) -> dict[str, Any]:
         """Request a consumer and return the response, retrying during an election."""
         verb = f"CONSUMER.CREATE.{self._stream}.{name}"
-        clock = asyncio.get_running_loop().time
-        deadline_s = clock() + _ELECTION_S
+        attempts_left = _ATTEMPTS_MAX
         while True:
             body = consumer_request(self._stream, name, inbox, first_sequence)
             try:
                 return await self._api(verb, body, timeout_s=REQUEST_S)
             except NoResponseError as failure:
-                if clock() > deadline_s or not isinstance(failure.__cause__, TimeoutError):
+                attempts_left -= 1
+                if not attempts_left or not isinstance(failure.__cause__, TimeoutError):
                     # Omit the consumer's name, so that callers that retry log this only once.
                     reason = str(failure).partition(": ")[2]
                     raise NoResponseError(

@@ -1,13 +1,13 @@
-"""nats-py's client, with unguessable reply subjects and safe writes to a broken connection.
+"""nats-py's client, with unguessable reply subjects and safe handling of a broken connection.
 
 nats-py detects a broken connection by reading, shortly after it breaks. A write in between would
 raise the event loop's own errors, which would terminate the process as a bug. Dropping the write is
 safe: any message can be lost at any time, and callers that need to know wait for a response.
 
 This is the only module that uses private attributes of nats-py, which has no public hooks for the
-transport, the reply subjects or the server's greeting: `_transport`, `_io_writer`, `_nuid`,
-`_process_info` and `_current_server`. If a release renamed one, our override would silently stop
-working, so `pyproject.toml` caps the version and a test checks each name.
+transport, the reply subjects, the server's greeting or the reconnect loop. If a release renamed
+one, our override would silently stop working, so `pyproject.toml` caps the version and
+`tests/test_private_attributes.py` checks each name.
 """
 
 import asyncio
@@ -77,12 +77,17 @@ class Wire(TcpTransport):
 
         With TLS, closing could take 30 s, or never finish after a failed handshake.
         """
-        try:
+        # Forget the writer: once a wait for it is cancelled, all later ones raise CancelledError.
+        writer, self._io_writer = self._io_writer, None
+        if writer is None:
+            return
+        with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSING_S):
-                await super().wait_closed()  # type: ignore[no-untyped-call]
-        except TimeoutError:
-            if self._io_writer is not None:
-                self._io_writer.transport.abort()
+                try:
+                    await writer.wait_closed()
+                except asyncio.CancelledError:  # by the timeout or by the caller
+                    writer.transport.abort()
+                    raise
 
 
 class _RandomNuid(NUID):
@@ -104,6 +109,32 @@ class Client(nats.aio.client.Client):
         super().__init__()
         self._transport = Wire()
         self._nuid = _RandomNuid()
+        self._reconnect_loop: asyncio.Task[Any] | None = None
+
+    async def close(self) -> None:
+        """Close the connection permanently, even in the middle of a reconnect."""
+        await self._stop_reconnecting()
+        await super().close()
+
+    async def _attempt_reconnect(self) -> None:
+        """Run nats-py's reconnect loop, once the previous one has ended.
+
+        nats-py cancels a loop only once, which the loop may swallow. It would then compete with its
+        successor for the transport, or reopen a closed client.
+        """
+        await self._stop_reconnecting()
+        self._reconnect_loop = asyncio.current_task()
+        self._status = self.RECONNECTING  # the previous loop may have changed it
+        await super()._attempt_reconnect()
+
+    async def _stop_reconnecting(self) -> None:
+        while self._reconnect_loop is not None and not self._reconnect_loop.done():
+            await _cancel_and_wait(self._reconnect_loop)
+
+    async def _process_pong(self) -> None:
+        """Ignore the response to a cancelled flush, which would end nats-py's read loop."""
+        with suppress(asyncio.InvalidStateError):
+            await super()._process_pong()
 
     async def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:  # noqa: FBT001, FBT002
         """Reject a server at a tls:// address that offers no TLS.
@@ -126,12 +157,17 @@ async def run_with_timeout(seconds: float, work: Coroutine[Any, Any, None]) -> N
     try:
         await asyncio.wait([task], timeout=seconds)
     finally:
-        while not task.done():
-            task.cancel()
-            await asyncio.wait([task], timeout=_CANCEL_AGAIN_S)
+        await _cancel_and_wait(task)
     if task.cancelled():
         raise TimeoutError
     task.result()
+
+
+async def _cancel_and_wait(task: asyncio.Task[Any]) -> None:
+    """Cancel a task repeatedly until it has ended."""
+    while not task.done():
+        task.cancel()
+        await asyncio.wait([task], timeout=_CANCEL_AGAIN_S)
 
 
 def tls_context(ca_file: str | None) -> ssl.SSLContext | None:

@@ -1,18 +1,20 @@
 """A connection that loses its server finds another one."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from contracts.subjects import queue_stream
+from contracts.subjects import journal_stream, queue_stream
+from ewallet.cli.operator import connection as command
 from infra.broker.nats import broker as nats_broker
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.port import BrokerError
+from infra.broker.port import BrokerError, NoResponseError
 from tests.client.relay import Relay, run_relay
-from tests.connections import DEADLINE_S, connected
+from tests.connections import DEADLINE_S, connected, logged_errors
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = pytest.mark.server
@@ -21,6 +23,8 @@ LOSSES = 8
 CONNECTIONS = 20
 """A coin would have to fall on the same side so often."""
 RETRY_S = 0.01
+ITERATIONS = 60
+"""More iterations of the event loop than a reconnect takes."""
 
 
 @asynccontextmanager
@@ -108,3 +112,111 @@ async def test_a_consumer_closed_while_disconnected_stays_closed(tmp_path: Path)
             relay.is_silent = False
             await broker.connected()
         await kept.close()
+
+
+@pytest.fixture
+def _no_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a reconnect take a number of iterations of the event loop, instead of a time."""
+    monkeypatch.setattr(nats_broker, "_RECONNECT_WAIT_S", 0)
+
+
+async def cut_and_advance(relay: Relay, iterations: int) -> None:
+    """Cut the connection, and let the client reconnect for some iterations of the event loop."""
+    relay.cut()
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+
+
+def client_tasks() -> list[str]:
+    names = (getattr(task.get_coro(), "__qualname__", "") for task in asyncio.all_tasks())
+    return sorted(name for name in names if name.startswith("Client."))
+
+
+@pytest.mark.usefixtures("_no_backoff")
+async def test_closing_at_any_point_of_a_reconnect_leaves_nothing_running(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with lines(tmp_path, 1) as (relay,):
+        others = client_tasks()
+        for iterations in range(ITERATIONS):
+            async with connected(urls([relay])) as broker:
+                await cut_and_advance(relay, iterations)
+                await broker._client.close()  # noqa: SLF001  # `broker.close` would flush first
+                await asyncio.sleep(RETRY_S)
+                assert client_tasks() == others, f"after {iterations} iterations"
+                assert not broker.is_connected
+    assert not logged_errors(caplog)
+
+
+@pytest.mark.usefixtures("_no_backoff")
+async def test_a_connection_recovers_from_a_loss_at_any_point_of_a_reconnect(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with (
+        lines(tmp_path, 1) as (relay,),
+        connected(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
+    ):
+        for iterations in range(ITERATIONS):
+            await cut_and_advance(relay, iterations)
+            await cut_and_advance(relay, ITERATIONS)
+            assert await broker.last_sequence(journal_stream(0)) == 0
+    assert not logged_errors(caplog)
+
+
+async def test_a_cancelled_flush_does_not_break_the_connection(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with lines(tmp_path, 1) as (relay,), connected(urls([relay])) as broker:
+        flush = asyncio.create_task(broker._client.flush())  # noqa: SLF001  # as in a reconnect
+        await asyncio.sleep(0)
+        flush.cancel()
+        assert await broker.last_sequence(journal_stream(0)) == 0
+    assert not logged_errors(caplog)
+
+
+async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_path: Path) -> None:
+    async with (
+        lines(tmp_path, 1) as (relay,),
+        command.connected("test", {"nats_url": urls([relay])}) as of_command,
+        connected(urls([relay])) as of_service,
+    ):
+        relay.is_silent = True
+        relay.cut()
+        async with asyncio.timeout(DEADLINE_S):
+            while of_command.is_connected or of_service.is_connected:  # noqa: ASYNC110  # no event
+                await asyncio.sleep(RETRY_S)
+        waiting = asyncio.create_task(of_command.last_sequence(journal_stream(0)))
+        with pytest.raises(NoResponseError, match="not connected"):
+            await of_service.last_sequence(journal_stream(0))
+        await asyncio.sleep(RETRY_S)
+        relay.is_silent = False
+        relay.cut()
+        assert await waiting == 0
+
+
+async def test_a_request_fails_if_the_connection_stays_down(tmp_path: Path) -> None:
+    async with (
+        lines(tmp_path, 1) as (relay,),
+        connected(urls([relay]), reconnect_timeout_s=RETRY_S) as broker,
+    ):
+        relay.is_silent = True
+        relay.cut()
+        with pytest.raises(NoResponseError, match="not connected"):
+            await broker.last_sequence(journal_stream(0))
+
+
+async def test_a_stall_of_the_process_does_not_use_up_the_retries_of_a_request(
+    tmp_path: Path,
+) -> None:
+    timeout_s = 3
+    async with (
+        lines(tmp_path, 1) as (relay,),
+        connected(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,
+    ):
+        relay.is_silent = True
+        request = asyncio.create_task(broker.api("INFO", timeout_s=timeout_s))
+        await asyncio.sleep(RETRY_S)
+        relay.cut()
+        time.sleep(timeout_s)  # noqa: ASYNC251  # the stall
+        relay.is_silent = False
+        assert "error" not in await request

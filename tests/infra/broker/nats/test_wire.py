@@ -19,7 +19,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
 from infra.broker.nats.wire import Wire, run_with_timeout
 from infra.broker.port import DisconnectedError, FatalBrokerError
-from tests.connections import DEADLINE_S
+from tests.connections import DEADLINE_S, logged_errors
 
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER of a socket that is reset when it is closed, as by a process that is killed."""
@@ -49,6 +49,11 @@ def _flush_never_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Client.flush, "__defaults__", (10 * int(DEADLINE_S),))
 
 
+def _reset(writer: asyncio.StreamWriter) -> None:
+    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
+    writer.transport.abort()
+
+
 class Peer:
     """A server that speaks enough of the protocol for a connection, until it resets it."""
 
@@ -56,6 +61,9 @@ class Peer:
         self.url = ""
         self.ended = asyncio.Event()
         """Whether a client has ended a connection."""
+        self.is_dropping = False
+        """While set, each connection is reset at its first ping after the handshake."""
+        self.dropped = asyncio.Semaphore(0)
         self._writers: list[asyncio.StreamWriter] = []
 
     async def start(self) -> asyncio.Server:
@@ -65,17 +73,22 @@ class Peer:
 
     def reset(self) -> None:
         for writer in self._writers:
-            connection = writer.get_extra_info("socket")
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
-            writer.transport.abort()
+            _reset(writer)
 
     async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writers.append(writer)
         writer.write(INFO)
+        is_greeted = False
         try:
             while line := await reader.readline():
-                if line == b"PING\r\n":
-                    writer.write(b"PONG\r\n")
+                if line != b"PING\r\n":
+                    continue
+                if self.is_dropping and is_greeted:
+                    _reset(writer)
+                    self.dropped.release()
+                    return
+                writer.write(b"PONG\r\n")
+                is_greeted = True
         except ConnectionError:
             pass
         finally:
@@ -119,6 +132,45 @@ def test_an_abandoned_connection_is_closed(run: Loop) -> None:
             wire.close()
 
     run(work)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_a_connection_that_did_not_close_in_time_can_be_closed_again(run: Loop) -> None:
+    async def work() -> None:
+        peer = Peer()
+        wire: Any = Wire()
+        async with await peer.start():
+            await wire.connect(urlparse(peer.url), 1_024, int(DEADLINE_S))
+            await wire.wait_closed()  # times out, as when a server does not respond
+            await peer.ended.wait()
+            wire.close()
+            await wire.wait_closed()
+
+    run(work)
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
+def test_a_client_that_is_dropped_after_each_handshake_closes_without_errors(
+    run: Loop, caplog: pytest.LogCaptureFixture
+) -> None:
+    """This happens to a process that is starved of CPU time. Each drop interrupts a reconnect."""
+
+    async def work() -> None:
+        peer = Peer()
+        async with await peer.start():
+            broker = await NatsBroker.connect(peer.url, name="test", role="test")
+            peer.is_dropping = True
+            peer.reset()
+            for _ in range(5):
+                await peer.dropped.acquire()
+            while broker.is_connected:  # noqa: ASYNC110  # no event to await
+                await asyncio.sleep(0.01)
+            await broker.close()
+
+    run(work)
+    assert not logged_errors(caplog)
 
 
 def test_writing_before_the_connection_raises_nothing() -> None:
