@@ -40,7 +40,9 @@ _DATA_DIR: Final = Path(".ewallet")
 _STDOUT: Final = 1
 _CHECK_S: Final = 0.5
 _RECONNECT_TIMEOUT_S: Final = 30.0
-"""NATS drops a client that stalls for 6 s. Unlike a service, a command would lose all its work."""
+"""How long a request waits for a reconnect. NATS drops a client that stalls for 6 s, and a command,
+unlike a service, does not retry.
+"""
 _NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
 

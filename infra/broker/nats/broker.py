@@ -104,10 +104,10 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         `url` holds the comma-separated addresses of one cluster's servers. The role is also the
         user name, unless the addresses contain credentials. `replicas` is the replication factor of
         streams that this connection creates. After `append_timeout_s` without an acknowledgement,
-        an append's outcome is unknown. While the connection is down, a request waits for up to
-        `reconnect_timeout_s` before it fails. `ca_file` holds the CA certificates for tls://
-        addresses, if not the system's. `archive` holds the messages truncated from journals.
-        `inbox` replaces the prefix of the role's inbox.
+        an append's outcome is unknown. While the connection is down, `publish`, `request` and the
+        JetStream API wait up to `reconnect_timeout_s` before they fail. `ca_file` holds the CA
+        certificates for tls:// addresses, if not the system's. `archive` holds the messages
+        truncated from journals. `inbox` replaces the prefix of the role's inbox.
         """
         client = Client()
         broker = cls(

@@ -63,8 +63,15 @@ class NatsMessages:
             self._reconnected.clear()
             await self._reconnected.wait()
 
+    async def _wait_for_reconnect(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._reconnect_timeout_s):
+                await self.connected()
+
     async def publish(self, subject: str, data: bytes) -> None:
         """See the port."""
+        if self._reconnect_timeout_s:
+            await self._wait_for_reconnect()
         try:
             await self._client.publish(subject, data)
         except nats.errors.Error as error:
@@ -119,9 +126,7 @@ class NatsMessages:
     ) -> bytes:
         """See the port."""
         if self._reconnect_timeout_s:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._reconnect_timeout_s):
-                    await self.connected()
+            await self._wait_for_reconnect()
         if not self._client.is_connected:  # nats-py would leak a future
             raise NoResponseError(f"{subject}: not connected")
         cancellations = _cancellations()
@@ -190,8 +195,8 @@ class NatsMessages:
     ) -> dict[str, Any]:
         """Return the decoded response to a JetStream API request, including error responses.
 
-        The request is retried on timeout, so it must be idempotent. `timeout_s` sets the number of
-        attempts, not a deadline, which a stall of this process would use up.
+        The request is retried on timeout, so it must be idempotent. It gets as many attempts as fit
+        in `timeout_s`. They are counted, not timed, so a stall of this process can't use them up.
         """
         data = b"" if body is None else msgspec.json.encode(body)
         retry_s = min(timeout_s, _API_RETRY_S)

@@ -24,7 +24,7 @@ HEARTBEAT_S: Final = 0.5
 REQUEST_S: Final = 0.5
 """Timeout after which the request for a consumer is retried."""
 _ATTEMPTS_MAX: Final = 16
-"""Requests that may time out in a row. Together they outlast an election."""
+"""Attempts to create a consumer. At `REQUEST_S` each, they outlast an election."""
 _TIMEOUT_S: Final = 0.25
 _TIMEOUT_S_MAX: Final = 8.0
 _CONSUMER_EXISTS: Final = 10148

@@ -6,8 +6,8 @@ safe: any message can be lost at any time, and callers that need to know wait fo
 
 This is the only module that uses private attributes of nats-py, which has no public hooks for the
 transport, the reply subjects, the server's greeting or the reconnect loop. If a release renamed
-one, our override would silently stop working, so `pyproject.toml` caps the version and
-`tests/test_private_attributes.py` checks each name.
+one of these attributes, our override would silently stop working, so `pyproject.toml` caps the
+version and `tests/test_private_attributes.py` checks each name.
 """
 
 import asyncio
@@ -103,7 +103,11 @@ class _RandomNuid(NUID):
 
 
 class Client(nats.aio.client.Client):
-    """A client that sends over a Wire, and whose responses can't be forged by others."""
+    """A client that sends over a Wire, and whose responses can't be forged by others.
+
+    It runs one reconnect loop at a time, and needs `max_reconnect_attempts=-1`: a loop that gave up
+    would call `close`, which waits for the loop.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -132,7 +136,7 @@ class Client(nats.aio.client.Client):
             await _cancel_and_wait(self._reconnect_loop)
 
     async def _process_pong(self) -> None:
-        """Ignore the response to a cancelled flush, which would end nats-py's read loop."""
+        """Ignore the PONG for a cancelled flush. nats-py would raise, and end its read loop."""
         with suppress(asyncio.InvalidStateError):
             await super()._process_pong()
 

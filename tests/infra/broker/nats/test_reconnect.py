@@ -116,7 +116,7 @@ async def test_a_consumer_closed_while_disconnected_stays_closed(tmp_path: Path)
 
 @pytest.fixture
 def _no_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let a reconnect take a number of iterations of the event loop, instead of a time."""
+    """Reconnect without backoff, so that progress depends on loop iterations rather than time."""
     monkeypatch.setattr(nats_broker, "_RECONNECT_WAIT_S", 0)
 
 
@@ -177,21 +177,23 @@ async def test_a_cancelled_flush_does_not_break_the_connection(
 async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_path: Path) -> None:
     async with (
         lines(tmp_path, 1) as (relay,),
-        command.connected("test", {"nats_url": urls([relay])}) as of_command,
-        connected(urls([relay])) as of_service,
+        command.connected("test", {"nats_url": urls([relay])}) as command_broker,
+        connected(urls([relay])) as service_broker,
     ):
         relay.is_silent = True
         relay.cut()
         async with asyncio.timeout(DEADLINE_S):
-            while of_command.is_connected or of_service.is_connected:  # noqa: ASYNC110  # no event
+            while command_broker.is_connected or service_broker.is_connected:  # noqa: ASYNC110
                 await asyncio.sleep(RETRY_S)
-        waiting = asyncio.create_task(of_command.last_sequence(journal_stream(0)))
+        waiting = asyncio.create_task(command_broker.last_sequence(journal_stream(0)))
+        publishing = asyncio.create_task(command_broker.publish("a", b""))
         with pytest.raises(NoResponseError, match="not connected"):
-            await of_service.last_sequence(journal_stream(0))
+            await service_broker.last_sequence(journal_stream(0))
         await asyncio.sleep(RETRY_S)
         relay.is_silent = False
         relay.cut()
         assert await waiting == 0
+        await publishing
 
 
 async def test_a_request_fails_if_the_connection_stays_down(tmp_path: Path) -> None:
