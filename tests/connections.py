@@ -1,7 +1,5 @@
 """NATS connections for tests."""
 
-import gc
-import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
@@ -28,9 +26,3 @@ async def connected(url: str, role: str = "writer", **options: Any) -> AsyncIter
         yield broker
     finally:
         await broker.close()
-
-
-def logged_errors(caplog: pytest.LogCaptureFixture) -> list[str]:
-    """Return the logged errors, including the unretrieved exceptions of finished tasks."""
-    gc.collect()
-    return [each.getMessage() for each in caplog.records if each.levelno >= logging.ERROR]

@@ -129,7 +129,7 @@ def run_command(work: Coroutine[Any, Any, _T]) -> _T:
     except BrokenPipeError:  # click ends quietly
         raise
     except NoResponseError as error:
-        advice = "Check that a writer runs, and that the password is right for this command."
+        advice = "Check that NATS and a writer run, and that the password suits this command."
         click.echo(f"ewallet: {error}. {advice}", err=True)
         sys.exit(1)
     except (BrokerError, OSError) as error:

@@ -1,7 +1,9 @@
 """Fixtures: connections to every kind of broker."""
 
 import asyncio
-from collections.abc import AsyncIterator
+import gc
+import logging
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
@@ -25,6 +27,16 @@ def _timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(messages, "API_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(nats_broker, "_OFFER_TIMEOUT_S", DEADLINE_S)
     monkeypatch.setattr(monitoring, "_TIMEOUT_S", DEADLINE_S)
+
+
+@pytest.fixture
+def _no_logged_errors(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """Fail if an error is logged. asyncio logs a task's unretrieved exception on collection."""
+    gc.collect()  # the tasks of earlier tests
+    yield
+    gc.collect()
+    records = caplog.get_records("call") + caplog.get_records("teardown")
+    assert not [each.getMessage() for each in records if each.levelno >= logging.ERROR]
 
 
 @pytest.fixture(

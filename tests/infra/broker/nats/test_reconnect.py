@@ -14,7 +14,7 @@ from infra.broker.nats import broker as nats_broker
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import BrokerError, NoResponseError
 from tests.client.relay import Relay, run_relay
-from tests.connections import DEADLINE_S, connected, logged_errors
+from tests.connections import DEADLINE_S, connected
 from tests.infra.broker.implementations import over_nats
 
 pytestmark = pytest.mark.server
@@ -127,30 +127,32 @@ async def cut_and_advance(relay: Relay, iterations: int) -> None:
         await asyncio.sleep(0)
 
 
-def client_tasks() -> list[str]:
-    names = (getattr(task.get_coro(), "__qualname__", "") for task in asyncio.all_tasks())
-    return sorted(name for name in names if name.startswith("Client."))
+def tasks_of(owner: object) -> list[asyncio.Task[object]]:
+    """Return the unfinished tasks that run a method of an object."""
+    return [
+        task
+        for task in asyncio.all_tasks()
+        if any(frame.f_locals.get("self") is owner for frame in task.get_stack())
+    ]
 
 
-@pytest.mark.usefixtures("_no_backoff")
-async def test_closing_at_any_point_of_a_reconnect_leaves_nothing_running(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.usefixtures("_no_backoff", "_no_logged_errors")
+async def test_closing_at_any_point_of_a_reconnect_leaves_nothing_running(tmp_path: Path) -> None:
     async with lines(tmp_path, 1) as (relay,):
-        others = client_tasks()
         for iterations in range(ITERATIONS):
             async with connected(urls([relay])) as broker:
+                client = broker._client  # noqa: SLF001  # `broker.close` would flush first
+                assert tasks_of(client)
                 await cut_and_advance(relay, iterations)
-                await broker._client.close()  # noqa: SLF001  # `broker.close` would flush first
+                await client.close()
                 await asyncio.sleep(RETRY_S)
-                assert client_tasks() == others, f"after {iterations} iterations"
+                assert not tasks_of(client), f"after {iterations} iterations"
                 assert not broker.is_connected
-    assert not logged_errors(caplog)
 
 
-@pytest.mark.usefixtures("_no_backoff")
+@pytest.mark.usefixtures("_no_backoff", "_no_logged_errors")
 async def test_a_connection_recovers_from_a_loss_at_any_point_of_a_reconnect(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path,
 ) -> None:
     async with (
         lines(tmp_path, 1) as (relay,),
@@ -160,18 +162,15 @@ async def test_a_connection_recovers_from_a_loss_at_any_point_of_a_reconnect(
             await cut_and_advance(relay, iterations)
             await cut_and_advance(relay, ITERATIONS)
             assert await broker.last_sequence(journal_stream(0)) == 0
-    assert not logged_errors(caplog)
 
 
-async def test_a_cancelled_flush_does_not_break_the_connection(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.usefixtures("_no_logged_errors")
+async def test_a_cancelled_flush_does_not_break_the_connection(tmp_path: Path) -> None:
     async with lines(tmp_path, 1) as (relay,), connected(urls([relay])) as broker:
         flush = asyncio.create_task(broker._client.flush())  # noqa: SLF001  # as in a reconnect
         await asyncio.sleep(0)
         flush.cancel()
         assert await broker.last_sequence(journal_stream(0)) == 0
-    assert not logged_errors(caplog)
 
 
 async def test_a_command_waits_for_a_lost_connection_and_a_service_does_not(tmp_path: Path) -> None:
@@ -210,7 +209,7 @@ async def test_a_request_fails_if_the_connection_stays_down(tmp_path: Path) -> N
 async def test_a_stall_of_the_process_does_not_use_up_the_retries_of_a_request(
     tmp_path: Path,
 ) -> None:
-    timeout_s = 3
+    timeout_s = 8
     async with (
         lines(tmp_path, 1) as (relay,),
         connected(urls([relay]), reconnect_timeout_s=DEADLINE_S) as broker,

@@ -19,7 +19,7 @@ from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
 from infra.broker.nats.wire import Wire, run_with_timeout
 from infra.broker.port import DisconnectedError, FatalBrokerError
-from tests.connections import DEADLINE_S, logged_errors
+from tests.connections import DEADLINE_S
 
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER of a socket that is reset when it is closed, as by a process that is killed."""
@@ -152,9 +152,8 @@ def test_a_connection_that_did_not_close_in_time_can_be_closed_again(run: Loop) 
 
 @pytest.mark.server
 @pytest.mark.parametrize("run", [on_asyncio, on_uvloop])
-def test_a_client_that_is_dropped_after_each_handshake_closes_without_errors(
-    run: Loop, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.usefixtures("_no_logged_errors")
+def test_a_client_that_is_dropped_after_each_handshake_closes_without_errors(run: Loop) -> None:
     """This happens to a process that is starved of CPU time. Each drop interrupts a reconnect."""
 
     async def work() -> None:
@@ -170,7 +169,6 @@ def test_a_client_that_is_dropped_after_each_handshake_closes_without_errors(
             await broker.close()
 
     run(work)
-    assert not logged_errors(caplog)
 
 
 def test_writing_before_the_connection_raises_nothing() -> None:
