@@ -46,12 +46,13 @@ def first_ground() -> Iterator[Ground]:
 
 @pytest.fixture
 def ground(first_ground: Ground, request: pytest.FixtureRequest) -> Iterator[Ground]:
-    """Return the cluster, or a new one if the last test failed and may have left a fault.
+    """Return the cluster, or a new one if the last attempt failed and may have left a fault.
 
     A quarantine fails the test by an assertion, so CI does not retry the timeout that it causes.
     """
     ground, failures = first_ground, request.session.testsfailed
-    if failures > ground.failures:
+    is_retry = getattr(request.node, "execution_count", 1) > 1  # its first attempt isn't counted
+    if failures > ground.failures or is_retry:
         ground.failures = failures
         ground.cluster.down(forget=True)
         ground.cluster.up()

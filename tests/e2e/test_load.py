@@ -1,11 +1,13 @@
-"""The cluster's clients don't block each other. No cluster is started."""
+"""The cluster's clients run independently and recognise every outcome. No cluster is started."""
 
 import asyncio
 
 import pytest
 from aiohttp import web
 
-from tests.e2e.clients.load import CLIENTS, connected
+from proxy.problems import ALL_KINDS
+from tests.e2e.clients.load import CLIENTS, UNDONE, connected
+from tests.system.bank import OUTCOME_STATUSES
 
 pytestmark = pytest.mark.server
 
@@ -32,3 +34,10 @@ async def test_however_many_requests_are_held_the_next_one_is_sent() -> None:
     async with connected() as session:
         assert await asyncio.gather(*(fetch() for _ in range(count))) == [200] * count
     await runner.cleanup()
+
+
+@pytest.mark.parametrize("code", sorted(UNDONE))
+def test_a_rejection_that_a_fault_causes_counts_as_an_outcome(code: str) -> None:
+    """Otherwise a client would retry the transfer until the test times out."""
+    (status,) = {kind.status for kind in ALL_KINDS if kind.code == code}
+    assert status in OUTCOME_STATUSES

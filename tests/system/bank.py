@@ -17,6 +17,8 @@ PROTOCOLS = tuple(
 )
 ACCOUNTS = [f"user-{number}" for number in range(20)]
 CLIENTS = 24
+OUTCOME_STATUSES = frozenset({201, 409, 422})
+"""The HTTP statuses of a transfer's outcome. A TCC transfer whose hold expired gets 409."""
 RETRY_S = 0.05
 PAUSE_S = 0.1
 """A client's pause between transfers. Without it, clients take the CPU that a restart needs."""
@@ -72,7 +74,7 @@ class Bank:
         while True:
             try:
                 async with session.post(url, json=body, headers=headers) as response:
-                    if response.status in (201, 422):
+                    if response.status in OUTCOME_STATUSES:
                         reply: dict[str, Any] = await response.json(content_type=None)
                         return reply | {"http": response.status}
                     self.errors[str(response.status)] += 1

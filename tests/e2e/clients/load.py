@@ -12,7 +12,7 @@ import aiohttp
 
 from tests.e2e.clients.costs import Cost, IdempotencyKey
 from tests.e2e.clients.history import History, Interval, Outcome, Read, Transfer
-from tests.system.bank import ACCOUNTS, RETRY_S, Bank, minor
+from tests.system.bank import ACCOUNTS, OUTCOME_STATUSES, RETRY_S, Bank, minor
 from tests.system.market import Market
 
 CLIENTS: Final = 8
@@ -188,7 +188,7 @@ class PacedBank(Bank):
             async with session.post(
                 f"{self.url}/wallet/transfer", json=body, headers=headers
             ) as response:
-                if response.status not in (201, 422):
+                if response.status not in OUTCOME_STATUSES:
                     return str(response.status)
                 reply: dict[str, Any] = await response.json(content_type=None)
                 return reply | {"http": response.status}
