@@ -160,8 +160,9 @@ format: $(DEV)
 sim: $(DEV)           ## run the simulation: make sim SEEDS=<how many> SEED_START=<first>
 	$(BIN)/python -m simulation $(SEEDS) $(SEED_START)
 
-bench: $(DEV)         ## compare with the PostgreSQL peer, numbers of partitions, and the commit protocols
+bench: $(DEV)         ## compare with the PostgreSQL peer; measure fairness, numbers of partitions, and the commit protocols
 	$(BIN)/python -m bench
+	$(BIN)/python -m bench.fairness
 	$(BIN)/python -m bench.sharding
 	$(BIN)/python -m bench.coordination
 	$(BIN)/python -m bench.document

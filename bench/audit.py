@@ -17,8 +17,8 @@ from typing import Final
 
 from bench.loads import accounts
 from bench.loads.wrk import run_batches
+from bench.reports.comparison import table
 from bench.reports.results import write_document
-from bench.reports.transfers import table
 from bench.rig import machine
 from bench.rig.signals import exit_on_signals
 from bench.rig.wallet import wallet

@@ -9,9 +9,10 @@ from functools import partial
 from typing import Final
 
 from bench.comparison import compare
+from bench.loads.workloads import Workload
 from bench.rig.measurement import Subject
 from bench.rig.wallet import wallet
-from bench.settings import Settings
+from bench.settings import Settings, take_no_arguments
 
 PARTITIONS: Final = 4
 WITHIN: Final = "within one partition"
@@ -19,23 +20,22 @@ PROTOCOLS: Final = ("choreography", "orchestration", "tcc", "2pc")
 DEFAULTS: Final = Settings(seconds=4, warmup_seconds=2, rounds=2)
 
 
-def list_subjects(_: Settings) -> list[Subject]:
+def list_subjects(settings: Settings) -> list[Subject]:
     """Return the single-partition baseline and one wallet per protocol."""
     start = partial(wallet, partitions=PARTITIONS)
+    titles = {each: f"{each} connection{'s' if each > 1 else ''}" for each in settings.connections}
+    loads = [Workload(title, title, ("transfer",), each) for each, title in titles.items()]
     return [
-        Subject(WITHIN, PARTITIONS, start, batches=(), crosses=False),
+        Subject(WITHIN, start, loads, PARTITIONS),
         *(
             Subject(
-                protocol,
-                PARTITIONS,
-                partial(start, EWALLET_COORDINATION=protocol),
-                batches=(),
-                crosses=True,
+                name, partial(start, EWALLET_COORDINATION=name), loads, PARTITIONS, crosses=True
             )
-            for protocol in PROTOCOLS
+            for name in PROTOCOLS
         ),
     ]
 
 
 if __name__ == "__main__":
-    sys.exit(compare("coordination", __doc__, list_subjects, base=WITHIN, default=DEFAULTS))
+    take_no_arguments(__doc__)
+    sys.exit(compare("coordination", list_subjects, base=WITHIN, default=DEFAULTS))

@@ -1,14 +1,27 @@
-"""`python -m bench.document`: write the latest measurements into docs/benchmarks.md.
+"""`python -m bench.document`: write the latest measurements into docs/benchmarks.md and the README.
 
 Only the text between the markers is replaced, and the plots are redrawn.
 """
 
 import json
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from bench.loads.workloads import WORKLOADS
+from bench.reports.comparison import (
+    SPEED_HEAD,
+    Summary,
+    beside_the_peer,
+    cpu_cells,
+    protocols_plot,
+    speed_plot,
+    speed_row,
+    speed_text,
+)
+from bench.reports.fairness import FAIRNESS_HEAD, Impact, fairness_row
 from bench.reports.past import (
     PAST_HEAD,
     STATEMENTS_HEAD,
@@ -27,41 +40,40 @@ from bench.reports.scale import (
     scale_rows,
 )
 from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, target_rows
-from bench.reports.transfers import (
-    SPEED_HEAD,
-    Summary,
-    cpu_cells,
-    protocols_plot,
-    speed_plot,
-    speed_row,
-)
 from bench.rig.costs import Cost
 from bench.settings import BenchError, read_settings, take_no_arguments
 
 DOCUMENT = Path("docs/benchmarks.md")
+README = Path("README.md")
 IMAGES = Path("docs/images")
+HEADLINE: Final = "headline"
+"""The marker in the README. All others are in DOCUMENT."""
+HEADLINE_WORKLOADS: Final = (
+    *("mix", "mix-segments", "balance", "history", "hold"),
+    *("transfer", "purchase", "json", "arrow"),
+)
 
 
 def main() -> int:
     """Return the exit status: 1 when there is no measurement or a marker is missing."""
     take_no_arguments(__doc__)
-    pictures = {}
     try:
-        text = DOCUMENT.read_text()
+        files = {path: path.read_text() for path in (DOCUMENT, README)}
         measured = newest_of_each_kind(read_settings().results)
         for name, document in measured.items():
             kind = KINDS[name]
             summaries = [kind.summary(**each) for each in document["summaries"]]
             for marker, content in kind.texts(run_line(document), summaries).items():
-                text = replaced(text, marker, content)
-            if kind.picture is not None:
-                pictures[IMAGES / f"{name}.svg"] = kind.picture(summaries)
+                path = README if marker == HEADLINE else DOCUMENT
+                files[path] = replaced(files[path], marker, content)
+            for picture, draw in kind.pictures.items():
+                files[IMAGES / f"{picture}.svg"] = draw(summaries)
     except BenchError as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
-    for path, content in {DOCUMENT: text, **pictures}.items():
+    for path, content in files.items():
         path.write_text(content)
-    print(f"Written: {DOCUMENT}, with {', '.join(measured)}")
+    print(f"Written: {DOCUMENT} and {README}, with {', '.join(measured)}")
     return 0
 
 
@@ -76,14 +88,19 @@ def newest_of_each_kind(results: Path) -> dict[str, dict[str, Any]]:
     return measured
 
 
-def _transfers(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
-    batches = [
-        each for each in summaries if each.items > 1 and "writer" in each.cpu_us_per_transfer
-    ]
+def _comparison(run: str, summaries: Sequence[Summary]) -> dict[str, str]:
+    cases = beside_the_peer(summaries)
+    head = ("per second", *(each.subject for each in cases["mix"]))
+    rows = ((WORKLOADS[name].title, *map(speed_text, cases[name])) for name in HEADLINE_WORKLOADS)
     return {
-        "transfers": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
-        "cpu": markdown(*cpu_cells(batches)),
+        HEADLINE: markdown(head, rows),
+        "comparison": f"{run}\n\n{markdown(SPEED_HEAD, map(speed_row, summaries))}",
+        "cpu": markdown(*cpu_cells(summaries)),
     }
+
+
+def _fairness(run: str, summaries: Sequence[Impact]) -> dict[str, str]:
+    return {"fairness": f"{run}\n\n{markdown(FAIRNESS_HEAD, map(fairness_row, summaries))}"}
 
 
 def _sharding(run: str, summaries: Sequence[Cost]) -> dict[str, str]:
@@ -118,7 +135,8 @@ class Kind(NamedTuple):
     """The class of the summaries in a result file."""
     texts: Callable[[str, Sequence[Any]], dict[str, str]]
     """Returns the text for each marker, given the run's description and its summaries."""
-    picture: Callable[[Sequence[Any]], str] | None
+    pictures: Mapping[str, Callable[[Sequence[Any]], str]]
+    """The function that draws each plot, by the name of its file."""
 
 
 def run_line(document: dict[str, Any]) -> str:
@@ -142,7 +160,7 @@ def replaced(text: str, name: str, content: str) -> str:
     before, found_begin, rest = text.partition(begin)
     _, found_end, after = rest.partition(end)
     if not (found_begin and found_end):
-        raise BenchError(f"{DOCUMENT} lacks the markers {begin} and {end}")
+        raise BenchError(f"the markers {begin} and {end} are missing from their document")
     return f"{before}{begin}\n\n{content}\n\n{end}{after}"
 
 
@@ -153,14 +171,22 @@ def markdown(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 KINDS: Final = {
-    "transfers": Kind(Summary, _transfers, speed_plot),
-    "sharding": Kind(Cost, _sharding, None),
-    "scale": Kind(Step, _scale, scale_plot),
-    "coordination": Kind(Summary, _coordination, protocols_plot),
-    "past": Kind(Trial, _past, past_plot),
-    "statements": Kind(Statements, _statements, None),
+    "comparison": Kind(
+        Summary,
+        _comparison,
+        {
+            "requests": partial(speed_plot, of_batches=False),
+            "batches": partial(speed_plot, of_batches=True),
+        },
+    ),
+    "fairness": Kind(Impact, _fairness, {}),
+    "sharding": Kind(Cost, _sharding, {}),
+    "scale": Kind(Step, _scale, {"scale": scale_plot}),
+    "coordination": Kind(Summary, _coordination, {"coordination": protocols_plot}),
+    "past": Kind(Trial, _past, {"past": past_plot}),
+    "statements": Kind(Statements, _statements, {}),
 }
-"""The kinds of measurement, keyed by the name that their result files and plot share."""
+"""The kinds of measurement, keyed by the name of their result files."""
 
 
 if __name__ == "__main__":

@@ -22,8 +22,8 @@ from typing import Final
 from urllib.request import ProxyHandler, build_opener
 
 from bench.loads import accounts
+from bench.loads.workloads import ARROW_CONNECTIONS, ARROW_ITEMS, BATCH_CONNECTIONS, BATCH_ITEMS
 from bench.loads.wrk import LoadResult, run_batches, run_wrk
-from bench.rig.measurement import ARROW_CONNECTIONS, ARROW_ITEMS, BATCH_CONNECTIONS, BATCH_ITEMS
 from bench.rig.processes import Running
 from bench.rig.signals import exit_on_signals
 from bench.rig.usage import usage_when_idle
@@ -83,12 +83,12 @@ def measure(start: Start, settings: Settings, seed: int) -> dict[str, float]:
         ids = accounts.account_ids(settings.accounts)
         accounts.open_accounts(url, ids)
         accounts.write_accounts(path, [ids])
-        wrk = partial(run_wrk, url, path, seed=seed, seconds=settings.seconds)
-        wrk(run="warm", connections=64, seconds=settings.warmup_seconds)
+        wrk = partial(run_wrk, url, path, seconds=settings.seconds)
+        wrk(["transfer"], connections=64, seconds=settings.warmup_seconds)
         loads: dict[str, tuple[Callable[[], LoadResult], int]] = {
-            "singles": (partial(wrk, run="singles", connections=256), 1),
+            "singles": (partial(wrk, ["transfer"], connections=256), 1),
             "JSON batches": (
-                partial(wrk, run="json", connections=BATCH_CONNECTIONS, items=BATCH_ITEMS),
+                partial(wrk, ["batch"], connections=BATCH_CONNECTIONS),
                 BATCH_ITEMS,
             ),
             "Arrow batches": (

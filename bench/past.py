@@ -18,9 +18,9 @@ import numpy as np
 
 from bench.loads import accounts
 from bench.loads.wrk import require_wrk, run_wrk
+from bench.reports.comparison import table
 from bench.reports.past import PAST_HEAD, Trial, medians, past_row
 from bench.reports.results import write_document
-from bench.reports.transfers import table
 from bench.rig import machine
 from bench.rig.cpu import resident_bytes, used_us
 from bench.rig.signals import exit_on_signals
@@ -73,7 +73,7 @@ def run(settings: Settings, sizes: Sequence[int]) -> None:
         for number in range(1, settings.rounds + 1):
             for size, folder in folders.items():
                 print(f"round {number} of {settings.rounds}: {size:,}", flush=True)
-                trials.append(run_trial(folder, size, number, settings))
+                trials.append(run_trial(folder, size, settings))
     summaries = medians(trials)
     print(f"\n{table(PAST_HEAD, map(past_row, summaries))}")
     described = machine.describe(settings.folder or Path(tempfile.gettempdir()))
@@ -109,7 +109,7 @@ def random_records(count: int) -> Records:
     return np.frombuffer(os.urandom(count * RECORD_BYTES), np.uint8).reshape(-1, RECORD_BYTES)
 
 
-def run_trial(folder: Path, old_transfers: int, number: int, settings: Settings) -> Trial:
+def run_trial(folder: Path, old_transfers: int, settings: Settings) -> Trial:
     """Start a wallet, load it, and stop it."""
     began = perf_counter()
     with wallet(folder, partitions=1) as running:
@@ -119,8 +119,7 @@ def run_trial(folder: Path, old_transfers: int, number: int, settings: Settings)
         result = run_wrk(
             running.base_url,
             folder.parent / "accounts",
-            run=f"round-{number}",
-            seed=number,
+            ["transfer"],
             connections=settings.connections[0],
             seconds=settings.seconds,
         )

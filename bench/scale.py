@@ -14,9 +14,9 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
+from bench.reports.comparison import table
 from bench.reports.results import write_document
 from bench.reports.scale import SCALE_HEAD, Step, scale_rows, steps_of
-from bench.reports.transfers import table
 from bench.rig import machine
 from bench.rig.costs import Meter, Workload
 from bench.rig.quota import enforced, new_quota

@@ -24,9 +24,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.loads.wrk import require_wrk
+from bench.reports.comparison import table
 from bench.reports.results import write_document
 from bench.reports.sharding import COSTS_HEAD, TARGETS_HEAD, cost_row, medians, target_rows
-from bench.reports.transfers import table
 from bench.rig import machine
 from bench.rig.costs import Cost, Meter, Workload
 from bench.rig.signals import exit_on_signals

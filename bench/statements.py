@@ -21,9 +21,9 @@ from typing import Final
 import numpy as np
 
 from bench.past import PAST, past_sizes
+from bench.reports.comparison import table
 from bench.reports.past import STATEMENTS_HEAD, Statements, statements_row
 from bench.reports.results import write_document
-from bench.reports.transfers import table
 from bench.rig import machine
 from bench.settings import BenchError, read_settings, take_no_arguments
 from contracts.messages.batches import Outcomes, TransferBatch

@@ -1,32 +1,57 @@
-"""Names and opens the accounts of a load, and checks their balances afterwards."""
+"""Names and opens the accounts of a load, gives them a history, and checks their balances."""
 
 import asyncio
 import binascii
+import random
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import uuid
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
+from itertools import pairwise
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 import aiohttp
+import uvloop
 
 from bench.settings import BenchError
 
 SLOTS = 16_384
 CURRENCY = "USD"
 OVERDRAFT_LIMIT = "1000000000.00"
-IN_FLIGHT = 64
+IN_FLIGHT = 256
 PAGE_ACCOUNTS = 500
 SETTLE_SECONDS_MAX = 15
+HISTORY_TRANSFERS = 7
+HISTORY_PURCHASES = 2
+"""Payments per account in the preloaded history. A transfer makes 2 entries and a purchase 4, so
+each account gets 22: more than a page.
+"""
 
 Headers = Mapping[str, str]
 NO_HEADERS: Headers = MappingProxyType({})
 
 
+_Item = TypeVar("_Item")
+
+
+class Write(NamedTuple):
+    """A request that creates something."""
+
+    method: str
+    path: str
+    body: Mapping[str, object]
+
+
 def account_ids(number: int) -> list[str]:
-    """Return `number` different names of the same length."""
-    return [f"account-{index:07}" for index in range(number)]
+    """Return `number` random UUIDs in ascending order, the same ones at every call."""
+    rng = random.Random(0)  # noqa: S311
+    return sorted(_uuid(rng) for _ in range(number))
+
+
+def _uuid(rng: random.Random) -> str:
+    return str(uuid.UUID(int=rng.getrandbits(128), version=4))
 
 
 def by_partition(ids: list[str], partitions: int) -> list[list[str]]:
@@ -42,21 +67,54 @@ def by_partition(ids: list[str], partitions: int) -> list[list[str]]:
 
 
 def write_accounts(path: Path, groups: list[list[str]]) -> None:
-    """Write the file that `transfers.lua` reads: one line of names per group."""
+    """Write the file that `requests.lua` reads: one line of names per group."""
     path.write_text("".join(" ".join(group) + "\n" for group in groups))
 
 
 def open_accounts(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) -> None:
-    """Open all accounts. Raise BenchError on any status other than 200 or 201."""
+    """Open all accounts, with an overdraft limit that no load reaches."""
+    body = {"currency": CURRENCY, "overdraft_limit": OVERDRAFT_LIMIT}
+    write_all(base_url, (Write("PUT", f"/wallet/accounts/{each}", body) for each in ids), headers)
 
-    async def open_one(session: aiohttp.ClientSession, account_id: str) -> None:
-        body = {"currency": CURRENCY, "overdraft_limit": OVERDRAFT_LIMIT}
-        async with session.put(f"/wallet/accounts/{account_id}", json=body) as response:
+
+def history(ids: Sequence[str]) -> Iterator[Write]:
+    """Yield single transfers and purchases that give every account the same number of entries.
+
+    They are the same at every call, and in random order, so an account's entries are scattered.
+    """
+    rng = random.Random(1)  # noqa: S311
+    chains: list[list[str]] = []
+    for length in [2] * HISTORY_TRANSFERS + [3] * HISTORY_PURCHASES:
+        ring = rng.sample(ids, len(ids))
+        chains += ([ring[start - step] for step in range(length)] for start in range(len(ring)))
+    rng.shuffle(chains)
+    for chain in chains:
+        legs = [
+            {
+                "from_account_id": payer,
+                "to_account_id": payee,
+                "amount": f"{rng.randrange(100, 1_000) / 100:.2f}",
+                "currency": CURRENCY,
+            }
+            for payer, payee in pairwise(chain)
+        ]
+        key = {"transaction_id": _uuid(rng)}
+        if len(legs) == 1:
+            yield Write("POST", "/wallet/transfer", legs[0] | key)
+        else:
+            yield Write("POST", "/wallet/transactions", {"transfers": legs, **key})
+
+
+def write_all(base_url: str, writes: Iterable[Write], headers: Headers = NO_HEADERS) -> None:
+    """Send all requests. Raise BenchError on any status other than 200 or 201."""
+
+    async def send(session: aiohttp.ClientSession, write: Write) -> None:
+        async with session.request(write.method, write.path, json=write.body) as response:
+            text = await response.text()
             if response.status not in {200, 201}:
-                text = await response.text()
-                raise BenchError(f"opening {account_id} returned {response.status}: {text}")
+                raise BenchError(f"{write.method} {write.path} returned {response.status}: {text}")
 
-    asyncio.run(_for_each(base_url, headers, ids, open_one))
+    uvloop.run(_for_each(base_url, headers, writes, send))
 
 
 def check_sum_is_zero(base_url: str, ids: list[str], headers: Headers = NO_HEADERS) -> None:
@@ -86,7 +144,7 @@ def list_balances(base_url: str, headers: Headers = NO_HEADERS) -> list[int]:
             balances.extend(int(Decimal(each["balance"]) * 100) for each in page["accounts"])
             parameters["page_token"] = page["next_page_token"]
 
-    asyncio.run(_for_each(base_url, headers, ["/wallet/accounts"], read))
+    uvloop.run(_for_each(base_url, headers, ["/wallet/accounts"], read))
     return balances
 
 
@@ -112,23 +170,23 @@ def _read_balances(base_url: str, headers: Headers, ids: list[str]) -> list[Deci
                 raise BenchError(f"reading {account_id} returned {response.status}")
             balances.append(Decimal((await response.json())["balance"]))
 
-    asyncio.run(_for_each(base_url, headers, ids, read_one))
+    uvloop.run(_for_each(base_url, headers, ids, read_one))
     return balances
 
 
 async def _for_each(
     base_url: str,
     headers: Headers,
-    ids: list[str],
-    act: Callable[[aiohttp.ClientSession, str], Awaitable[None]],
+    items: Iterable[_Item],
+    act: Callable[[aiohttp.ClientSession, _Item], Awaitable[None]],
 ) -> None:
-    """Call `act` for every id, for up to IN_FLIGHT at a time. The first exception ends them all."""
+    """Call `act` for every item, up to IN_FLIGHT at a time. The first exception ends them all."""
     asyncio.get_running_loop().set_exception_handler(_report_unless_exiting)
-    remaining = iter(ids)
+    remaining = iter(items)
 
     async def worker() -> None:
-        for account_id in remaining:  # shared: each worker takes the next one
-            await act(session, account_id)
+        for item in remaining:  # shared: each worker takes the next one
+            await act(session, item)
 
     connector = aiohttp.TCPConnector(limit=IN_FLIGHT)
     async with aiohttp.ClientSession(base_url, connector=connector, headers=headers) as session:

@@ -1,6 +1,6 @@
 """A load generator that sends Arrow batches. It runs in its own process.
 
-It prints the same result line as `transfers.lua`, so that `wrk.py` can parse it, and the net amount
+It prints the same result line as `requests.lua`, so that `wrk.py` can parse it, and the net amount
 that it moved to each account, so that the balances can be checked.
 """
 
@@ -93,7 +93,7 @@ class Load:
         p50_us, p99_us = (int(np.percentile(self._latencies, at) * 1_000_000) for at in (50, 99))
         print(
             f"RESULT requests={len(self._latencies)} duration_us={duration_us} p50_us={p50_us}"
-            f" p99_us={p99_us} not_201={len(self._rejections)} connect=0 read=0 write=0 timeout=0"
+            f" p99_us={p99_us} rejected={len(self._rejections)} connect=0 read=0 write=0 timeout=0"
             f" bytes={self._bytes}"
         )
         print("MOVED", *self._batches.net_minor.tolist())

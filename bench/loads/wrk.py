@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import secrets
 import shutil
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from types import MappingProxyType
 from bench.rig.processes import stop
 from bench.settings import BenchError
 
-SCRIPT = Path(__file__).with_name("transfers.lua")
+SCRIPT = Path(__file__).with_name("requests.lua")
 REQUEST_TIMEOUT_SECONDS = 10
 _RESULT = re.compile(r"^RESULT (.+)$", re.MULTILINE)
 _REJECTION = re.compile(r"^REJECTION (.+)$", re.MULTILINE)
@@ -25,7 +26,7 @@ _MOVED = re.compile(r"^MOVED (.+)$", re.MULTILINE)
 class LoadResult:
     """The result of a load.
 
-    `failures` counts socket errors, timeouts and requests with a transfer that did not complete.
+    `failures` counts socket errors, timeouts and responses that failed their check.
     """
 
     requests: int
@@ -33,6 +34,7 @@ class LoadResult:
     p50_us: int
     p99_us: int
     failures: int
+    successes: int
     first_rejection: str
     wrk_cpu_us: int
     http_bytes: int
@@ -67,7 +69,7 @@ def require_wrk() -> str:
 
 
 def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
-    """Read the lines that `transfers.lua` writes. Raise BenchError if they are missing."""
+    """Read the lines that `requests.lua` writes. Raise BenchError if they are missing."""
     found = _RESULT.search(output)
     if found is None:
         raise BenchError(f"wrk reported no result:\n{output}")
@@ -79,7 +81,8 @@ def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
         seconds=numbers["duration_us"] / 1_000_000,
         p50_us=numbers["p50_us"],
         p99_us=numbers["p99_us"],
-        failures=sum(numbers[name] for name in ("not_201", "connect", "read", "write", "timeout")),
+        failures=sum(numbers[name] for name in ("rejected", "connect", "read", "write", "timeout")),
+        successes=numbers["requests"] - numbers["rejected"],
         first_rejection=rejection[1] if rejection else "",
         wrk_cpu_us=wrk_cpu_us,
         http_bytes=numbers["bytes"],
@@ -90,42 +93,33 @@ def parse_wrk(output: str, wrk_cpu_us: int) -> LoadResult:
 def run_wrk(
     base_url: str,
     accounts: Path,
+    requests: Sequence[str],
     *,
-    run: str,
-    seed: int,
     connections: int,
     seconds: int,
     headers: Mapping[str, str] = MappingProxyType({}),
-    items: int = 1,
+    path: str = "",
     crosses: bool = False,
-    is_atomic: bool = False,
 ) -> LoadResult:
-    """Load a system for some seconds, with `items` transfers in each request.
+    """Send requests for some seconds, each of a kind drawn from `requests` (see `requests.lua`).
 
-    `run` makes the transaction ids unique, and `seed` chooses the accounts. With `crosses`, payer
-    and payee are from different lines of the file `accounts`, otherwise from the same line. With
-    `is_atomic`, each request is a transaction instead of a batch.
+    A `read` gets `path`, with an account for {}. With `crosses`, payer and payee are from
+    different lines of the file `accounts`, otherwise from the same line.
     """
-    flags = [str(int(flag)) for flag in (crosses, is_atomic)]
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-    return parse_wrk(
-        *run_script(
-            [str(accounts), run, str(seed), lines, str(items), *flags],
-            base_url=base_url,
-            connections=connections,
-            seconds=seconds,
-        )
-    )
-
-
-def run_reads(
-    base_url: str, accounts: Path, *, connections: int, seconds: int, query: str = ""
-) -> LoadResult:
-    """Read random accounts for some seconds. `query` is appended to each URL."""
-    arguments = [str(accounts), query, "1", "", "0"]
-    return parse_wrk(
-        *run_script(arguments, base_url=base_url, connections=connections, seconds=seconds)
-    )
+    seed = secrets.randbits(48)  # the ids come from it, and no two loads may share one
+    argv = [
+        require_wrk(),
+        "-t1",
+        f"-c{connections}",
+        f"-d{seconds}",
+        f"--timeout={REQUEST_TIMEOUT_SECONDS}",
+        f"--script={SCRIPT}",
+        base_url,
+        "--",
+        *(str(accounts), " ".join(requests), str(seed), lines, path, str(int(crosses))),
+    ]
+    return parse_wrk(*run_program(argv))
 
 
 def run_batches(
@@ -157,24 +151,6 @@ def run_batches(
     }
     argv = [sys.executable, "-m", "bench.loads.batches", base_url, str(accounts)]
     return parse_wrk(*run_program([*argv, *(f"--{key}={it}" for key, it in options.items())]))
-
-
-def run_script(
-    arguments: Sequence[str], *, base_url: str, connections: int, seconds: int
-) -> tuple[str, int]:
-    """Run wrk with `transfers.lua`. Return its output, and its CPU time in microseconds."""
-    argv = [
-        require_wrk(),
-        "-t1",
-        f"-c{connections}",
-        f"-d{seconds}",
-        f"--timeout={REQUEST_TIMEOUT_SECONDS}",
-        f"--script={SCRIPT}",
-        base_url,
-        "--",
-        *arguments,
-    ]
-    return run_program(argv)
 
 
 def run_program(argv: Sequence[str]) -> tuple[str, int]:

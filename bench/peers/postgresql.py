@@ -19,16 +19,19 @@ SCHEMA = Path(__file__).with_suffix(".sql")
 WEB_PROGRAM = Path(__file__).with_name("postgresql_web.py")
 
 # fsync, synchronous_commit and full_page_writes keep their defaults: on. These settings are usual
-# with enough memory, and keep checkpoints out of a run of some minutes.
+# with an SSD and enough memory, and keep checkpoints out of a short run.
 SERVER_SETTINGS = {
     "listen_addresses": "",
     "shared_buffers": "1GB",
     "max_wal_size": "8GB",
     "checkpoint_timeout": "15min",
+    "random_page_cost": "1.1",
 }
 
-CONNECTIONS = 16
-"""Size of the web process's connection pool. The peer reached 5,630 transfers/s with this."""
+WEB_PROCESSES = 2
+"""As many as the wallet has proxies. On two cores, they serve a third more of the mix than one."""
+CONNECTIONS = 8
+"""Size of each web process's pool. With half as many, the mix is slower and `purchase` faster."""
 
 HOW_TO_INSTALL = (
     "PostgreSQL is not installed: the wallet runs alone and the ratio is missing.\n"
@@ -57,15 +60,16 @@ def process_group(argv: Sequence[str]) -> str:
 
 @contextmanager
 def postgresql(folder: Path, binaries: Path) -> Iterator[Running]:
-    """Create a cluster in `folder`, start it and its web process, and stop both."""
+    """Create a cluster in `folder`, start it and its web processes, and stop them all."""
     with ExitStack() as stack:
         server, dsn = stack.enter_context(postgresql_server(folder, binaries))
         asyncio.run(_create_schema(dsn))
         port = free_port()
-        web = stack.enter_context(_web_process(folder, dsn, port))
+        logs = [folder / f"web-{number}.log" for number in range(WEB_PROCESSES)]
+        web = [stack.enter_context(_web_process(log, dsn, port)) for log in logs]
         yield Running(
             base_url=f"http://127.0.0.1:{port}",
-            root_pids=(server, web),
+            root_pids=(server, *web),
             label=process_group,
             versions={"postgresql": _version(binaries)},
         )
@@ -112,9 +116,9 @@ def _server(folder: Path, binaries: Path, user: str | None) -> Iterator[int]:
 
 
 @contextmanager
-def _web_process(folder: Path, dsn: str, port: int) -> Iterator[int]:
+def _web_process(log: Path, dsn: str, port: int) -> Iterator[int]:
     argv: list[str | Path] = [sys.executable, WEB_PROGRAM, dsn, str(port), str(CONNECTIONS)]
-    with started(argv, log=folder / "web.log", ready=r"(?m)^ready$") as pid:
+    with started(argv, log=log, ready=r"(?m)^ready$") as pid:
         yield pid
 
 

@@ -1,85 +1,76 @@
--- The PostgreSQL peer: a double-entry wallet whose transfer is one call of one function.
+-- The PostgreSQL peer: a double-entry wallet in which each request is one statement.
 --
 -- There are no foreign keys and no CHECK constraints, because they would cost time for each row.
--- Only these functions write. They first lock the accounts, and check the limit themselves.
+-- Only these functions write. They lock accounts in the order of their ids, so they cannot
+-- deadlock, and draw a sequence only then, so that it orders each account's entries.
+--
+-- Primary keys make requests idempotent. A duplicate violates one, a rejection raises WA001, and
+-- either rolls the call back. Only then does the web process look for the original request.
 
 CREATE TABLE accounts (
     account_id      text    PRIMARY KEY,
     currency        text    NOT NULL,
+    unit            numeric NOT NULL, -- one minor unit: 0.01 for USD
     overdraft_minor bigint  NOT NULL,
-    balance_minor   bigint  NOT NULL DEFAULT 0
+    balance_minor   bigint  NOT NULL DEFAULT 0,
+    held_minor      bigint  NOT NULL DEFAULT 0
 ) WITH (fillfactor = 50); -- room for heap-only updates: a new balance touches no index
 
 CREATE TABLE transfers (
     sequence        bigint      GENERATED ALWAYS AS IDENTITY,
+    completed_at    timestamptz NOT NULL DEFAULT now(),
+    balance_minor   bigint      NOT NULL, -- the payer's afterwards, for a replay
+    amount_minor    bigint,
     from_account_id text        NOT NULL,
     transaction_id  text        NOT NULL,
-    to_account_id   text        NOT NULL,
-    amount_minor    bigint      NOT NULL,
-    currency        text        NOT NULL,
-    completed_at    timestamptz NOT NULL DEFAULT now(),
+    to_account_id   text,
+    currency        text,
+    legs            text, -- a transaction has these, as JSON, instead of payee, amount and currency
     PRIMARY KEY (from_account_id, transaction_id)
 );
 
+-- An entry has all that a statement shows, so that a page is one index scan without a join.
 CREATE TABLE entries (
-    account_id    text   NOT NULL,
-    sequence      bigint NOT NULL, -- of the transfer
-    amount_minor  bigint NOT NULL, -- negative for the payer
-    balance_minor bigint NOT NULL, -- after this entry
-    PRIMARY KEY (account_id, sequence)
+    sequence        bigint      NOT NULL, -- of the transfer
+    at              timestamptz NOT NULL DEFAULT now(),
+    amount_minor    bigint      NOT NULL, -- negative for the payer
+    balance_minor   bigint      NOT NULL, -- after this entry
+    position        smallint    NOT NULL DEFAULT 0, -- in a transaction, from 1
+    account_id      text        NOT NULL,
+    counterparty_id text        NOT NULL,
+    transaction_id  text        NOT NULL,
+    PRIMARY KEY (account_id, sequence, position)
 );
 
--- Returns the stored response for a duplicate transfer, or a conflict if the content differs.
-CREATE FUNCTION replay_response(
-    payer text, payee text, wanted_minor bigint, wanted_currency text, transaction text,
-    OUT code text, OUT balance bigint, OUT seq bigint, OUT at timestamptz
-) LANGUAGE plpgsql STABLE AS $$
+CREATE TABLE holds (
+    placed_at    timestamptz NOT NULL DEFAULT now(),
+    amount_minor bigint      NOT NULL,
+    account_id   text        NOT NULL,
+    hold_id      text        NOT NULL,
+    PRIMARY KEY (account_id, hold_id)
+);
+
+-- Raises the reason why an account could not be changed.
+CREATE FUNCTION reject(account text, wanted_currency text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    SELECT CASE
-               WHEN t.to_account_id = payee AND t.amount_minor = wanted_minor
-                   AND t.currency = wanted_currency THEN 'replayed'
-               ELSE 'idempotency_conflict'
-           END, e.balance_minor, t.sequence, t.completed_at
-      INTO code, balance, seq, at
-      FROM transfers t
-      JOIN entries e ON e.account_id = t.from_account_id AND e.sequence = t.sequence
-     WHERE t.from_account_id = payer AND t.transaction_id = transaction;
+    RAISE EXCEPTION USING ERRCODE = 'WA001', MESSAGE = coalesce(
+        (SELECT CASE WHEN currency <> wanted_currency THEN 'currency_mismatch'
+                     ELSE 'insufficient_funds' END
+           FROM accounts WHERE account_id = account),
+        'account_not_found');
 END $$;
 
--- Returns the reason why a transfer was rejected.
-CREATE FUNCTION rejection(payer text, payee text, wanted_currency text)
-RETURNS text LANGUAGE sql STABLE AS $$
-    SELECT CASE
-               WHEN count(*) < 2 THEN 'account_not_found'
-               WHEN bool_or(currency <> wanted_currency) THEN 'currency_mismatch'
-               ELSE 'insufficient_funds'
-           END
-      FROM accounts WHERE account_id IN (payer, payee)
-$$;
-
--- Moves money once per (payer, transaction). `code` is 'completed', 'replayed' or a rejection.
--- A rejection raises inside, which undoes the inserted transfer, and is not remembered.
 CREATE FUNCTION transfer(
     payer text, payee text, wanted_minor bigint, wanted_currency text, transaction text,
-    OUT code text, OUT balance bigint, OUT seq bigint, OUT at timestamptz
+    OUT balance bigint, OUT seq bigint, OUT at timestamptz
 ) LANGUAGE plpgsql AS $$
 DECLARE
     payee_balance bigint;
 BEGIN
-    INSERT INTO transfers (from_account_id, transaction_id, to_account_id, amount_minor, currency)
-    VALUES (payer, transaction, payee, wanted_minor, wanted_currency)
-    ON CONFLICT DO NOTHING
-    RETURNING sequence, completed_at INTO seq, at;
-    IF NOT FOUND THEN
-        SELECT * INTO code, balance, seq, at
-          FROM replay_response(payer, payee, wanted_minor, wanted_currency, transaction);
-        RETURN;
-    END IF;
-    -- Both accounts are locked in the order of their ids, so transfers cannot deadlock.
     IF payer < payee THEN
         UPDATE accounts SET balance_minor = balance_minor - wanted_minor
          WHERE account_id = payer AND currency = wanted_currency
-           AND balance_minor - wanted_minor >= -overdraft_minor
+           AND balance_minor - held_minor - wanted_minor >= -overdraft_minor
         RETURNING balance_minor INTO balance;
     END IF;
     UPDATE accounts SET balance_minor = balance_minor + wanted_minor
@@ -88,15 +79,72 @@ BEGIN
     IF payer > payee THEN
         UPDATE accounts SET balance_minor = balance_minor - wanted_minor
          WHERE account_id = payer AND currency = wanted_currency
-           AND balance_minor - wanted_minor >= -overdraft_minor
+           AND balance_minor - held_minor - wanted_minor >= -overdraft_minor
         RETURNING balance_minor INTO balance;
     END IF;
     IF balance IS NULL OR payee_balance IS NULL THEN
-        RAISE EXCEPTION USING ERRCODE = 'WA001', MESSAGE = rejection(payer, payee, wanted_currency);
+        PERFORM reject(CASE WHEN balance IS NULL THEN payer ELSE payee END, wanted_currency);
     END IF;
-    INSERT INTO entries (account_id, sequence, amount_minor, balance_minor)
-    VALUES (payer, seq, -wanted_minor, balance), (payee, seq, wanted_minor, payee_balance);
-    code := 'completed';
+    INSERT INTO transfers
+        (from_account_id, transaction_id, to_account_id, amount_minor, currency, balance_minor)
+    VALUES (payer, transaction, payee, wanted_minor, wanted_currency, balance)
+    RETURNING sequence, completed_at INTO seq, at;
+    INSERT INTO entries
+        (account_id, counterparty_id, transaction_id, sequence, amount_minor, balance_minor)
+    VALUES (payer, payee, transaction, seq, -wanted_minor, balance),
+           (payee, payer, transaction, seq, wanted_minor, payee_balance);
+END $$;
+
+-- Applies a transaction. `names` are its accounts in ascending order, with their `currencies` and
+-- `net_minor` changes, and `payer` indexes them. The last four arrays have an element per entry:
+-- the indexes of its account and counterparty, its amount, and the sum of the account's later ones.
+CREATE FUNCTION transact(
+    transaction text, its_legs text, payer int, names text[], currencies text[], net_minor bigint[],
+    owners int[], counterparties int[], amounts_minor bigint[], later_minor bigint[],
+    OUT balance bigint, OUT seq bigint, OUT at timestamptz
+) LANGUAGE plpgsql AS $$
+DECLARE
+    balances bigint[];
+BEGIN
+    FOR i IN 1 .. cardinality(names) LOOP
+        UPDATE accounts SET balance_minor = balance_minor + net_minor[i]
+         WHERE account_id = names[i] AND currency = currencies[i]
+           AND (net_minor[i] >= 0 OR balance_minor - held_minor + net_minor[i] >= -overdraft_minor)
+        RETURNING balance_minor INTO balance;
+        IF NOT FOUND THEN
+            PERFORM reject(names[i], currencies[i]);
+        END IF;
+        balances[i] := balance;
+    END LOOP;
+    balance := balances[payer];
+    INSERT INTO transfers (from_account_id, transaction_id, legs, balance_minor)
+    VALUES (names[payer], transaction, its_legs, balance)
+    RETURNING sequence, completed_at INTO seq, at;
+    INSERT INTO entries (account_id, counterparty_id, transaction_id, sequence, position,
+                         amount_minor, balance_minor)
+    SELECT names[owners[n]], names[counterparties[n]], transaction, seq, n,
+           amounts_minor[n], balances[owners[n]] - later_minor[n]
+      FROM generate_series(1, cardinality(owners)) AS n;
+END $$;
+
+-- Reserves an amount in the account's currency.
+CREATE FUNCTION place_hold(
+    account text, hold text, amount numeric,
+    OUT its_currency text, OUT minor bigint, OUT at timestamptz
+) LANGUAGE plpgsql AS $$
+DECLARE
+    is_whole boolean;
+BEGIN
+    UPDATE accounts SET held_minor = held_minor + (amount / unit)::bigint
+     WHERE account_id = account AND balance_minor - held_minor - amount / unit >= -overdraft_minor
+    RETURNING currency, amount / unit, amount % unit = 0 INTO its_currency, minor, is_whole;
+    IF NOT FOUND THEN
+        PERFORM reject(account, NULL);
+    ELSIF NOT is_whole THEN
+        RAISE EXCEPTION USING ERRCODE = 'WA001', MESSAGE = 'too_many_decimals';
+    END IF;
+    INSERT INTO holds (account_id, hold_id, amount_minor) VALUES (account, hold, minor)
+    RETURNING placed_at INTO at;
 END $$;
 
 -- Executes a batch of independent transfers in order, and returns the code of each.
@@ -123,8 +171,8 @@ BEGIN
     -- Serialise the calls. They would wait for each other's rows anyway, and rechecking a row after
     -- such a wait costs more than the transfer.
     PERFORM pg_advisory_xact_lock(1);
-    SELECT array_agg(account_id), array_agg(balance_minor), array_agg(-overdraft_minor),
-           array_agg(currency)
+    SELECT array_agg(account_id), array_agg(balance_minor),
+           array_agg(held_minor - overdraft_minor), array_agg(currency)
       INTO names, balances, limits, kept_in
       FROM (SELECT * FROM accounts WHERE account_id = ANY (payers || payees)
              ORDER BY account_id FOR UPDATE) locked;
@@ -165,19 +213,22 @@ BEGIN
     END LOOP;
     sequences := ARRAY(
         SELECT nextval('transfers_sequence_seq') FROM generate_series(1, cardinality(payers)));
-    INSERT INTO transfers
-        (sequence, from_account_id, transaction_id, to_account_id, amount_minor, currency)
+    INSERT INTO transfers (sequence, from_account_id, transaction_id, to_account_id, amount_minor,
+                           currency, balance_minor)
         OVERRIDING SYSTEM VALUE
-    SELECT sequence, payer, transaction, payee, minor, currency
-      FROM unnest(sequences, payers, transactions, payees, wanted_minor, currencies, codes)
-           AS new (sequence, payer, transaction, payee, minor, currency, code)
+    SELECT sequence, payer, transaction, payee, minor, currency, left_minor
+      FROM unnest(sequences, payers, transactions, payees, wanted_minor, currencies, payer_balances,
+                  codes)
+           AS new (sequence, payer, transaction, payee, minor, currency, left_minor, code)
      WHERE code IS NULL;
-    INSERT INTO entries (account_id, sequence, amount_minor, balance_minor)
-    SELECT account_id, sequence, minor, left_over
-      FROM unnest(payers, payees, sequences, wanted_minor, payer_balances, payee_balances, codes)
-           AS new (payer, payee, sequence, paid, left_minor, got_minor, code),
-           LATERAL (VALUES (payer, -paid, left_minor), (payee, paid, got_minor))
-                   AS leg (account_id, minor, left_over)
+    INSERT INTO entries
+        (account_id, counterparty_id, transaction_id, sequence, amount_minor, balance_minor)
+    SELECT account_id, other, transaction, sequence, minor, left_over
+      FROM unnest(payers, payees, transactions, sequences, wanted_minor, payer_balances,
+                  payee_balances, codes)
+           AS new (payer, payee, transaction, sequence, paid, left_minor, got_minor, code),
+           LATERAL (VALUES (payer, payee, -paid, left_minor), (payee, payer, paid, got_minor))
+                   AS leg (account_id, other, minor, left_over)
      WHERE code IS NULL;
     UPDATE accounts SET balance_minor = now.balance
       FROM unnest(names, balances) AS now (account_id, balance)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.loads import accounts
-from bench.loads.wrk import LoadResult, run_batches, run_reads, run_wrk
+from bench.loads.wrk import LoadResult, run_batches, run_wrk
 from bench.rig.monitor import settle
 from bench.rig.processes import Running
 from bench.rig.usage import Usage, usage_when_idle
@@ -20,7 +20,6 @@ BATCH_TRANSFERS: Final = 100_000
 BATCH_CONNECTIONS: Final = 2
 """For each proxy address."""
 REQUEST_CONNECTIONS: Final = 256
-TRANSACTION_LEGS: Final = 3
 
 
 class Workload(StrEnum):
@@ -37,6 +36,15 @@ class Workload(StrEnum):
     def items(self) -> int:
         """Transfers, transactions or reads per request."""
         return BATCH_TRANSFERS if self in {Workload.BATCHES, Workload.PAYROLL} else 1
+
+
+_REQUESTS: Final = {
+    Workload.SINGLES: "transfer",
+    Workload.TRANSACTIONS: "transaction",
+    Workload.READS: "read",
+    Workload.STALE: "read",
+}
+"""The kind of request in `requests.lua`, for the workloads that wrk sends."""
 
 
 @dataclass(frozen=True)
@@ -92,22 +100,15 @@ class Meter:
 
     def _load(self, workload: Workload, seconds: int, transfers: int) -> LoadResult:
         url, path, seed = self._running.base_url, self._path, next(self._seeds)
-        if workload in {Workload.READS, Workload.STALE}:
+        if workload in _REQUESTS:
             query = "?consistency=stale" if workload is Workload.STALE else ""
-            return run_reads(
-                url, path, connections=REQUEST_CONNECTIONS, seconds=seconds, query=query
-            )
-        if workload in {Workload.SINGLES, Workload.TRANSACTIONS}:
-            is_atomic = workload is Workload.TRANSACTIONS
             return run_wrk(
                 url,
                 path,
-                run=str(seed),
-                seed=seed,
+                [_REQUESTS[workload]],
                 connections=REQUEST_CONNECTIONS,
                 seconds=seconds,
-                items=TRANSACTION_LEGS if is_atomic else 1,
-                is_atomic=is_atomic,
+                path=f"/wallet/accounts/{{}}{query}",
             )
         urls = [url, *self._running.other_urls]
         return run_batches(

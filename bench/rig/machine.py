@@ -45,7 +45,7 @@ def filesystem(folder: Path, mounts: str) -> str:
 
 def fsync_us(folder: Path) -> float:
     """Return the median time to append 4 KiB to a file and fsync it, in microseconds."""
-    path = folder / "fsync-probe"
+    path = folder / f"fsync-probe-{os.getpid()}"
     times = []
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
     try:

@@ -1,5 +1,6 @@
 """The wallet under load: the embedded stack, as `ewallet up` starts it, on a fresh folder."""
 
+import json
 import re
 import subprocess
 import sys
@@ -7,12 +8,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, Request, build_opener
 
 from bench.rig.cpu import arguments, descendants, running_processes
 from bench.rig.processes import Running, free_port, started
 from bench.settings import BenchError
 
 ROLES = ("nats-server", "writer", "reader", "proxy", "up")
+PROGRAM = Path(sys.executable).with_name("ewallet")
+SCOPES = ("read", "transfer", "open", "issue", "monitor")
 LOG = "ewallet.log"
 _MEMBER = re.compile(r"(?m)^(?:writer|reader)(\.\S+)? +process (\d+)")
 _MONITOR = re.compile(r"(?m)^NATS .* monitoring (http://\S+)$")
@@ -43,7 +48,7 @@ def wallet(
         "EWALLET_PARTITIONS": str(partitions),
         **settings,
     }
-    command: list[str | Path] = [program or Path(sys.executable).with_name("ewallet"), "up"]
+    command: list[str | Path] = [program or PROGRAM, "up"]
     log = folder / LOG
     with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
         yield Running(
@@ -56,24 +61,27 @@ def wallet(
 
 
 @contextmanager
-def wallet_with_a_key(folder: Path) -> Iterator[Running]:
+def wallet_with_a_key(
+    folder: Path, partitions: int, program: Path | None = None
+) -> Iterator[Running]:
     """Run the embedded stack with authentication, and let the load use an API key."""
-    with wallet(folder, partitions=1, EWALLET_AUTH="1") as running:
-        create: list[str | Path] = [
-            Path(sys.executable).with_name("ewallet"),
-            "keys",
-            "create",
-            "load",
-        ]
-        scopes = ["read", "transfer", "open", "operate", "issue", "monitor", "every-account"]
-        made = subprocess.run(
-            [*create, "--data-dir", folder / "data", *(f"--scope={scope}" for scope in scopes)],
-            capture_output=True,
-            check=True,
-            text=True,
-        )
-        headers = {"Authorization": f"Bearer {made.stdout.strip()}"}
-        yield replace(running, headers=headers)
+    with wallet(folder, partitions, program, EWALLET_AUTH="1") as running:
+        yield replace(running, headers=new_key(folder, "load", program))
+
+
+def new_key(folder: Path, client: str, program: Path | None = None) -> dict[str, str]:
+    """Create a key for a client that uses only its own accounts, and return its header."""
+    command: list[str | Path] = [program or PROGRAM, "keys", "create", client]
+    command += ["--data-dir", folder / "data", *(f"--scope={scope}" for scope in SCOPES)]
+    made = subprocess.run(command, capture_output=True, check=True, text=True)
+    return {"Authorization": f"Bearer {made.stdout.strip()}"}
+
+
+def fetch(running: Running, path: str) -> Any:
+    """Return the JSON document at a path."""
+    request = Request(running.base_url + path, headers=dict(running.headers))  # noqa: S310
+    with build_opener(ProxyHandler({})).open(request, timeout=10) as response:
+        return json.load(response)
 
 
 @contextmanager
@@ -81,7 +89,7 @@ def proxy(folder: Path) -> Iterator[tuple[str, int]]:
     """Add a proxy to the wallet that runs in `folder`, and yield its own URL and its pid."""
     port = free_port()
     environment = {"EWALLET_DATA_DIR": str(folder / "data"), "EWALLET_HTTP_PORT": str(port)}
-    command: list[str | Path] = [Path(sys.executable).with_name("ewallet"), "proxy"]
+    command: list[str | Path] = [PROGRAM, "proxy"]
     log = folder / f"proxy-{port}.log"
     with started(command, log=log, ready=r"(?m)^ready\b", environment=environment) as pid:
         yield f"http://127.0.0.1:{port}", pid

@@ -1,10 +1,12 @@
 """The accounts of a load, and the partitions that the load generator puts them in."""
 
+from collections import Counter
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from bench.loads.accounts import account_ids, by_partition, check_books, write_accounts
+from bench.loads.accounts import account_ids, by_partition, check_books, history, write_accounts
 from bench.settings import BenchError
 from contracts.slot_map import SlotMap
 
@@ -23,6 +25,15 @@ def test_account_ids_differ_and_are_of_one_length() -> None:
     ids = account_ids(1_000)
     assert len(set(ids)) == 1_000
     assert len({len(account_id) for account_id in ids}) == 1
+
+
+def test_the_history_is_always_the_same_and_fills_a_page_of_every_account() -> None:
+    ids = account_ids(50)
+    bodies: list[Any] = [write.body for write in history(ids)]
+    legs = [leg for body in bodies for leg in body.get("transfers", [body])]
+    entries = Counter(leg[side] for leg in legs for side in ("from_account_id", "to_account_id"))
+    assert entries == dict.fromkeys(ids, 22)
+    assert bodies == [write.body for write in history(ids)]
 
 
 def test_the_file_for_wrk_has_a_line_per_partition(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from bench.rig.cpu import (
     parse_stat,
     used_us,
 )
-from bench.rig.measurement import cpu_per_transfer
+from bench.rig.measurement import cpu_per_unit
 from bench.rig.wallet import role_of
 
 STAT = "{} ({}) S {} 1 1 0 -1 4194304 7 8 9 10 11 12 13 14 20 0 1 0 500 1000 20\n"
@@ -64,13 +64,13 @@ sys.stdin.read()
         child.communicate()
 
 
-def test_cpu_per_transfer_divides_what_a_load_used() -> None:
-    used = cpu_per_transfer(
+def test_cpu_per_unit_divides_what_a_load_used() -> None:
+    used = cpu_per_unit(
         {"proxy": 5_000_000},
         {"proxy": 5_060_000, "late": 10_000},
         busy_us=100_000,
         wrk_cpu_us=20_000,
-        transfers=1_000,
+        units=1_000,
     )
     assert used == {"proxy": 60.0, "late": 10.0, "load": 20.0, "elsewhere": 10.0}
 

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from bench.document import DOCUMENT, KINDS, markdown, replaced, run_line
+from bench.document import DOCUMENT, HEADLINE, KINDS, README, markdown, replaced, run_line
+from bench.loads.workloads import WORKLOADS
 from bench.rig.machine import describe
 from bench.settings import BenchError
 
@@ -25,6 +26,12 @@ def test_the_document_has_markers_for_every_table() -> None:
     text = DOCUMENT.read_text()
     for name in (*KINDS, "cpu", "targets", "capacity"):
         assert replaced(text, name, "x") != text
+    assert replaced(README.read_text(), HEADLINE, "x") != README.read_text()
+
+
+def test_the_document_describes_every_workload() -> None:
+    described = DOCUMENT.read_text().partition("### Workloads")[2].partition("###")[0]
+    assert [name for name in WORKLOADS if f"`{name}`" not in described] == []
 
 
 def test_a_markdown_table_has_a_rule_below_its_head() -> None:

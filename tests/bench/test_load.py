@@ -9,7 +9,7 @@ OUTPUT = """\
 Running 8s test @ http://127.0.0.1:8080
   1 threads and 64 connections
   11002 requests in 2.00s, 3.10MB read
-RESULT requests=11002 duration_us=2000000 p50_us=5100 p99_us=9300 not_201={} \
+RESULT requests=11002 duration_us=2000000 p50_us=5100 p99_us=9300 rejected={} \
 connect=0 read={} write=0 timeout={} bytes=3100000
 """
 

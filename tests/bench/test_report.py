@@ -1,41 +1,41 @@
 """The report: medians over rounds, ratios within a round, aligned tables."""
 
-from dataclasses import replace
-
 import pytest
 
-from bench.reports.transfers import (
+from bench.loads.workloads import WORKLOADS
+from bench.loads.wrk import LoadResult
+from bench.reports.comparison import (
     PEER,
     disturbance,
     speed_plot,
-    speed_row,
     speed_table,
     summarise,
     table,
 )
-from bench.rig.measurement import ARROW_ITEMS, BATCH_ITEMS, Measurement
+from bench.reports.fairness import Sample, fairness_row, impact_of
+from bench.rig.measurement import Measurement
 from bench.settings import BenchError
 
 
 def measured(
-    subject: str, round_number: int, speed: float, items: int = 1, **cpu: float
+    subject: str, round_number: int, speed: float, workload: str = "transfer", **cpu: float
 ) -> Measurement:
     return Measurement(
         subject=subject,
-        connections=64,
+        workload=workload,
+        compared_with=WORKLOADS[workload].compared_with,
         round=round_number,
-        transfers_per_second=speed,
+        per_second=speed,
         p50_ms=speed / 1000,
         p99_ms=speed / 100,
-        cpu_us_per_transfer=cpu,
-        items=items,
+        cpu_us=cpu,
     )
 
 
 def test_a_case_is_the_median_of_its_rounds() -> None:
     rounds = [measured("wallet", 1, 900), measured("wallet", 2, 100), measured("wallet", 3, 500)]
     (case,) = summarise(rounds, None)
-    assert case.transfers_per_second == 500
+    assert case.per_second == 500
     assert (case.slowest, case.fastest) == (100, 900)
     assert (case.p50_ms, case.p99_ms) == (0.5, 5.0)
     assert case.ratio is None
@@ -63,7 +63,7 @@ def test_a_group_that_is_missing_in_a_round_used_nothing_there() -> None:
         measured("wallet", 3, 1),
     ]
     (case,) = summarise(rounds, None)
-    assert case.cpu_us_per_transfer == {"writer": 0.0}
+    assert case.cpu_us == {"writer": 0.0}
 
 
 def test_the_disturbance_is_that_of_the_worst_case() -> None:
@@ -77,32 +77,33 @@ def test_the_disturbance_is_that_of_the_worst_case() -> None:
 def test_the_speed_table_shows_medians_and_the_ratio() -> None:
     rounds = [measured("wallet", 1, 900), measured("peer", 1, 400)]
     assert speed_table(summarise(rounds, "peer")).splitlines() == [
-        "system  connections  at once  transfers/s  (min - max)  p50 ms  p99 ms  (worst)  ratio",
-        "wallet           64        1          900  (900 - 900)    0.90    9.00   (9.00)   2.25",
-        "peer             64        1          400  (400 - 400)    0.40    4.00   (4.00)",
+        "workload  system  per second  (min - max)  p50 ms  p99 ms  (worst)  ratio",
+        "transfer  wallet         900  (900 - 900)    0.90    9.00   (9.00)   2.25",
+        "transfer    peer         400  (400 - 400)    0.40    4.00   (4.00)",
     ]
 
 
-def test_a_mixed_load_shows_the_batch_throughput_and_the_worst_p99() -> None:
-    rounds = [
-        replace(measured("beside batches", number, speed), beside_per_second=187_000)
-        for number, speed in enumerate((900, 700, 800), 1)
-    ]
-    (row,) = map(speed_row, summarise(rounds, None))
-    assert row[0] == "beside batches (187,000/s)"
-    assert row[-3:-1] == ("8.00", "(9.00)")
-
-
-def test_the_picture_compares_each_load_with_the_peers_load_of_that_kind() -> None:
-    wallet = [measured("wallet", 1, 9_000)]
-    wallet += [measured("wallet", 1, 40_000, BATCH_ITEMS), measured("wallet", 1, 1e6, ARROW_ITEMS)]
-    peer = [measured(PEER, 1, 6_000), measured(PEER, 1, 20_000, BATCH_ITEMS)]
-    drawn = speed_plot(summarise([*wallet, *peer], PEER))
-    for content in ("6,000", "9,000 a second, 1.5 times", "40,000 a second, 2 times", ", 50 times"):
-        assert content in drawn
-    assert drawn.count(">20,000 a second<") == 2
+def test_the_plots_show_wins_and_losses_beside_the_peers_workload_of_that_kind() -> None:
+    speeds = {"transfer": 9_000, "mix-keys": 2_000, "json": 40_000, "arrow": 1_000_000}
+    wallet = [measured("wallet", 1, speed, name) for name, speed in speeds.items()]
+    speeds = {"transfer": 6_000, "mix": 8_000, "json": 20_000}
+    peer = [measured(PEER, 1, speed, name) for name, speed in speeds.items()]
+    summaries = summarise([*peer, *wallet], PEER)
+    requests, batches = (speed_plot(summaries, of_batches=each) for each in (False, True))
+    texts = (">8,000<", ">2,000 (0.25", ">6,000<", ">9,000 (1.50")
+    assert sorted(texts, key=requests.index) == list(texts)
+    assert ">40,000 (2.00" in batches
+    assert ">1,000,000 (50.00" in batches
+    assert batches.count(">20,000<") == 2
     with pytest.raises(BenchError, match="PostgreSQL"):
-        speed_plot(summarise(wallet, None))
+        speed_plot(summarise(wallet, None), of_batches=False)
+
+
+def test_fairness_shows_the_slowest_requests_and_counts_202_and_503() -> None:
+    samples = [Sample(503, 9_000), Sample(202, 5_000), *(Sample(201, ms) for ms in range(1, 99))]
+    heavy = LoadResult(600, 2.0, 0, 0, 200, 400, "", 0, 0, None)
+    row = fairness_row(impact_of("holds", heavy, "transfers", samples))
+    assert row == ("holds", "200", "100", "transfers", "50", "5,000", "9,000", "2 of 100")
 
 
 def test_a_table_aligns_names_left_and_figures_right() -> None:

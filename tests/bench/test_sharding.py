@@ -44,7 +44,7 @@ def test_a_payroll_has_one_payer_and_distinct_references_and_knows_what_it_moves
 def test_a_cost_is_per_transfer_for_each_role_and_for_its_busiest_process() -> None:
     before = Usage({("writer", 1): 50}, {"writer sent": 10}, {})
     after = Usage({("writer", 1): 350, ("writer", 2): 100}, {"writer sent": 510}, {"writer": 200})
-    result = LoadResult(10, 2.0, 0, 0, 0, "", 0, http_bytes=700, moved_minor=None)
+    result = LoadResult(10, 2.0, 0, 0, 0, 10, "", 0, http_bytes=700, moved_minor=None)
     assert cost_of("x", after - before, result, items=10) == Cost(
         "x", 50, {"writer": 4}, {"writer": 3}, {"http": 7, "writer sent": 5}, {"writer": 2}
     )
