@@ -149,6 +149,9 @@ QUEUE_OUTAGE_MS_MAX: Final = 15_000
 SEQUENCE_WAIT_MS: Final = 10_000
 """How long a read waits for a sequence that its reader has not reached yet."""
 
+QUERY_TIMEOUT_MS: Final = SEQUENCE_WAIT_MS + 1_000
+"""How long a proxy holds a query. It allows for a reader that is starting or catching up."""
+
 TICK_MS: Final = 500
 """Interval between the ticks of a partition that has anything to resend, forget or expire."""
 

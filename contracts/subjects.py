@@ -1,5 +1,6 @@
 """NATS subjects, streams and queue groups. Their names never contain user input."""
 
+import re
 from typing import Final
 
 from contracts.partitions import COORDINATOR, partition_name
@@ -8,7 +9,7 @@ WRITER_QUEUE: Final = "writers"
 """The writers' queue group: one member creates each consumer that a reader requests."""
 
 READER_QUEUE: Final = "readers"
-"""The readers' queue group: one member receives each query that is not broadcast."""
+"""The readers' queue group: one member receives each query frame that is not broadcast."""
 
 PROXY_ID_PREFIX: Final = "proxy"
 """The start of every proxy's id, which tells its commands in a journal from writers' steps."""
@@ -131,6 +132,21 @@ def query_subject(partition: int) -> str:
 def query_all_subject(partition: int) -> str:
     """Return the subject on which proxies query all readers of a partition."""
     return f"wallet.qry.{partition}.all"
+
+
+def response_subject(sender_id: str, inbox: str = inbox_prefix("proxy")) -> str:
+    """Return the subject on which readers respond to the queries of one process."""
+    return f"{inbox}.responses.{sender_id}"
+
+
+_RESPONSE_SUBJECT: Final = re.compile(
+    rf"({inbox_prefix('proxy')}|{re.escape(AUDIT_INBOX)})\.responses\.[A-Za-z0-9_-]{{1,64}}"
+)
+
+
+def is_response_subject(subject: str) -> bool:
+    """Return whether a subject is the `response_subject` of a proxy or of `ewallet verify`."""
+    return _RESPONSE_SUBJECT.fullmatch(subject) is not None
 
 
 EXIT_SUBJECT: Final = "wallet.exit"

@@ -22,6 +22,7 @@ from infra.runtime.wall_clock import unix_us
 from infra.storage.partition_store import FILES_MAX, history_folder
 from reader.queries.journal_cache import JournalCache
 from reader.queries.lookups import Lookups
+from reader.queries.scheduler import QueryScheduler
 from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
 from reader.service.server import ROLE, ReaderServer
@@ -77,7 +78,7 @@ async def serve_on(
         ResultSender(broker, unix_us, monitor.hops["project"]),
         Coalescer(),
         asyncio.Lock(),
-        Lookups(ThreadPoolExecutor(1, "past")),
+        QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"))),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
         JournalCache(broker),
     )

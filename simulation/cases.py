@@ -64,6 +64,11 @@ def death(protocol: Coordination, stage: str) -> str:
     return f"coordinator died: {COORDINATION_NAMES[protocol]} {stage}"
 
 
+def frame_fault(kind: str, fault: str) -> str:
+    """Return the name of the case in which a "query" or "response" frame suffers a fault."""
+    return f"{kind} frame {fault}"
+
+
 def killed(case: str) -> str:
     """Return the name of the case in which a process dies in the middle of `case`."""
     return f"killed during: {case}"
@@ -117,6 +122,11 @@ REQUIRED: Final = (
     HOLD_REPEATED,
     PAGE_WITHIN_EVENT,
     RESUMED_WITHIN_EVENT,
+    *(
+        frame_fault(kind, fault)
+        for kind in ("query", "response")
+        for fault in ("lost", "duplicated", "late")
+    ),
     *(lost_race("capture", reason) for reason in HOLD_CLOSED),
     lost_race("void", Rejection.HOLD_CAPTURED),
     lost_race("void", Rejection.HOLD_EXPIRED),

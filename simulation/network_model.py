@@ -9,15 +9,21 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
+from contracts.subjects import is_response_subject, query_subject
+from simulation.cases import frame_fault
+from simulation.processes import PARTITION_COUNT
+
 _CALM_COPY: Final = (0.0,)
+_QUERY_SUBJECTS: Final = tuple(map(query_subject, range(PARTITION_COUNT)))
 
 
 class SeededNetworkModel:
     """A seeded, random implementation of the in-memory broker's `NetworkModel` port."""
 
-    def __init__(self, rng: Random, faults: Counter[str]) -> None:
+    def __init__(self, rng: Random, faults: Counter[str], cases: Counter[str]) -> None:
         self._rng = rng
         self._faults = faults
+        self._cases = cases
         self._hop_s = rng.choice((0.0002, 0.001, 0.005, 0.02))
         self._disk_s = rng.choice((0.0002, 0.002, 0.01))
         self._slow_hops = rng.choice((0.0, 0.005, 0.03))
@@ -42,17 +48,17 @@ class SeededNetworkModel:
         """See the port."""
         return self._disk_s * (0.5 + self._rng.random())
 
-    def copies_s(self) -> Sequence[float]:
+    def copies_s(self, subject: str) -> Sequence[float]:
         """See the port."""
         if self.is_over:
             return _CALM_COPY
         rng = self._rng
         if rng.random() < self._lost:
-            self._faults["push lost"] += 1
+            self._count(subject, "lost")
             return ()
-        copies = [self._lateness_s()]
+        copies = [self._lateness_s(subject)]
         if rng.random() < self._duplicated:
-            self._faults["push duplicated"] += 1
+            self._count(subject, "duplicated")
             copies.append(rng.random() * self._late_s_max)
         return copies
 
@@ -77,8 +83,15 @@ class SeededNetworkModel:
         self._faults["queue tail lost"] += left < count
         return left
 
-    def _lateness_s(self) -> float:
+    def _lateness_s(self, subject: str) -> float:
         if self._rng.random() >= self._late:
             return 0.0
-        self._faults["push late"] += 1
+        self._count(subject, "late")
         return self._rng.random() * self._late_s_max
+
+    def _count(self, subject: str, fault: str) -> None:
+        self._faults[f"push {fault}"] += 1
+        if subject.startswith(_QUERY_SUBJECTS):
+            self._cases[frame_fault("query", fault)] += 1
+        elif is_response_subject(subject):
+            self._cases[frame_fault("response", fault)] += 1

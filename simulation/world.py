@@ -102,7 +102,7 @@ class World:
         self.jumped_forward_s = 0.0
         """The sum of the wall clock's forward jumps."""
         # Each label seeds a random stream, so changing one changes what every seed does.
-        self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults)
+        self.network_model = SeededNetworkModel(Random(f"{seed} weather"), self.faults, self.cases)
         self.server = MemoryServer(self._now_ns, self.network_model)
         self.server.on_stored = self._note_stored
         self.is_server_down = False

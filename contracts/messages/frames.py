@@ -1,4 +1,4 @@
-"""Frames: many commands, events or results in one NATS message.
+"""Frames: many commands, events, results, queries or responses in one NATS message.
 
 On the wire, a frame is one byte that identifies its encoding, followed by the struct as a
 MessagePack array. Only this module encodes and decodes frames.
@@ -11,10 +11,15 @@ from itertools import chain, repeat
 from typing import Annotated, Final, Generic, TypeVar
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct
 
 from contracts import legacy_formats
-from contracts.limits import COMMAND_FRAME_COMMANDS_MAX, FRAME_BYTES_MAX, STEP_FRAME_STEPS_MAX
+from contracts.limits import (
+    CALLER_LENGTH_MAX,
+    COMMAND_FRAME_COMMANDS_MAX,
+    FRAME_BYTES_MAX,
+    STEP_FRAME_STEPS_MAX,
+)
 from contracts.messages.batches import (
     InvalidBatchError,
     Outcomes,
@@ -223,7 +228,24 @@ class ResultFrame(Struct, frozen=True, array_like=True):
     batches: list[BatchResult] = []
 
 
+class QueryFrame(Struct, frozen=True, array_like=True):
+    """Queries from one process to one partition."""
+
+    reply_to: str
+    """The sender's `subjects.response_subject`."""
+    queries: list[tuple[int, str | None, Raw]]
+    """The number, the caller's name and the `encode_query` of each. A resend keeps its number."""
+
+
+class ResponseFrame(Struct, frozen=True, array_like=True):
+    """Responses for one process, to queries from any of its frames."""
+
+    responses: list[tuple[int, Raw]]
+    """The query's number and the `encode_response` of each."""
+
+
 _T = TypeVar("_T")
+_Item = TypeVar("_Item", tuple[int, str | None, Raw], tuple[int, Raw])
 
 DECODE_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """The exceptions that msgspec raises for malformed input."""
@@ -271,6 +293,33 @@ DECIDED_BATCH: Final = _DecidedBatchCodec(DecidedBatch, _COLUMNS)
 RECEIVED_BATCH: Final = _Codec(ReceivedBatch, _CREDITS)
 RESULT_FRAME: Final = _Codec(ResultFrame)
 CHANGE_FRAME: Final = _Codec(ChangeFrame)
+QUERY_FRAME: Final = _Codec(QueryFrame)
+RESPONSE_FRAME: Final = _Codec(ResponseFrame)
+
+_PACKED_BYTES_MAX: Final = FRAME_BYTES_MAX // 4
+"""Size of a frame of queries or responses, unless it has only one."""
+_ITEM_OVERHEAD_BYTES_MAX: Final = CALLER_LENGTH_MAX + 16
+
+
+def query_frames(reply_to: str, queries: list[tuple[int, str | None, Raw]]) -> list[bytes]:
+    """Encode queries in as many frames as their size requires."""
+    return [QUERY_FRAME.encode(QueryFrame(reply_to, part)) for part in _packed(queries)]
+
+
+def response_frames(responses: list[tuple[int, Raw]]) -> list[bytes]:
+    """Encode responses in as many frames as their size requires."""
+    return [RESPONSE_FRAME.encode(ResponseFrame(part)) for part in _packed(responses)]
+
+
+def _packed(items: list[_Item]) -> Iterator[list[_Item]]:
+    start = size = 0
+    for at, item in enumerate(items):
+        item_bytes = len(item[-1]) + _ITEM_OVERHEAD_BYTES_MAX
+        if size and size + item_bytes > _PACKED_BYTES_MAX:
+            yield items[start:at]
+            start, size = at, 0
+        size += item_bytes
+    yield items[start:]
 
 
 def decode_commands(data: bytes) -> CommandFrame | TransferBatch:

@@ -4,7 +4,7 @@ from enum import IntEnum
 from typing import Annotated, Final, Literal
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Raw, Struct
 
 from contracts.assets import Assets
 from contracts.coordination import Coordination, Step
@@ -598,21 +598,21 @@ _QUERIES: Final[msgspec.msgpack.Decoder[Query]] = msgspec.msgpack.Decoder(Query)
 _RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)
 
 
-def encode_query(query: Query) -> bytes:
-    """Encode a query for `subjects.query_subject`."""
-    return _ENCODER.encode(query)
+def encode_query(query: Query) -> Raw:
+    """Encode a query for a `frames.QueryFrame`."""
+    return Raw(_ENCODER.encode(query))
 
 
-def decode_query(data: bytes) -> Query:
+def decode_query(data: Raw) -> Query:
     """Decode a query. Raise msgspec.DecodeError if it is malformed."""
     return _QUERIES.decode(data)
 
 
-def encode_response(response: Response) -> bytes:
-    """Encode a reader's response."""
-    return _ENCODER.encode(response)
+def encode_response(response: Response) -> Raw:
+    """Encode a reader's response for a `frames.ResponseFrame`."""
+    return Raw(_ENCODER.encode(response))
 
 
-def decode_response(data: bytes) -> Response:
+def decode_response(data: Raw) -> Response:
     """Decode a reader's response. Raise msgspec.DecodeError if it is malformed."""
     return _RESPONSES.decode(data)

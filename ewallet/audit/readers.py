@@ -4,18 +4,22 @@ Readers are asked for their state at the sequences of the cut, so later transfer
 """
 
 import asyncio
+import secrets
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from math import inf
 from typing import Final, TypeVar
 
 from contracts.chain import Tip
-from contracts.limits import PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
+from contracts.limits import PAGE_ENTRIES_MAX
+from contracts.messages.frames import RESPONSE_FRAME, query_frames
 from contracts.messages.queries import (
     AccountsQuery,
     AccountsResponse,
     Missing,
     NotFound,
+    Query,
+    Response,
     TotalsQuery,
     TotalsResponse,
     decode_response,
@@ -23,7 +27,7 @@ from contracts.messages.queries import (
 )
 from contracts.partitions import partition_title
 from contracts.slot_map import SlotMap
-from contracts.subjects import query_subject
+from contracts.subjects import AUDIT_INBOX, query_subject, response_subject
 from contracts.totals import Totals, decode_totals
 from ewallet.audit.books import Account, Books
 from ewallet.audit.findings import Finding
@@ -31,10 +35,10 @@ from ewallet.audit.replay import totals_of
 from ewallet.audit.verifier import Verification
 from ewallet.backup.cut import CLOSE_TIMEOUT_S, close_timestamp
 from ewallet.backup.history import Progress, no_progress
-from infra.broker.port import Broker, NoResponseError
+from infra.broker.port import Broker, DisconnectedError
 from infra.runtime.process import FatalError
 
-_REQUEST_S: Final = SEQUENCE_WAIT_MS / 1_000 + 1
+_RESEND_S: Final = 2.0
 _RETRY_S: Final = 0.2
 _TIMEOUT_S: Final = 60.0
 _NOT_CLOSED: Final = Missing.LATER_EVENT
@@ -160,19 +164,34 @@ async def _request(
 
     Raise _NotClosedError if its timestamp is still open at `deadline`, a time of the event loop.
     """
-    subject, data = query_subject(partition), encode_query(query)
     with suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                with suppress(NoResponseError):
-                    reply = await broker.request(subject, data, timeout_s=_REQUEST_S)
-                    if isinstance(response := decode_response(reply), kind):
-                        return response
-                    is_open = isinstance(response, NotFound) and response.missing is _NOT_CLOSED
-                    if is_open and asyncio.get_running_loop().time() >= deadline:
-                        raise _NotClosedError
+                if isinstance(response := await _query(broker, partition, query), kind):
+                    return response
+                is_open = isinstance(response, NotFound) and response.missing is _NOT_CLOSED
+                if is_open and asyncio.get_running_loop().time() >= deadline:
+                    raise _NotClosedError
                 await asyncio.sleep(_RETRY_S)
     raise FatalError(
         f"{partition_title(partition)}: no reader served sequence {query.min_sequence} within"
         f" {_TIMEOUT_S:g} s. Check `ewallet status`, or take a backup and verify that."
     )
+
+
+async def _query(broker: Broker, partition: int, query: Query) -> Response:
+    """Send a query until a reader of a partition responds. The caller applies a timeout."""
+    reply_to = response_subject(secrets.token_hex(8), AUDIT_INBOX)
+    (data,) = query_frames(reply_to, [(1, None, encode_query(query))])
+    frames = asyncio.Queue[bytes]()
+    subscription = await broker.subscribe(reply_to, frames.put_nowait)
+    try:
+        while True:
+            with suppress(DisconnectedError):
+                await broker.publish(query_subject(partition), data)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_RESEND_S):
+                    _, response = RESPONSE_FRAME.decode(await frames.get()).responses[0]
+                    return decode_response(response)
+    finally:
+        await subscription.end()

@@ -253,11 +253,12 @@ class Broker(Protocol):
         ...
 
     async def subscribe(
-        self, subject: str, handler: Callable[[bytes], None]
+        self, subject: str, handler: Callable[[bytes], None], *, queue: str = ""
     ) -> SubjectSubscription:
         """Call the handler with each message, in order, until the subscription ends.
 
-        `closed` re-raises a handler's exception, so that a bug terminates the process.
+        With a queue group, each message goes to one member. `closed` re-raises a handler's
+        exception, so that a bug terminates the process.
         """
         ...
 

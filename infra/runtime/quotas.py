@@ -1,4 +1,4 @@
-"""Per-caller rate and concurrency limits, so that one caller can't starve the others. No I/O.
+"""Per-caller rate limits, so that one caller can't starve the others. No I/O.
 
 Callers are identified by name. None stands for all clients of a wallet without authentication.
 """
@@ -43,30 +43,3 @@ class RateLimiter:
     def _evict_full(self, now_s: float) -> None:
         self._full_at = {name: at for name, at in self._full_at.items() if at > now_s}
         self._evict_at = 2 * len(self._full_at) + _EVICT_AT
-
-
-class ConcurrencyLimiter:
-    """Limits each caller to `limit` units of a shared resource. None is not limited."""
-
-    def __init__(self, limit: int) -> None:
-        self.limit: Final = limit
-        self._held: dict[str, int] = {}
-
-    def acquire(self, caller: str | None) -> bool:
-        """Take one unit for a caller, or return False if it has reached its limit."""
-        if caller is None:
-            return True
-        held = self._held.get(caller, 0)
-        if held >= self.limit:
-            return False
-        self._held[caller] = held + 1
-        return True
-
-    def release(self, caller: str | None) -> None:
-        """Give one unit back."""
-        if caller is None:
-            return
-        if self._held[caller] == 1:
-            del self._held[caller]
-        else:
-            self._held[caller] -= 1

@@ -111,7 +111,7 @@ class Gateway:
         self.monitor: Final = Monitor(["push"])
         self._loop = asyncio.get_running_loop()
         self._commands = Commands(broker, proxy_id, slots, self.monitor.hops["push"])
-        self._readers = Readers(broker)
+        self._readers = Readers(broker, proxy_id)
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
         self.openings: Final = OpeningSender(self._commands, slots)
@@ -128,8 +128,9 @@ class Gateway:
         self._roster: Roster = {}
 
     async def run(self) -> None:
-        """Receive results and send commands until cancelled."""
+        """Send commands and queries, and receive their outcomes, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._readers.run())
             tasks.create_task(self._poll_status())
             tasks.create_task(self.assets.run())
             await self._commands.run()

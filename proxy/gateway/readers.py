@@ -1,45 +1,115 @@
-"""Query the readers of a partition, with hedged requests (Dean and Barroso, The Tail at Scale).
+"""Hold queries, send them to the readers in frames, and resolve them with the responses.
 
-A query first goes to one reader. If that reader dies, the query is lost silently, so after 0.6 s it
-is sent to all readers. The first response wins, because each reader enforces the query's
-consistency on its own.
+Queries that arrive at nearly the same time share a frame, which goes to one reader of their
+partition. If that reader dies, they are lost silently, so after 0.6 s they are sent to all readers
+(hedged requests: Dean and Barroso, The Tail at Scale). The first response wins, because each reader
+enforces a query's consistency on its own. Every copy was sent after the request arrived, so each
+response is linearizable.
+
+A large response takes milliseconds to render. So callers take turns to receive theirs, and the
+event loop runs between two turns.
 """
 
 import asyncio
+import logging
+from collections import defaultdict
 from contextlib import suppress
+from contextvars import ContextVar
+from itertools import count
+from math import inf
 from typing import Final
 
-import msgspec
+from msgspec import Raw, Struct
 
-from contracts.limits import SEQUENCE_WAIT_MS
+from contracts.limits import QUERY_TIMEOUT_MS
+from contracts.messages.frames import (
+    DECODE_ERRORS,
+    RESPONSE_FRAME,
+    FrameDecodeError,
+    query_frames,
+)
 from contracts.messages.queries import Overloaded, Query, Response, decode_response, encode_query
-from contracts.subjects import query_all_subject, query_subject
-from infra.broker.port import Broker, NoResponseError
+from contracts.subjects import query_all_subject, query_subject, response_subject
+from infra.broker.port import Broker, DisconnectedError
+from infra.runtime.fair_queue import FairQueue
+from infra.runtime.waits import yield_for_group_commit
 from proxy.problems import QUERY_TIMEOUT, Problem
+
+_log = logging.getLogger(__name__)
+
+CALLER: Final = ContextVar[str | None]("caller", default=None)
+"""The name of the client that the current task works for. Its queries use that client's turns."""
+
+QUERIES_MAX: Final = 4_096
+"""Held queries per proxy process. Beyond that, load is shed: queries fail immediately."""
+
+_HEDGING_QUERIES_MAX: Final = 256
+"""With more held queries the readers may be overloaded, so resends go to only one of them."""
 
 _RETRY_S: Final = 0.6
 """Delay before the first resend; nearly all responses arrive within milliseconds. Later delays back
 off exponentially, up to _PAUSE_S_MAX.
 """
 _PAUSE_S_MAX: Final = 2.0
-_TIMEOUT_S: Final = SEQUENCE_WAIT_MS / 1_000 + 1
-"""Allows for a reader that is still starting, or catching up to the query's minimum sequence."""
 
-QUERIES_MAX: Final = 4_096
-"""Queries in flight per proxy process. Beyond that, load is shed: queries fail immediately."""
+_TIMER_GAP_S: Final = 0.02
+"""Shortest interval between two scans of the table for overdue queries."""
 
-_HEDGING_QUERIES_MAX: Final = 256
-"""With more queries in flight the readers may be overloaded, so resends go to only one of them."""
+_TURN_BYTES: Final = 32 * 1_024
+"""Size of the responses that are released at a time. They take about a millisecond to render."""
+
+
+class _HeldQuery(Struct, eq=False):
+    """A query that awaits its response. Times are seconds of the event loop's clock."""
+
+    number: int
+    partition: int
+    caller: str | None
+    encoded: Raw
+    waiter: asyncio.Future[Raw | None]
+    """Resolves to the encoded response, or to None on timeout."""
+    deadline_s: float
+    pause_s: float
+    resend_at_s: float
+    response: Raw | None = None
+    """The first response, which may still be waiting for the caller's turn."""
+
+    def resolve(self) -> None:
+        """Wake the request, with the response if there is one."""
+        if not self.waiter.done():
+            self.waiter.set_result(self.response)
 
 
 class Readers:
     """One proxy process's client for the readers."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, proxy_id: str) -> None:
         self._broker = broker
-        self._open: set[asyncio.Future[Response]] = set()
-        """Future responses of the queries in flight. They are cancelled when the proxy stops."""
-        self._timeout_s = _TIMEOUT_S
+        self._reply_to = response_subject(proxy_id)
+        self._loop = asyncio.get_running_loop()
+        self._numbers = count(1)
+        self._held: dict[int, _HeldQuery] = {}
+        self._unsent = defaultdict[str, list[_HeldQuery]](list)
+        """The queries for the next frames, by subject."""
+        self._has_unsent = asyncio.Event()
+        self._responded = FairQueue[_HeldQuery]()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at_s = inf
+        self._is_stopping = False
+
+    async def run(self) -> None:
+        """Receive responses and send queries until cancelled."""
+        await self._broker.subscribe(self._reply_to, self._receive)
+        while True:
+            await self._has_unsent.wait()
+            await yield_for_group_commit()
+            self._has_unsent.clear()
+            unsent, self._unsent = self._unsent, defaultdict(list)
+            for subject, queries in unsent.items():
+                numbered = [(each.number, each.caller, each.encoded) for each in queries]
+                with suppress(DisconnectedError):  # they are resent when they are overdue
+                    for data in query_frames(self._reply_to, numbered):
+                        await self._broker.publish(subject, data)
 
     async def query(self, partition: int, query: Query, *, held_s: float = 0) -> Response:
         """Return the first response from a reader of a partition.
@@ -47,11 +117,24 @@ class Readers:
         `held_s` is how long a healthy reader may hold the query, and postpones hedging.
         Raise Problem on timeout, or immediately if the reader or this proxy is overloaded.
         """
-        if len(self._open) >= QUERIES_MAX:
+        if len(self._held) >= QUERIES_MAX:
             raise Problem(
                 QUERY_TIMEOUT, "Too many reads are waiting on this server. Retry in a few seconds."
             )
-        response = await self._first_response(partition, encode_query(query), held_s)
+        if self._is_stopping:
+            raise _timeout(partition)
+        held = self._hold(partition, query, held_s + _RETRY_S)
+        try:
+            encoded = await held.waiter
+        finally:
+            del self._held[held.number]
+        if encoded is None:
+            raise _timeout(partition)
+        try:
+            response = decode_response(encoded)
+        except DECODE_ERRORS as error:
+            _log.error("A response can't be read: %s. Run all services of one version.", error)
+            raise _timeout(partition) from None
         if isinstance(response, Overloaded):
             raise Problem(
                 QUERY_TIMEOUT,
@@ -61,45 +144,81 @@ class Readers:
         return response
 
     def stop_waiting(self) -> None:
-        """Time out all queries in flight, and all later ones."""
-        self._timeout_s = 0
-        for response in self._open:
-            response.cancel()
+        """Time out all held queries, and all later ones."""
+        self._is_stopping = True
+        for held in self._held.values():
+            held.resolve()
 
-    async def _first_response(self, partition: int, query: bytes, held_s: float) -> Response:
-        response: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
-        subject, pause_s = query_subject(partition), held_s + _RETRY_S
-        requests = []
-        self._open.add(response)
-        try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._timeout_s):
-                    while not response.done():
-                        requests.append(
-                            asyncio.create_task(self._request(subject, query, response))
-                        )
-                        await asyncio.wait([response], timeout=pause_s)
-                        pause_s = min(2 * pause_s, _PAUSE_S_MAX)
-                        may_hedge = len(self._open) <= _HEDGING_QUERIES_MAX
-                        subject = (query_all_subject if may_hedge else query_subject)(partition)
-        finally:
-            self._open.remove(response)
-            for request in requests:
-                request.cancel()
-        if response.done() and not response.cancelled():
-            return response.result()
-        raise Problem(
-            QUERY_TIMEOUT,
-            f"No reader of partition {partition} responded in time. Retry in a few seconds.",
+    def _hold(self, partition: int, query: Query, pause_s: float) -> _HeldQuery:
+        now_s, number = self._loop.time(), next(self._numbers)
+        held = self._held[number] = _HeldQuery(
+            number,
+            partition,
+            CALLER.get(),
+            encode_query(query),
+            self._loop.create_future(),
+            now_s + QUERY_TIMEOUT_MS / 1_000,
+            pause_s,
+            now_s + pause_s,
         )
+        self._unsent[query_subject(partition)].append(held)
+        self._has_unsent.set()
+        if held.resend_at_s < self._timer_at_s:
+            self._set_timer(held.resend_at_s)
+        return held
 
-    async def _request(
-        self, subject: str, query: bytes, response: asyncio.Future[Response]
-    ) -> None:
-        # There may be no reader, or only one that cannot respond yet.
-        with suppress(NoResponseError, msgspec.DecodeError):
-            found = decode_response(
-                await self._broker.request(subject, query, timeout_s=_TIMEOUT_S)
-            )
-            if not response.done():
-                response.set_result(found)
+    # --- responses ---
+
+    def _receive(self, data: bytes) -> None:
+        try:
+            frame = RESPONSE_FRAME.decode(data)
+        except FrameDecodeError as error:
+            _log.error("Responses can't be read: %s. Run all services of one version.", error)
+            return
+        is_turn_scheduled = bool(self._responded)
+        for number, response in frame.responses:
+            held = self._held.get(number)
+            if held is not None and held.response is None:
+                held.response = response
+                self._responded.put(held.caller, held, len(response))
+        if self._responded and not is_turn_scheduled:
+            self._loop.call_soon(self._take_turn)
+
+    def _take_turn(self) -> None:
+        for held in self._responded.take(_TURN_BYTES):
+            held.resolve()
+        if self._responded:
+            self._loop.call_soon(self._take_turn)
+
+    # --- resends and deadlines ---
+
+    def _set_timer(self, at_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_at_s = self._loop.call_at(at_s, self._on_timer), at_s
+
+    def _on_timer(self) -> None:
+        now_s = max(self._loop.time(), self._timer_at_s)  # a timer may fire slightly early
+        self._timer, self._timer_at_s, next_s = None, inf, inf
+        subject_of = query_all_subject if len(self._held) <= _HEDGING_QUERIES_MAX else query_subject
+        for held in self._held.values():
+            if held.response is not None:
+                continue
+            if held.deadline_s <= now_s:
+                held.resolve()
+                continue
+            if held.resend_at_s <= now_s:
+                held.pause_s = min(2 * held.pause_s, _PAUSE_S_MAX)
+                held.resend_at_s = now_s + held.pause_s
+                self._unsent[subject_of(held.partition)].append(held)
+                self._has_unsent.set()
+            next_s = min(next_s, held.resend_at_s, held.deadline_s)
+        if next_s < inf:
+            self._set_timer(max(next_s, now_s + _TIMER_GAP_S))
+
+
+def _timeout(partition: int) -> Problem:
+    return Problem(
+        QUERY_TIMEOUT,
+        f"No reader of partition {partition} responded in time. Retry in a few seconds.",
+    )

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from functools import cache, lru_cache, partial
+from operator import itemgetter
 from typing import Final
 from urllib.parse import unquote
 
@@ -9,6 +10,7 @@ from aiohttp import HttpVersion11, hdrs, web
 from msgspec import Struct
 
 from proxy.access.hosts import is_allowed
+from proxy.gateway.readers import CALLER
 from proxy.http.app import App, Request
 from proxy.http.connection import Connection
 from proxy.http.cors import is_preflight, preflight_response
@@ -33,6 +35,20 @@ _FOR_ANY_HOST: Final = frozenset({"/healthz", "/readyz"})
 """Health checks may use any host name, because their responses reveal nothing sensitive."""
 
 
+class _Template:
+    """A path such as `/wallet/accounts/{account_id}`, and its endpoints by method."""
+
+    def __init__(self, path: str, methods: dict[str, Endpoint]) -> None:
+        segments = [*enumerate(path.split("/"))]
+        self.methods: Final = methods
+        self.names: Final = [(at, each[1:-1]) for at, each in segments if each.startswith("{")]
+        """The position and name of each parameter."""
+        self.literals_of: Final = itemgetter(
+            *(at for at, each in segments if not each.startswith("{"))
+        )
+        self.literals: Final = self.literals_of(path.split("/"))
+
+
 class Routes:
     """The server's routing table."""
 
@@ -46,6 +62,10 @@ class Routes:
         for endpoint in (*ENDPOINTS, Endpoint("GET", "/", serve_root), *pages):
             for method in ("GET", "HEAD") if endpoint.method == "GET" else (endpoint.method,):
                 self._routes[endpoint.path][method] = endpoint
+        self._templates = defaultdict[int, list[_Template]](list)
+        """The routes by their number of path segments."""
+        for path, methods in self._routes.items():
+            self._templates[path.count("/") + 1].append(_Template(path, methods))
 
     async def dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle a request. Raise Problem if it is rejected.
@@ -91,6 +111,7 @@ class Routes:
         endpoint = methods[request.method]
         connection.route = endpoint.path
         identity = await app.authenticator.authorize(request, endpoint.scope)
+        CALLER.set(identity.name)
         is_trusted = endpoint.scope is not None or app.authenticator.is_off
         timing = connection.sample(request, is_trusted=is_trusted) if app.tracer else None
         quota = app.callers.anonymous if endpoint.scope is None else connection.admit(identity.name)
@@ -103,13 +124,15 @@ class Routes:
 
     def _find(self, request: web.BaseRequest) -> tuple[dict[str, Endpoint], Pairs]:
         """Return a path's endpoints by method, and the URL's parameters. Raise Problem if none."""
-        if request.raw_path in self._routes:  # fast path: no parameters
-            return self._routes[request.raw_path], []
-        path, query = request.rel_url.raw_path, split_query(request.rel_url.raw_query_string)
-        for template, methods in self._routes.items():
-            pairs = _match(template, path)
-            if pairs is not None:
-                return methods, pairs + query
+        if (methods := self._routes.get(request.raw_path)) is not None:  # it has no parameters
+            return methods, []
+        url = request.rel_url
+        segments = url.raw_path.split("/")
+        for template in self._templates.get(len(segments), ()):
+            if template.literals_of(segments) == template.literals:
+                pairs = [(name, unquote(segments[at])) for at, name in template.names]
+                query = url.raw_query_string
+                return template.methods, pairs + split_query(query) if query else pairs
         raise Problem(NOT_FOUND)
 
 
@@ -132,17 +155,3 @@ def _check_framing(request: web.BaseRequest) -> None:
 def _defaults(schema: type[Struct]) -> tuple[Values, list[FieldProblem]]:
     """Return the validation result for a request without parameters, the common case."""
     return validate(schema, [])
-
-
-def _match(template: str, path: str) -> Pairs | None:
-    """Return the path parameters, or None if the path does not match the template."""
-    expected, segments = template.split("/"), path.split("/")
-    if len(expected) != len(segments):
-        return None
-    found: Pairs = []
-    for name, segment in zip(expected, segments, strict=True):
-        if name.startswith("{"):
-            found.append((name[1:-1], unquote(segment)))
-        elif name != segment:
-            return None
-    return found

@@ -41,7 +41,7 @@ from proxy.problems import BY_MISSING, BY_REJECTION, HOLD_DETAILS, TRANSACTION_D
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.preferences import Preferences, parse_preferences
 from proxy.requests.timestamps import format_timestamp
-from proxy.responses.holds import hold_pending, hold_state
+from proxy.responses.holds import hold_pending, hold_placed, hold_state
 from proxy.responses.recorded import credited_at
 from proxy.responses.representations import (
     account_opened,
@@ -91,8 +91,13 @@ async def query_reader(app: App, query: OneAccountQuery, kind: type[_Response]) 
     return response
 
 
-async def submit(app: App, request: Request, command: ClientCommand) -> WholeResponse:
-    """Submit a command, and respond with its outcome, or with 202 if the wait times out."""
+async def submit(
+    app: App, request: Request, command: ClientCommand, *, currency: str = ""
+) -> WholeResponse:
+    """Submit a command, and respond with its outcome, or with 202 if the wait times out.
+
+    `currency` is that of a new hold's account, which its command does not contain.
+    """
     preferences = preferences_of(request.http)
     wait_ms = WAIT_MS_DEFAULT
     if preferences.wait_ms is not None:
@@ -103,17 +108,15 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
     result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
     if result is None:
         return _pending(app, command)
-    headers = []
-    try:
-        body = None if result.rejection is not None else await _success_body(app, command, result)
-    except Problem:  # the command succeeded, so a 503 would be wrong
-        return _pending(app, command)
-    if timing is not None and preferences.is_timed:
-        headers.append(("Server-Timing", timing.header()))
-    if result.duplicate:
-        headers.append(("Idempotent-Replayed", "true"))
-    if isinstance(command, Transfer) or _is_capture(command):
-        headers.append((COORDINATION_HEADER, COORDINATION_NAMES[result.coordination]))
+    body = None
+    if result.rejection is None:
+        try:
+            body = _body(app, command, result, currency) or await _queried_body(
+                app, command, result
+            )
+        except Problem:  # the command succeeded, so a 503 would be wrong
+            return _pending(app, command)
+    headers = _headers(command, result, timing if preferences.is_timed else None)
     if result.rejection is not None:
         kind = BY_REJECTION[result.rejection]
         detail = HOLD_DETAILS.get(kind, "") if isinstance(command, _OF_HOLDS) else ""
@@ -122,6 +125,20 @@ async def submit(app: App, request: Request, command: ClientCommand) -> WholeRes
         return problem_response(Problem(kind, detail, leg=leg, headers=headers))
     headers.append(("Location", _location(command)))
     return json_response(200 if isinstance(command, _UPDATES) else 201, body, headers)
+
+
+def _headers(
+    command: ClientCommand, result: Result, timing: Timing | None
+) -> list[tuple[str, str]]:
+    """Return the headers that a success and a rejection have in common."""
+    headers = []
+    if timing is not None:
+        headers.append(("Server-Timing", timing.header()))
+    if result.duplicate:
+        headers.append(("Idempotent-Replayed", "true"))
+    if isinstance(command, Transfer) or _is_capture(command):
+        headers.append((COORDINATION_HEADER, COORDINATION_NAMES[result.coordination]))
+    return headers
 
 
 def _is_capture(command: ClientCommand) -> bool:
@@ -159,42 +176,49 @@ def _pending(app: App, command: ClientCommand) -> WholeResponse:
     return json_response(202, body, [("Location", _location(command) + query)])
 
 
-async def _success_body(app: App, command: ClientCommand, result: Result) -> Mapping[str, object]:
-    """Return the response body for a successful command."""
-    partition = app.gateway.slots.partition_of(command.routing_account_id)
+def _body(
+    app: App, command: ClientCommand, result: Result, currency: str
+) -> Mapping[str, object] | None:
+    """Return the response body for a successful command, or None if that takes a query."""
+    partition_of = app.gateway.slots.partition_of
+    partition = partition_of(command.routing_account_id)
+    body: Mapping[str, object] | None = None
     match command:
-        case Transfer():
-            to_partition = partition
-            to_sequence: int | None = result.sequence
-            if result.coordination is not Coordination.NONE:
-                to_partition = app.gateway.slots.partition_of(command.to_account_id)
-                to_sequence = result.to_sequence
-            if not to_sequence:  # without an outbox, only the payee's partition knows it
-                names = (command.to_account_id, command.from_account_id, command.transaction_id)
-                steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
-                to_sequence = credited_at(steps)
-            return transfer_completed(command, result, partition, to_partition, to_sequence)
+        case Transfer() if result.coordination is Coordination.NONE:
+            body = transfer_completed(command, result, partition, partition, result.sequence)
+        case Transfer() if result.to_sequence:
+            to_partition = partition_of(command.to_account_id)
+            body = transfer_completed(command, result, partition, to_partition, result.to_sequence)
         case Transaction():
-            return transaction_completed(command, result, partition)
-        case PlaceHold() | VoidHold():
-            # A duplicate has the original's sequence, and the hold may be closed by now.
-            consistency: Consistency = "linearizable" if result.duplicate else "stale"
-            found = HoldQuery(
-                command.account_id, command.hold_id, result.sequence, consistency=consistency
-            )
-            return hold_state(await query_reader(app, found, HoldResponse))
+            body = transaction_completed(command, result, partition)
+        case PlaceHold() if not result.duplicate:
+            body = hold_placed(command, result, partition, currency)
         case OpenAccount():
-            return account_opened(command, result, partition)
+            body = account_opened(command, result, partition)
         case DefineAsset():
             asset = Asset(command.decimals, result.sequence, result.at_ms)
-            return asset_definition(command.code, asset)
-        case ChangeAccount():
-            query = AccountQuery(
-                command.account_id, min_sequence=result.sequence, consistency="stale"
-            )
-            return account_state(
-                command.account_id, await query_reader(app, query, AccountResponse)
-            )
+            body = asset_definition(command.code, asset)
+    return body
+
+
+async def _queried_body(app: App, command: ClientCommand, result: Result) -> Mapping[str, object]:
+    """Return the response body for a successful command whose result is not enough."""
+    if isinstance(command, Transfer):  # without an outbox, only the payee's partition knows it
+        names = (command.to_account_id, command.from_account_id, command.transaction_id)
+        steps = await credit_steps(app, CreditStepsQuery(*names, is_paid=True))
+        partition = app.gateway.slots.partition_of(command.from_account_id)
+        to_partition = app.gateway.slots.partition_of(command.to_account_id)
+        return transfer_completed(command, result, partition, to_partition, credited_at(steps))
+    if isinstance(command, _OF_HOLDS):
+        # A duplicate has the original's sequence, and the hold may be closed by now.
+        consistency: Consistency = "linearizable" if result.duplicate else "stale"
+        found = HoldQuery(
+            command.account_id, command.hold_id, result.sequence, consistency=consistency
+        )
+        return hold_state(await query_reader(app, found, HoldResponse))
+    assert isinstance(command, ChangeAccount)
+    query = AccountQuery(command.account_id, min_sequence=result.sequence, consistency="stale")
+    return account_state(command.account_id, await query_reader(app, query, AccountResponse))
 
 
 def _location(command: ClientCommand) -> str:

@@ -6,6 +6,7 @@ from msgspec import Meta
 
 from contracts.messages.commands import PlaceHold, VoidHold
 from contracts.messages.queries import HoldResponse, HoldsResponse, HoldStatus
+from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Reference
@@ -90,6 +91,24 @@ def hold_state(found: HoldResponse) -> Hold:
     if found.rejection is not None:
         hold["code"] = BY_REJECTION[found.rejection].code
     return hold
+
+
+def hold_placed(command: PlaceHold, result: Result, partition: int, currency: str) -> Hold:
+    """Describe a hold that its command has just placed."""
+    return hold_state(
+        HoldResponse(
+            partition=partition,
+            sequence=result.sequence,
+            at_ms=result.at_ms,
+            account_id=command.account_id,
+            hold_id=command.hold_id,
+            amount_minor=command.amount_minor,
+            currency=currency,
+            expires_at_ms=command.expires_at_ms or None,
+            reference=command.reference,
+            status=HoldStatus.OPEN,
+        )
+    )
 
 
 def _optional_timestamp(at_ms: int | None) -> str | None:

@@ -35,7 +35,7 @@ from reader.core.directory import Account
 from reader.core.projection import Projection
 from reader.core.rows import HOLDS
 from reader.queries.history import History
-from reader.queries.lookups import Lookups
+from reader.queries.lookups import SEARCH_ROWS, Lookup, Scan
 
 _MISSING_HEADROOM_MINOR: Final = 2**62
 """See `FundsResponse`."""
@@ -47,51 +47,44 @@ class AccountQueryHandler:
     An account whose owner differs from the query's is indistinguishable from a nonexistent one.
     """
 
-    def __init__(
-        self, partition: int, projection: Projection, history: History, lookups: Lookups
-    ) -> None:
-        """Read `history` only in the thread of `lookups`."""
+    def __init__(self, partition: int, projection: Projection, history: History) -> None:
+        """Read `history` only in lookups."""
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
         self._directory = projection.directory
         self._history = history
-        self._lookups = lookups
 
-    async def respond(
+    def respond(
         self, query: AccountQuery | EntriesQuery | StatementQuery | AccountsQuery | TotalsQuery
-    ) -> Response:
+    ) -> Response | Lookup | Scan:
         """Respond to a query whose required sequence has been reached."""
         if isinstance(query, StatementQuery):
-            return await self._statement(query)
+            return self._statement(query)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         if query.at_ms is not None and query.at_ms >= at_ms:
             return NotFound(self._partition, tip, Missing.LATER_EVENT)
         if isinstance(query, TotalsQuery):
-            return await self._totals(query.at_ms, tip)
+            return self._totals(query.at_ms, tip)
         if isinstance(query, AccountsQuery):
             if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
                 return self._list(query)
-            return await self._list_at(query)
-        return await self._one_account(query, tip, at_ms)
+            return Scan(lambda: self._list_at(query))
+        return self._one_account(query, tip, at_ms)
 
-    async def _one_account(
+    def _one_account(
         self, query: AccountQuery | EntriesQuery, tip: int, at_ms: int
-    ) -> Response:
+    ) -> Response | Lookup:
         account = self._directory.account(query.account_id, query.owner)
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            return await self._lookups.run(
-                lambda: self._entries_as_of(account, query, tip), query.owner
-            )
+            return Lookup(lambda: self._entries_as_of(account, query, tip), query.limit)
         if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
             return self._account_response(account, tip, at_ms)
-        return await self._lookups.run(
-            lambda: self._account_as_of(account, query, tip), query.owner
-        )
+        return Lookup(lambda: self._account_as_of(account, query, tip), SEARCH_ROWS)
 
-    async def _statement(self, query: StatementQuery) -> Response:
+    def _statement(self, query: StatementQuery) -> Response | Lookup:
         """Return as many of the first entries in a range as fit in a page, in whole events."""
         account = self._directory.account(query.account_id, query.owner)
         if account is None:
@@ -107,7 +100,7 @@ class AccountQueryHandler:
                 entries += map(_entry, changes)
             return EntriesResponse(self._partition, until, account.currency, entries, None)
 
-        return await self._lookups.run(lookup, query.owner)
+        return Lookup(lookup, PAGE_ENTRIES_MAX)
 
     def funds(self, query: FundsQuery) -> FundsResponse:
         """Return the current funds and headroom of many accounts."""
@@ -135,7 +128,7 @@ class AccountQueryHandler:
             }
         )
 
-    async def _list_at(self, query: AccountsQuery) -> AccountsResponse:
+    async def _list_at(self, query: AccountsQuery) -> AccountsResponse | Lookup:
         """List the accounts that were open at a closed timestamp or sequence, as they were then."""
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         at_ms, at_sequence = query.at_ms, query.at_sequence or 0
@@ -156,23 +149,29 @@ class AccountQueryHandler:
         accounts = {each: self._directory.account(each) for each in ids[:limit]}
         tip = self._projection.cursor.tip.sequence
 
-        def rewound() -> dict[str, AccountResponse]:
+        def rewound() -> AccountsResponse:
             sequence = at_sequence if at_ms is None else self._history.sequence_at(at_ms, tip)
             then_ms = self._history.time_of(sequence)
-            return {
-                each: self._account_response(self._rewind(now, sequence, tip), sequence, then_ms)
-                for each, now in accounts.items()
-                if now
-            }
+            return AccountsResponse(
+                {
+                    each: self._account_response(
+                        self._rewind(now, sequence, tip), sequence, then_ms
+                    )
+                    for each, now in accounts.items()
+                    if now
+                }
+            )
 
-        return AccountsResponse(await self._lookups.run(rewound, query.owner) if ids else {})
+        return Lookup(rewound, SEARCH_ROWS * len(accounts)) if ids else AccountsResponse({})
 
-    async def _totals(self, at_ms: int, tip: int) -> TotalsResponse:
+    def _totals(self, at_ms: int, tip: int) -> Lookup:
         currencies = [*self._accounts.currencies]
-        totals = await self._lookups.run(
-            lambda: self._history.totals_at(at_ms, tip, len(currencies))
-        )
-        return TotalsResponse(dict(zip(currencies, map(encode_totals, totals), strict=False)))
+
+        def lookup() -> TotalsResponse:
+            totals = self._history.totals_at(at_ms, tip, len(currencies))
+            return TotalsResponse(dict(zip(currencies, map(encode_totals, totals), strict=False)))
+
+        return Lookup(lookup, SEARCH_ROWS * (1 + len(currencies)))
 
     # --- in the thread ---
 

@@ -2,7 +2,7 @@
 
 A query first waits until the reader has reached the journal's end, unless it may be stale, and the
 sequence that it requires. Current state then comes from the in-memory projection, with no await
-while the response is built. Historical lookups run in a thread.
+while the response is built. Anything slower is returned to the scheduler, as a lookup or a scan.
 """
 
 import asyncio
@@ -16,7 +16,6 @@ from contracts.cursors import EventCursor
 from contracts.limits import REPLAY_CHANGES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.feed import TIP_WAIT_MS, FeedQuery, TipQuery
 from contracts.messages.queries import (
-    AccountChanges,
     AccountQuery,
     AccountsQuery,
     AssetsQuery,
@@ -33,17 +32,13 @@ from contracts.messages.queries import (
     Missing,
     NotFound,
     OutcomesQuery,
-    Overloaded,
     Query,
-    Rank,
     Response,
     StatementQuery,
     TotalsQuery,
     TransferQuery,
     TransfersQuery,
     UnfinishedQuery,
-    decode_query,
-    encode_response,
 )
 from contracts.postings import PAYING_STEPS
 from infra.runtime.waits import Progress
@@ -51,16 +46,28 @@ from infra.storage.checked_file import CorruptFileError
 from reader.core.projection import Projection
 from reader.queries.accounts import AccountQueryHandler
 from reader.queries.changes import changed_accounts
-from reader.queries.feed import FeedQueryHandler, publisher_of
+from reader.queries.feed import FeedQueryHandler, empty_page, publisher_of
 from reader.queries.history import History
 from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
-from reader.queries.lookups import Lookups, OverloadedError
+from reader.queries.lookups import SEARCH_ROWS, Lookup, Scan
 from reader.queries.transfers import TransferQueryHandler
 
 QUERY_WAIT_S: Final = SEQUENCE_WAIT_MS / 1_000
 """Longest time that a query waits for events which this reader has not projected yet."""
 
+_NEVER_LINEARIZABLE: Final = (
+    OutcomesQuery,  # the responses to these three are immutable from the query's sequence on
+    StatementQuery,
+    TotalsQuery,
+    TipQuery,  # a `FeedQuery` follows
+    UnfinishedQuery,  # operators need it most in an outage
+)
+_ALWAYS_LINEARIZABLE: Final = (ChangesQuery, FeedQuery, FundsQuery)
+_PAGES_IN_MEMORY: Final = (AccountsQuery, HoldsQuery, UnfinishedQuery)
+_SEARCHES_BY_KEY: Final = (CreditStepsQuery, HoldQuery, TransferQuery)
+_FUNDS_BYTES_PER_ROW: Final = 256
+"""Funds are read as columns, so this many bytes of account ids cost as much as one row."""
 _WITHOUT_MIN_SEQUENCE: Final = (
     AssetsQuery,
     ClockQuery,
@@ -84,7 +91,6 @@ class QueryDispatcher:
         catch_up: Callable[[], Awaitable[None]],
         *,
         history: History,
-        lookups: Lookups,
         on_damage: Callable[[CorruptFileError], None],
         journal: JournalCache,
     ) -> None:
@@ -92,64 +98,99 @@ class QueryDispatcher:
         self._partition = partition
         self._projection = projection
         self._directory = projection.directory
-        self._account_handler = AccountQueryHandler(partition, projection, history, lookups)
+        self._account_handler = AccountQueryHandler(partition, projection, history)
         self._hold_handler = HoldQueryHandler(partition, projection, history)
-        self.transfers = TransferQueryHandler(partition, projection, history, lookups)
+        self.transfers = TransferQueryHandler(partition, projection, history)
         publisher = publisher_of(projection.directory, self.transfers)
         self._feed = FeedQueryHandler(partition, journal, publisher)
         self._projected = projected
         self._catch_up = catch_up
         self._history = history
-        self._lookups = lookups
-        self._on_damage = on_damage
+        self.on_damage: Final = on_damage
 
-    async def response_bytes(self, data: bytes) -> bytes | None:
-        """Respond to an encoded query. Return None if the history is damaged; the proxy resends."""
-        try:
-            return encode_response(await self.respond(decode_query(data)))
-        except OverloadedError:
-            return encode_response(Overloaded())
-        except CorruptFileError as damage:
-            self._on_damage(damage)
-            return None
+    # --- waiting ---
 
-    async def respond(self, query: Query) -> Response:
-        """Respond to a query once the events that it must reflect have been projected."""
-        missing = Missing.JOURNAL_END
+    def needs_journal_end(self, query: Query) -> bool:
+        """Return whether a query must reflect events that this reader may not have read yet."""
+        if isinstance(query, _NEVER_LINEARIZABLE):
+            return False
+        if isinstance(query, _ALWAYS_LINEARIZABLE):
+            return True
+        if query.consistency == "stale":
+            return False
+        if isinstance(query, CreditStepsQuery) and query.is_paid:
+            with suppress(CorruptFileError):  # serving the query reports it
+                steps = self.transfers.credit_steps(query).steps
+                return not any(step.step in PAYING_STEPS for step in steps)
+        return True
+
+    async def reach_journal_end(self, received_s: float) -> bool:
+        """Wait for all that is committed now. Return False if the queries' time runs out first."""
         try:
-            async with asyncio.timeout(QUERY_WAIT_S):
-                if self._needs_journal_end(query):
-                    await self._catch_up()
-                missing = Missing.SEQUENCE
-                await self._projected.reach(_required_sequence(query))
+            async with asyncio.timeout_at(received_s + QUERY_WAIT_S):
+                await self._catch_up()
         except TimeoutError:
-            return self._missing(missing)
+            return False
+        return True
+
+    def is_behind(self, query: Query) -> bool:
+        """Return whether a query waits for an event that has not been projected yet."""
+        return self._awaited_sequence(query) > self._projected.reached
+
+    async def reach_sequence(self, query: Query, received_s: float) -> None:
+        """Wait for that event, or until the query's time runs out."""
+        wait_s = TIP_WAIT_MS / 1_000 if isinstance(query, TipQuery) else QUERY_WAIT_S
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(received_s + wait_s):
+                await self._projected.reach(self._awaited_sequence(query))
+
+    def _awaited_sequence(self, query: Query) -> int:
+        if isinstance(query, TipQuery):
+            return query.after_sequence + 1
+        cursor = self._page_cursor(query)
+        if cursor and cursor.at_ms >= self._projection.at_ms:  # another reader may be ahead
+            return max(_required_sequence(query), cursor.sequence)
+        return _required_sequence(query)
+
+    # --- responding ---
+
+    def respond(self, query: Query) -> Response | Lookup | Scan:
+        """Respond to a query that has finished waiting. Raise CorruptFileError."""
+        if _required_sequence(query) > self._projected.reached:
+            return self.missing(Missing.SEQUENCE)
+        outcome = self._dispatch(query)
         if cursor := self._page_cursor(query):
-            owner = query.owner if isinstance(query, EntriesQuery) else None
-            if invalid := await self._verify(cursor, owner):
-                return self._missing(invalid)
-        return await self._respond_now(query)
+            assert not isinstance(outcome, Scan)
+            return self._verified(cursor, outcome)
+        return outcome
+
+    def missing(self, missing: Missing) -> NotFound:
+        """Return the response that says what is missing at the present sequence."""
+        return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
 
     def _page_cursor(self, query: Query) -> EventCursor | None:
         """Return the event of this partition with which the client's previous page ended."""
-        match query:
-            case EntriesQuery(before_sequence=int(sequence), before_ms=int(at_ms)):
-                return EventCursor(sequence, at_ms)
-            case TransfersQuery(before=Rank() as rank) if rank.partition == self._partition:
+        if isinstance(query, EntriesQuery):
+            if query.before_sequence is not None and query.before_ms is not None:
+                return EventCursor(query.before_sequence, query.before_ms)
+        elif isinstance(query, TransfersQuery):
+            rank = query.before
+            if rank is not None and rank.partition == self._partition:
                 return EventCursor(rank.sequence, rank.at_ms)
-            case _:
-                return None
+        return None
 
-    async def _verify(self, cursor: EventCursor, owner: str | None) -> Missing | None:
-        """Wait for the event of a cursor, and return what is wrong with it, if anything."""
-        if cursor.at_ms >= self._projection.at_ms:  # another reader may be ahead of this one
-            with suppress(TimeoutError):
-                async with asyncio.timeout(QUERY_WAIT_S):
-                    await self._projected.reach(cursor.sequence)
+    def _verified(self, cursor: EventCursor, page: Response | Lookup) -> Lookup:
+        """Return a lookup that responds with a page only if its cursor is in this history."""
         tip = self._tip()
-        if await self._lookups.run(lambda: self._is_replaced(cursor, tip), owner):
-            return Missing.HISTORY
-        return Missing.SEQUENCE if cursor.sequence > tip.sequence else None
+
+        def lookup() -> Response:
+            if self._is_replaced(cursor, tip):
+                return NotFound(self._partition, tip.sequence, Missing.HISTORY)
+            if cursor.sequence > tip.sequence:
+                return NotFound(self._partition, tip.sequence, Missing.SEQUENCE)
+            return page.run() if isinstance(page, Lookup) else page
+
+        return Lookup(lookup, SEARCH_ROWS + (page.rows if isinstance(page, Lookup) else 0))
 
     def _tip(self) -> EventCursor:
         return EventCursor(self._projection.cursor.tip.sequence, self._projection.at_ms)
@@ -162,40 +203,23 @@ class QueryDispatcher:
             return cursor.at_ms != tip.at_ms
         return cursor.sequence < 1 or cursor.at_ms != self._history.time_of(cursor.sequence)
 
-    def _needs_journal_end(self, query: Query) -> bool:
-        """Return whether a query must reflect events that this reader may not have read yet."""
-        match query:
-            case OutcomesQuery() | TotalsQuery() | StatementQuery():
-                return False  # the response is immutable from the query's sequence on
-            case TipQuery():
-                return False  # a `FeedQuery` follows
-            case UnfinishedQuery():
-                return False  # operators need it most in an outage
-            case ChangesQuery() | FundsQuery() | FeedQuery():
-                return True
-            case CreditStepsQuery(is_paid=True, consistency="linearizable"):
-                steps = self.transfers.credit_steps(query).steps
-                return not any(step.step in PAYING_STEPS for step in steps)
-            case _:
-                return query.consistency == "linearizable"
-
-    async def _respond_now(self, query: Query) -> Response:  # noqa: C901, PLR0911, PLR0912  # a case per kind
+    def _dispatch(self, query: Query) -> Response | Lookup | Scan:  # noqa: C901, PLR0911, PLR0912  # a case per kind
         match query:
             case (
                 AccountQuery() | EntriesQuery() | StatementQuery() | AccountsQuery() | TotalsQuery()
             ):
-                return await self._account_handler.respond(query)
+                return self._account_handler.respond(query)
             case AssetsQuery():
                 projection = self._projection
                 return AssetsResponse({**projection.assets}, [*projection.accounts.currencies])
-            case ClockQuery():
+            case ClockQuery() | TipQuery():
                 return ClockResponse(*self._tip()[:2], self._projection.active_ms)
             case FundsQuery():
                 return self._account_handler.funds(query)
             case TransferQuery():
                 return self.transfers.transfer(query)
             case TransfersQuery():
-                return await self.transfers.newest(query)
+                return self.transfers.newest(query)
             case OutcomesQuery():
                 return self.transfers.outcomes(query)
             case CreditStepsQuery():
@@ -203,47 +227,54 @@ class QueryDispatcher:
             case UnfinishedQuery():
                 return self.transfers.unfinished(query)
             case ChangesQuery():
-                return await self._respond_changes(query)
+                return self._respond_changes(query)
             case HoldQuery() | HoldsQuery():
                 return self._hold_handler.respond(query)
-            case FeedQuery() | TipQuery():
-                return await self._respond_feed(query)
+            case FeedQuery():
+                empty = empty_page(query, self._projection.cursor)
+                return empty or Scan(lambda: self._respond_feed(query))
             case _:
                 assert_never(query)
 
-    async def _respond_feed(self, query: FeedQuery | TipQuery) -> Response:
-        if isinstance(query, TipQuery):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(TIP_WAIT_MS / 1_000):
-                    await self._projected.reach(query.after_sequence + 1)
-            return await self._respond_now(ClockQuery())
+    async def _respond_feed(self, query: FeedQuery) -> Response:
         found = await self._feed.respond(query, self._projection.cursor)
-        return self._missing(found) if isinstance(found, Missing) else found
+        return self.missing(found) if isinstance(found, Missing) else found
 
-    async def _respond_changes(self, query: ChangesQuery) -> Response:
+    def _respond_changes(self, query: ChangesQuery) -> Response | Lookup:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]
         tip, limit = self._tip(), min(max(query.limit, 1), REPLAY_CHANGES_MAX)
         ids = self._projection.accounts.account_ids
 
-        def lookup(history: History | None) -> list[AccountChanges | None]:
+        def lookup(history: History | None) -> ChangesResponse:
             accounts = changed_accounts(history, gaps, ids, tip.sequence, limit)
             for at, (gap, found) in enumerate(zip(query.gaps, accounts, strict=False)):
                 if found is None or gap.after_sequence is None or gap.after_ms is None:
                     continue
                 if self._is_replaced(EventCursor(gap.after_sequence, gap.after_ms), tip):
                     accounts[at] = structs.replace(found, changes=[], is_replaced=True)
-            return accounts
+            return ChangesResponse(self._partition, tip.sequence, tip.at_ms, accounts)
 
         afters = (gap.after_sequence for gap in query.gaps)
         is_split = any(gap.remaining for gap in query.gaps)
         if not is_split and all(after is None or after >= tip.sequence for after in afters):
-            accounts = lookup(None)
-        else:
-            accounts = await self._lookups.run(lambda: lookup(self._history))
-        return ChangesResponse(self._partition, tip.sequence, tip.at_ms, accounts)
+            return lookup(None)
+        return Lookup(lambda: lookup(self._history), limit + SEARCH_ROWS * len(gaps))
 
-    def _missing(self, missing: Missing) -> NotFound:
-        return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
+
+def rows_on_loop(query: Query) -> int:
+    """Estimate what `respond` costs, in rows of a page. A lookup is charged when it runs."""
+    rows = 0
+    if isinstance(query, _PAGES_IN_MEMORY):
+        rows = query.limit
+    elif isinstance(query, _SEARCHES_BY_KEY):
+        rows = SEARCH_ROWS
+    elif isinstance(query, OutcomesQuery):
+        rows = SEARCH_ROWS * len(query.keys)
+    elif isinstance(query, ChangesQuery):
+        rows = len(query.gaps)
+    elif isinstance(query, FundsQuery):
+        rows = len(query.account_ids) // _FUNDS_BYTES_PER_ROW
+    return max(rows, 1)
 
 
 def _required_sequence(query: Query) -> int:

@@ -68,6 +68,12 @@ def publisher_of(directory: Directory, transfers: TransferQueryHandler) -> Publi
     return Publisher(drives, currency_of, transfer_of, hold_of)
 
 
+def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:
+    """Return the response to a query that starts at the projection's `end`; None for any other."""
+    newest = _position(end.tip.sequence, end.tip, end.stream_sequence)
+    return FeedResponse([], newest, has_more=False) if query.after in (None, newest) else None
+
+
 class FeedQueryHandler:
     """The feed of one partition. It serves one query at a time."""
 
@@ -79,12 +85,13 @@ class FeedQueryHandler:
 
     async def respond(self, query: FeedQuery, end: Cursor) -> FeedResponse | Missing:
         """Return the events after the query's position, at most up to the projection's `end`."""
-        after, newest = query.after, _position(end.tip.sequence, end.tip, end.stream_sequence)
-        if after is None or after == newest:
-            return FeedResponse([], newest, has_more=False)
-        if after.sequence > newest.sequence:
+        if (empty := empty_page(query, end)) is not None:
+            return empty
+        after = query.after
+        assert after is not None
+        if after.sequence > end.tip.sequence:
             # A journal's time never runs backwards. Otherwise another reader may be ahead.
-            return Missing.HISTORY if after.at_ms < newest.at_ms else Missing.SEQUENCE
+            return Missing.HISTORY if after.at_ms < end.tip.at_ms else Missing.SEQUENCE
         try:
             async with asyncio.timeout(SEQUENCE_WAIT_MS / 1_000), self._lock:
                 return await self._read(after, query.limit, end)

@@ -1,64 +1,95 @@
 """Runs the historical lookups of all of a reader's partitions in one thread, with load shedding.
 
-A lookup that has been queued for LOOKUP_WAIT_S is rejected, so the thread recovers quickly from a
-burst.
+Lookups go to the thread in groups, because a handover costs more than a small lookup, and callers
+take turns. One that has been queued for LOOKUP_WAIT_S is shed, so the thread recovers quickly from
+a burst.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
-from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
-from infra.runtime.quotas import ConcurrencyLimiter
+from msgspec import Struct
+
+from contracts.messages.queries import Overloaded, Response
+from infra.runtime.fair_queue import FairQueue
 
 LOOKUPS_MAX: Final = 1_024
-"""Maximum number of running and queued lookups."""
+"""Maximum number of queued lookups. Beyond that, the caller with the most loses its newest."""
 
 LOOKUP_WAIT_S: Final = 1.0
 """Longest time that a lookup waits for the thread. Most take less than a millisecond."""
 
-OWNER_LOOKUPS_MAX: Final = 128
-"""Maximum running and queued lookups per owner. That many delay other owners by about 0.1 s."""
+SEARCH_ROWS: Final = 16
+"""The cost of one search in the history, such as by key or by time, as a number of rows."""
 
-_T = TypeVar("_T")
+_GROUP_ROWS: Final = 500
+"""Rows that a group of lookups reads, which takes a few milliseconds at most."""
 
 
-class OverloadedError(Exception):
-    """The lookup was shed because too many are queued."""
+class Lookup(Struct, frozen=True):
+    """The part of a query's work that may read files."""
+
+    run: Callable[[], Response]
+    rows: int
+    """An estimate of its cost, as a number of rows read."""
+
+
+class Scan(Struct, frozen=True):
+    """Work on the event loop that may be long, and therefore yields as it goes."""
+
+    run: Callable[[], Awaitable[Response | Lookup]]
+
+
+Done = Callable[[Response | Exception], None]
+"""Receives a lookup's response, or what it raised, on the event loop."""
+
+
+class _Queued(Struct, frozen=True):
+    lookup: Lookup
+    done: Done
+    until_s: float
 
 
 class Lookups:
     """Runs lookups in one thread, bounding both queue length and queueing time."""
 
-    def __init__(self, thread: Executor) -> None:
-        self.thread = thread
-        self._count = 0
-        self._shares = ConcurrencyLimiter(OWNER_LOOKUPS_MAX)
+    def __init__(
+        self, thread: Executor, count_max: int = LOOKUPS_MAX, wait_s: float = LOOKUP_WAIT_S
+    ) -> None:
+        self._thread = thread
+        self._count_max = count_max
+        self._wait_s = wait_s
+        self._loop = asyncio.get_running_loop()
+        self._queue = FairQueue[_Queued]()
+        self._has_work = asyncio.Event()
 
-    async def run(self, lookup: Callable[[], _T], owner: str | None = None) -> _T:
-        """Run a lookup in the thread. Raise OverloadedError if the queue is full or too slow.
+    def submit(self, caller: str | None, lookup: Lookup, done: Done) -> None:
+        """Queue a lookup. If it is shed, its response is `Overloaded`."""
+        queued = _Queued(lookup, done, self._loop.time() + self._wait_s)
+        self._queue.put(caller, queued, max(lookup.rows, 1))
+        if len(self._queue) > self._count_max:
+            self._queue.shed().done(Overloaded())
+        self._has_work.set()
 
-        `owner` identifies the client; it is None for one that may read every account.
-        """
-        if self._count >= LOOKUPS_MAX or not self._shares.acquire(owner):
-            raise OverloadedError(f"{self._count} lookups are queued")
-        self._count += 1
-        loop = asyncio.get_running_loop()
-        until_s = loop.time() + LOOKUP_WAIT_S
+    async def run(self) -> None:
+        """Run the queued lookups until cancelled."""
+        while True:
+            await self._has_work.wait()
+            self._has_work.clear()
+            while group := self._queue.take(_GROUP_ROWS):
+                now_s = self._loop.time()
+                outcomes = await self._loop.run_in_executor(self._thread, _run_all, group, now_s)
+                for queued, outcome in zip(group, outcomes, strict=True):
+                    queued.done(outcome)
 
-        def run_unless_expired() -> _T:
-            if loop.time() > until_s:
-                raise OverloadedError("the lookup was queued for too long")
-            return lookup()
 
-        future = loop.run_in_executor(self.thread, run_unless_expired)
-        future.add_done_callback(partial(self._on_done, owner))
-        # Shielded: a cancelled request's lookup stays queued, so it must still be counted.
-        return await asyncio.shield(future)
-
-    def _on_done(self, owner: str | None, future: asyncio.Future[_T]) -> None:
-        self._count -= 1
-        self._shares.release(owner)
-        if not future.cancelled():
-            future.exception()  # marks it as retrieved, since the client may be gone
+def _run_all(group: list[_Queued], now_s: float) -> list[Response | Exception]:
+    outcomes: list[Response | Exception] = []
+    for queued in group:
+        try:
+            outcomes.append(queued.lookup.run() if now_s <= queued.until_s else Overloaded())
+        except Exception as error:  # noqa: BLE001  # passed on, so that the others still run
+            outcomes.append(error)
+    return outcomes

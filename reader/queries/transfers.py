@@ -42,21 +42,18 @@ from reader.core.rows import (
     TransferRow,
 )
 from reader.queries.history import History
-from reader.queries.lookups import Lookups
+from reader.queries.lookups import Lookup
 from reader.queries.transactions import transaction_response, unfinished_transaction
 
 
 class TransferQueryHandler:
     """Serves queries about the transfers of one partition."""
 
-    def __init__(
-        self, partition: int, projection: Projection, history: History, lookups: Lookups
-    ) -> None:
+    def __init__(self, partition: int, projection: Projection, history: History) -> None:
         self._partition = partition
         self._projection = projection
         self._accounts = projection.accounts
         self._history = history
-        self._lookups = lookups
 
     # --- one transfer ---
 
@@ -175,8 +172,8 @@ class TransferQueryHandler:
 
     # --- listings ---
 
-    async def newest(self, query: TransfersQuery) -> Response:
-        """Return the newest transfers that have an outcome."""
+    def newest(self, query: TransfersQuery) -> Lookup:
+        """Return the lookup of the newest transfers that have an outcome."""
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         unsettled = self._projection.outboxes.unsettled()
@@ -187,7 +184,7 @@ class TransferQueryHandler:
             count = sum(size <= PAGE_ENTRIES_MAX for size in accumulate(map(_size, rows)))
             return replace(self._finished(rows[:count], tip), is_truncated=count < len(rows))
 
-        return await self._lookups.run(lookup)
+        return Lookup(lookup, limit)
 
     def _until(self, rank: Rank, tip: int, tip_ms: int) -> int:
         """Return the first sequence of this partition that does not come before a rank."""

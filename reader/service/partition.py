@@ -24,8 +24,8 @@ from reader.core.rows import Cursor
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.history import History
 from reader.queries.journal_cache import JournalCache
-from reader.queries.lookups import Lookups
 from reader.queries.read_index import ReadIndex
+from reader.queries.scheduler import QueryScheduler
 from reader.service.changes import Changes
 from reader.service.flusher import Flusher, opened
 from reader.service.results import ResultSender
@@ -41,7 +41,7 @@ class Shared(Struct, frozen=True):
     changes: Coalescer[int, ChangeFrame]
     compaction: asyncio.Lock
     """Allows one compaction at a time, because a compaction keeps the disk busy."""
-    lookups: Lookups
+    queries: QueryScheduler
     due_events: int
     """Number of new events after which a partition flushes its memtable."""
     journal: JournalCache
@@ -201,13 +201,12 @@ class Partition:
             self._projected,
             self._read_index.catch_up,
             history=self._history,
-            lookups=self._shared.lookups,
             on_damage=self.flusher.give_up,
             journal=self._shared.journal,
         )
-        handler = dispatcher.response_bytes
+        handler = partial(self._shared.queries.receive, dispatcher)
         self._served += [
-            await broker.serve(query_subject(self.number), handler, queue=READER_QUEUE),
-            await broker.serve(query_all_subject(self.number), handler),
+            await broker.subscribe(query_subject(self.number), handler, queue=READER_QUEUE),
+            await broker.subscribe(query_all_subject(self.number), handler),
             await self._changes.serve(broker),
         ]

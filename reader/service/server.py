@@ -50,6 +50,7 @@ class ReaderServer:
             stop,
             until_closed(broker),
             self._shared.results.run(),
+            self._shared.queries.run(),
             self._shared.changes.run(partial(send_changes, broker)),
             *(self._serve(number, factory, ready) for number, factory in self._factories.items()),
         )

@@ -111,13 +111,15 @@ class Clients:
         return response.settings_sequence if isinstance(response, AccountResponse) else 0
 
     async def _read_balance(self, account_id: str) -> None:
-        """Query a balance once. There may be no response while processes are down."""
+        """Query a present and a past balance in one frame. Processes that are down fail both."""
         gateway = self._rng.choice(self._world.proxies).gateway
-        ago_ms = self._rng.choice((None, 0, 100, 5_000))
-        at_ms = None if ago_ms is None else self._world.now_ms() - ago_ms
+        at_ms = self._world.now_ms() - self._rng.choice((0, 100, 5_000))
+        queries = AccountQuery(account_id, at_ms), AccountQuery(account_id)
         if gateway is not None:
             try:
-                await self._queries.try_account(gateway, AccountQuery(account_id, at_ms))
+                await asyncio.gather(
+                    *(self._queries.try_account(gateway, each) for each in queries)
+                )
             except InvariantError as violation:
                 self._world.on_violation(violation)
 

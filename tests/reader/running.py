@@ -4,6 +4,7 @@ import asyncio
 import functools
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -14,8 +15,6 @@ from contracts.messages.queries import (
     NotFound,
     Query,
     Response,
-    decode_response,
-    encode_query,
 )
 from contracts.messages.results import BatchResult, Result
 from contracts.messages.status import ReaderStatus, decode_status
@@ -32,6 +31,7 @@ from infra.runtime.settings import JournalSettings
 from reader.bootstrap import serve_on
 from tests.reader.books import START_MS
 from tests.reader.journal_writer import Writer
+from tests.reader.query_client import response_to, sent
 
 
 class Journals:
@@ -111,16 +111,17 @@ class Running:
         await self._task
 
     async def query(self, query: Query, partition: int = 0, *, timeout_s: float = 10.0) -> Response:
-        data = await self.client.request(
-            query_subject(partition), encode_query(query), timeout_s=timeout_s
-        )
-        return decode_response(data)
+        return await response_to(self.client, query_subject(partition), query, timeout_s)
 
     async def query_all(self, query: Query, partition: int = 0) -> list[Response]:
         """Query all readers, and return the responses that arrive promptly."""
-        subject, request = query_all_subject(partition), encode_query(query)
-        responses = await self.client.request_all(subject, request, timeout_s=0.5)
-        return [decode_response(each) for each in responses]
+        found = []
+        async with sent(self.client, query_all_subject(partition), [query]) as responses:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0.5):
+                    while True:
+                        found.append((await responses.get())[1])
+        return found
 
     async def reach(self, sequence: int, partition: int = 0) -> None:
         """Return when the reader has reached a sequence."""

@@ -13,7 +13,6 @@ import pytest
 
 from contracts.messages.queries import EntriesQuery
 from contracts.subjects import journal_stream
-from infra.broker.port import NoResponseError
 from infra.runtime.process import FatalError
 from infra.storage.partition_store import history_folder
 from tests.reader.desk import stored_rows
@@ -118,6 +117,6 @@ async def _check(reader: Running, writer: Writer) -> None:
         for account_id in ACCOUNT_IDS:
             page = None
             while page is None:
-                with suppress(NoResponseError):
+                with suppress(TimeoutError):
                     page = await reader.query(EntriesQuery(account_id, 500), timeout_s=0.1)
             assert page == writer.books.entries(account_id, 500, None, tip=tip)

@@ -16,8 +16,6 @@ from contracts.messages.queries import (
     AccountQuery,
     EntriesQuery,
     Query,
-    decode_response,
-    encode_query,
 )
 from contracts.subjects import journal_subject, query_subject
 from ewallet.embedded.ports import free_loopback_ports
@@ -27,6 +25,7 @@ from tests.connections import connected
 from tests.reader.desk import stored_rows
 from tests.reader.histories import ACCOUNT_IDS, busy_writer
 from tests.reader.journal_writer import Writer
+from tests.reader.query_client import response_to
 
 pytestmark = pytest.mark.server
 
@@ -88,10 +87,7 @@ class Wallet:
             assert page == writer.books.entries(account_id, 500, None, tip=tip)
 
     async def _ask(self, query: Query) -> object:
-        data = await self.broker.request(
-            query_subject(0), encode_query(query), timeout_s=DEADLINE_S
-        )
-        return decode_response(data)
+        return await response_to(self.broker, query_subject(0), query, DEADLINE_S)
 
 
 @pytest.fixture

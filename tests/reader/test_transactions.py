@@ -25,6 +25,7 @@ from proxy.live.messages import AccountMessage
 from proxy.requests.parameters import EntriesParameters, entries_query
 from proxy.requests.validation import validate
 from proxy.responses.representations import StatementEntry, statement
+from tests.proxy.world import running
 from tests.reader.changed_books import all_changes
 from tests.reader.desk import Desk
 from tests.reader.histories import marketplace_writer, opened_writer, transfer
@@ -163,7 +164,7 @@ async def test_large_transactions_are_split_between_responses_only_as_a_whole(
         await heard.reach(writer.tip.sequence)
         page = await reader.query(StatementQuery("anna", 0, writer.tip.sequence))
         gateway = Gateway(reader.client, "proxy", SlotMap(1))
-        async with asyncio.timeout(60):
+        async with running(gateway.run()), asyncio.timeout(60):
             listed = await gateway.transfers(TransfersQuery(count - 1))
     assert isinstance(page, EntriesResponse)
     assert len(page.entries) == PAGE_ENTRIES_MAX - PAGE_ENTRIES_MAX % TRANSACTION_TRANSFERS_MAX

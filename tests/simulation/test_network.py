@@ -32,7 +32,7 @@ class ScriptedNetwork:
     def disk_s(self) -> float:
         return 0.5
 
-    def copies_s(self) -> Sequence[float]:
+    def copies_s(self, subject: str) -> Sequence[float]:  # noqa: ARG002  # the port's
         return self.copies
 
     def loses_acknowledgement(self) -> bool:

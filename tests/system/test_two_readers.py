@@ -9,6 +9,7 @@ from contracts.messages.queries import AccountQuery, NotFound, TransferQuery
 from ewallet.nats.permissions import Role
 from proxy.gateway.readers import Readers
 from tests.connections import connected
+from tests.proxy.world import running
 from tests.system.bank import STALL_S_MAX, some_transfers
 from tests.system.embedded_stack import Stack
 from tests.system.second_reader import second_reader
@@ -28,8 +29,8 @@ async def test_queries_to_a_frozen_reader_are_served_by_the_other_one(stack: Sta
     await some_transfers(stack.url, 1)
     with second_reader(stack, stack.data.parent / "other", partitions=1):
         async with connected(stack.nats_url(Role.PROXY), "proxy") as broker:
-            readers = Readers(broker)
+            readers = Readers(broker, "test")
             stack.kill("reader", signal.SIGSTOP)
-            async with asyncio.timeout(STALL_S_MAX):
+            async with running(readers.run()), asyncio.timeout(STALL_S_MAX):
                 responses = await asyncio.gather(*(readers.query(0, each) for each in MANY_QUERIES))
     assert not any(isinstance(response, NotFound) for response in responses)

@@ -24,7 +24,7 @@ class NetworkModel(Protocol):
         """Return the seconds until an append that has arrived is durable."""
         ...
 
-    def copies_s(self) -> Sequence[float]:
+    def copies_s(self, subject: str) -> Sequence[float]:
         """Return the delay of each copy of a published message, or nothing if it is lost."""
         ...
 
@@ -74,12 +74,12 @@ class DelayedActions:
             0.0 if self._network_model is None else self._network_model.hop_s(), action, *args
         )
 
-    def publish(self, action: Action, *args: Any) -> None:
-        """Send an action that may be lost, delayed or duplicated."""
+    def publish(self, subject: str, action: Action, *args: Any) -> None:
+        """Send the action of a message on a subject, which may be lost, delayed or duplicated."""
         if self._network_model is None:
             action(*args)
             return
-        for late_s in self._network_model.copies_s():
+        for late_s in self._network_model.copies_s(subject):
             if late_s > 0:
                 asyncio.get_running_loop().call_later(late_s, self.send, action, *args)
             else:

@@ -68,18 +68,16 @@ class Exchange(JetStream):
     def publish(self, subject: str, data: bytes) -> None:
         """Store a message if a stream accepts it, and hand it to the subscribers."""
         self.store(subject, data)
-        subscriptions = self.subscriptions.get(subject, [])
-        subscriptions[:] = [each for each in subscriptions if not each.is_ended]
-        for subscription in subscriptions:
+        for subscription in self._recipients(subject, self.subscriptions):
             subscription.connection.session.down.publish(
-                subscription.connection.deliver, subscription.handler, data
+                subject, subscription.connection.deliver, subscription.handler, data
             )
 
     def route(
         self, requester: TcpConnection, request: OpenRequest, subject: str, data: bytes
     ) -> None:
         """Deliver a request to the services that handle its subject."""
-        services = self._responders(subject)
+        services = self._recipients(subject, self.services)
         request.sent_to(len(services))
         for service in services:
             connection = service.connection
@@ -87,16 +85,18 @@ class Exchange(JetStream):
                 connection.start_response, service.handler, requester, request, data
             )
 
-    def _responders(self, subject: str) -> list[Subscription]:
-        """Return every service without a group, and one member of each group."""
+    def _recipients(self, subject: str, table: dict[str, list[Subscription]]) -> list[Subscription]:
+        """Return every subscriber without a group, and one member of each group."""
         chosen, groups = [], dict[str, list[Subscription]]()
-        for service in self.services.get(subject, []):
-            if service.is_ended or not service.connection.is_connected:
+        subscriptions = table.get(subject, [])
+        subscriptions[:] = [each for each in subscriptions if not each.is_ended]
+        for each in subscriptions:
+            if not each.connection.is_connected:
                 continue
-            if service.queue:
-                groups.setdefault(service.queue, []).append(service)
+            if each.queue:
+                groups.setdefault(each.queue, []).append(each)
             else:
-                chosen.append(service)
+                chosen.append(each)
         for queue, members in groups.items():
             position = self._round_robin.get(f"{subject} {queue}", 0)
             self._round_robin[f"{subject} {queue}"] = position + 1
@@ -130,12 +130,12 @@ class MemoryMessages:
     async def publish(self, subject: str, data: bytes) -> None:
         """See the port."""
         self._check_connected()
-        self.session.up.publish(self._server.publish, subject, data)
+        self.session.up.publish(subject, self._server.publish, subject, data)
 
-    async def subscribe(self, subject: str, handler: Handler) -> Subscription:
+    async def subscribe(self, subject: str, handler: Handler, *, queue: str = "") -> Subscription:
         """See the port."""
         self._check_connected()
-        subscription = Subscription(self, handler)
+        subscription = Subscription(self, handler, queue)
         self._server.subscriptions.setdefault(subject, []).append(subscription)
         return subscription
 

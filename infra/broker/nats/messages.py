@@ -16,7 +16,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
-from contracts.subjects import AUDIT_INBOX, REQUESTERS_INBOXES, WALLET_STREAM
+from contracts.subjects import REQUESTERS_INBOXES, WALLET_STREAM
 from infra.broker.nats.appends import stored_revision
 from infra.broker.nats.streams import API_TIMEOUT_S, is_missing, stored_message
 from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage, SubjectSubscription
@@ -78,7 +78,7 @@ class NatsMessages:
             raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
 
     async def subscribe(
-        self, subject: str, handler: Callable[[bytes], None]
+        self, subject: str, handler: Callable[[bytes], None], *, queue: str = ""
     ) -> SubjectSubscription:
         """See the port."""
 
@@ -89,7 +89,7 @@ class NatsMessages:
                 self._bug = bug
                 self._closed.set()
 
-        return NatsSubscription(await self._client.subscribe(subject, cb=received))
+        return NatsSubscription(await self._client.subscribe(subject, queue=queue, cb=received))
 
     async def serve(
         self, subject: str, handler: Callable[[bytes], Awaitable[bytes | None]], *, queue: str = ""
@@ -98,7 +98,7 @@ class NatsMessages:
 
         async def respond(message: Msg) -> None:
             # NATS lets clients name any reply subject, even one that only this role may publish to.
-            if not message.reply.startswith((*REQUESTERS_INBOXES, f"{AUDIT_INBOX}.")):
+            if not message.reply.startswith(REQUESTERS_INBOXES):
                 return
             try:
                 data = await handler(message.data)

@@ -42,7 +42,7 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
     account_id, hold_id = request.values["account_id"], request.values["hold_id"]
     currency = await _currency(app, account_id, hold_id, request.identity.owner)
     command = parse_hold(account_id, hold_id, body, currency, request.identity.caller)
-    return await submit(app, request, command)
+    return await submit(app, request, command, currency=currency)
 
 
 async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) -> str:

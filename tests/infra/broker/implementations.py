@@ -46,7 +46,7 @@ class _LosslessNetwork:
     def disk_s(self) -> float:
         return self._rng.random() / 10_000
 
-    def copies_s(self) -> Sequence[float]:
+    def copies_s(self, subject: str) -> Sequence[float]:  # noqa: ARG002  # the port's
         return (0.0,)
 
     def loses_acknowledgement(self) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 
@@ -32,6 +33,25 @@ async def test_every_subscriber_gets_every_message_in_order(connect: Connect) ->
         await sender.publish("wallet.res.p", data)
     await complete.wait()
     assert received == {0: sent, 1: sent}
+
+
+async def test_a_message_goes_to_one_member_of_a_queue_group(connect: Connect) -> None:
+    sender, received = await connect(), asyncio.Queue[tuple[str, bytes]]()
+    sent = [b"%d" % number for number in range(40)]
+
+    def note(name: str, data: bytes) -> None:
+        received.put_nowait((name, data))
+
+    for name in ("a", "b"):
+        member = await connect()
+        await member.subscribe("wallet.qry.0", partial(note, name), queue="readers")
+        await member.last_sequence(JOURNAL)
+    taken = []
+    for data in sent:
+        await sender.publish("wallet.qry.0", data)
+        taken.append(await received.get())
+    assert [data for _, data in taken] == sent
+    assert {name for name, _ in taken} == {"a", "b"}
 
 
 async def test_an_ended_subscription_delivers_no_messages(connect: Connect) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from infra.runtime.quotas import BURST_S, ConcurrencyLimiter, RateLimiter
+from infra.runtime.quotas import BURST_S, RateLimiter
 
 FULL = 2 * BURST_S
 
@@ -54,17 +54,3 @@ def test_each_caller_has_its_own_bucket_which_is_evicted_when_full() -> None:
         assert request(rate, f"caller {number}", number / 1_000) == BURST_S - 1
     assert request(rate, "ann", 0.0) is None
     assert len(rate._full_at) < 4_000  # noqa: SLF001  # not publicly observable
-
-
-def test_one_caller_gets_its_share_and_leaves_the_rest() -> None:
-    shares = ConcurrencyLimiter(2)
-    assert [shares.acquire("ann") for _ in range(3)] == [True, True, False]
-    assert shares.acquire("bob")
-    shares.release("ann")
-    assert [shares.acquire("ann") for _ in range(2)] == [True, False]
-
-
-def test_without_authentication_there_is_no_per_caller_limit() -> None:
-    shares = ConcurrencyLimiter(0)
-    assert shares.acquire(None)
-    shares.release(None)

@@ -6,7 +6,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from msgspec import Raw
 
+from contracts.messages.frames import QUERY_FRAME, QueryFrame, response_frames
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -14,6 +16,10 @@ from contracts.messages.queries import (
     CreditStepsQuery,
     EntriesQuery,
     Gap,
+    HoldResponse,
+    HoldsQuery,
+    HoldsResponse,
+    HoldStatus,
     NotFound,
     Overloaded,
     Query,
@@ -25,6 +31,7 @@ from contracts.messages.queries import (
 )
 from contracts.subjects import READER_QUEUE, query_all_subject, query_subject
 from infra.broker.memory.broker import MemoryBroker
+from proxy.gateway.readers import CALLER, QUERIES_MAX
 from proxy.problems import Problem
 from tests.proxy.world import World, opening, submit, transfer, turns
 
@@ -33,7 +40,7 @@ pytestmark = pytest.mark.virtual_time
 RETRY_S = 0.6
 FOUND = encode_response(AccountResponse(0, 2, 0, "USD", 0, 0, 0))
 
-Responder = Callable[[], Awaitable[bytes | None]]
+Responder = Callable[[], Awaitable[Raw | None]]
 
 
 class ScriptedReader:
@@ -42,27 +49,37 @@ class ScriptedReader:
     def __init__(self, connection: MemoryBroker, response: Responder) -> None:
         self.connection = connection
         self.count = 0
+        """The number of queries that it has received."""
         self.taken = asyncio.Event()
         self._response = response
+        self.tasks: list[asyncio.Task[None]] = []
 
-    async def respond(self, _: bytes) -> bytes | None:
-        self.count += 1
+    def receive(self, data: bytes) -> None:
+        frame = QUERY_FRAME.decode(data)
+        self.count += len(frame.queries)
         self.taken.set()
-        return await self._response()
+        self.tasks.append(asyncio.create_task(self._respond(frame)))
+
+    async def _respond(self, frame: QueryFrame) -> None:
+        if (response := await self._response()) is not None and self.connection.is_connected:
+            for data in response_frames([(number, response) for number, *_ in frame.queries]):
+                await self.connection.publish(frame.reply_to, data)
 
 
 @asynccontextmanager
 async def scripted_reader(world: World, response: Responder) -> AsyncIterator[ScriptedReader]:
     """The in-memory broker picks subscribers in the order in which they subscribed."""
     scripted = ScriptedReader(world.server.connect(), response)
-    await scripted.connection.serve(query_subject(0), scripted.respond, queue=READER_QUEUE)
-    await scripted.connection.serve(query_all_subject(0), scripted.respond)
+    await scripted.connection.subscribe(query_subject(0), scripted.receive, queue=READER_QUEUE)
+    await scripted.connection.subscribe(query_all_subject(0), scripted.receive)
     yield scripted
+    for task in scripted.tasks:
+        task.cancel()
     await scripted.connection.close()
 
 
-async def never() -> bytes:
-    return await asyncio.Future[bytes]()
+async def never() -> Raw:
+    return await asyncio.Future[Raw]()
 
 
 async def not_able() -> None:
@@ -70,7 +87,7 @@ async def not_able() -> None:
 
 
 def after(seconds: float) -> Responder:
-    async def delayed() -> bytes:
+    async def delayed() -> Raw:
         await asyncio.sleep(seconds)
         return FOUND
 
@@ -141,11 +158,15 @@ async def test_after_a_reader_dies_all_its_queries_are_served_within_a_second(
         scripted_reader(world, never) as dead,
         scripted_reader(world, after(0)),
     ):
-        reads = [asyncio.create_task(timed(gateway.query(AccountQuery("a")))) for _ in range(1_000)]
-        await asyncio.sleep(0.01)  # half of them are with each reader
+        reads = []
+        for _ in range(2):  # a frame for each reader
+            reads += [
+                asyncio.create_task(timed(gateway.query(AccountQuery("a")))) for _ in range(200)
+            ]
+            await asyncio.sleep(0.001)
         dead.connection.cut()
         waits_s = sorted(elapsed_s for elapsed_s, _ in await asyncio.gather(*reads))
-    assert waits_s == pytest.approx([0] * 500 + [RETRY_S] * 500, abs=0.01)
+    assert waits_s == pytest.approx([0] * 200 + [RETRY_S] * 200, abs=0.01)
 
 
 @pytest.mark.parametrize(("queries", "more"), [(100, 200), (1_000, 1_000)])
@@ -174,7 +195,7 @@ async def test_a_reader_that_cannot_serve_a_query_leaves_it_to_another(world: Wo
 
 
 async def test_an_overloaded_reader_rejects_queries_immediately(world: World) -> None:
-    async def too_busy() -> bytes:
+    async def too_busy() -> Raw:
         return encode_response(Overloaded())
 
     async with world.gateway() as gateway, scripted_reader(world, too_busy) as busy:
@@ -183,29 +204,57 @@ async def test_an_overloaded_reader_rejects_queries_immediately(world: World) ->
         assert busy.count == 1
 
 
-async def test_a_query_over_the_limit_is_rejected_until_another_ends(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("proxy.gateway.readers.QUERIES_MAX", 2)
+async def test_a_query_over_the_limit_is_rejected_until_another_ends(world: World) -> None:
     async with world.gateway() as gateway, scripted_reader(world, after(0.1)):
-        in_flight = [asyncio.create_task(gateway.query(AccountQuery("a"))) for _ in range(2)]
+        held = [asyncio.create_task(gateway.query(AccountQuery("a"))) for _ in range(QUERIES_MAX)]
         await turns()
         with pytest.raises(Problem, match="Too many reads"):
             await gateway.query(AccountQuery("a"))
-        in_flight[0].cancel()
+        held.pop().cancel()
         await turns()
         await gateway.query(AccountQuery("a"))
-        await in_flight[1]
+        await asyncio.gather(*held)
+
+
+async def test_a_full_table_of_queries_leaves_room_for_payments(world: World) -> None:
+    async with world.gateway() as gateway, world.writer(), world.reader():
+        stuck = AccountQuery("a", min_sequence=1_000)
+        held = [asyncio.create_task(gateway.query(stuck)) for _ in range(QUERIES_MAX)]
+        await turns()
+        await submit(gateway, opening("a"), opening("b"), transfer("t1"))
+        assert not any(each.done() for each in held)
+        await asyncio.gather(*held)
+
+
+async def test_a_small_response_overtakes_another_callers_large_ones(world: World) -> None:
+    holds = [
+        HoldResponse(0, 1, 1, "a", f"{n:064}", 1, "USD", None, "", HoldStatus.OPEN)
+        for n in range(500)
+    ]
+    page = encode_response(HoldsResponse(0, 1, holds, None))
+    finished: list[str] = []
+
+    async def respond() -> Raw:
+        return page
+
+    async def read(caller: str) -> None:
+        CALLER.set(caller)
+        await gateway.query(HoldsQuery("a", 500))
+        finished.append(caller)
+
+    async with world.gateway() as gateway, scripted_reader(world, respond):
+        await asyncio.gather(*map(read, ["ann"] * 50 + ["bob"]))
+    assert finished.index("bob") == 1
 
 
 async def test_a_listing_of_all_partitions_has_one_query_in_flight_at_a_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
     """This keeps listings from starving other queries."""
-    monkeypatch.setattr("proxy.gateway.readers.QUERIES_MAX", 1)
-    world = World(tmp_path, 3)
-    async with world.gateway() as gateway, world.reader():
-        assert (
-            len(await gateway.query_all_partitions(UnfinishedQuery(limit=1), UnfinishedResponse))
-            == 3
-        )
+    world, later = World(tmp_path, 3), list[bytes]()
+    async with world.gateway() as gateway, scripted_reader(world, never) as first:
+        await first.connection.subscribe(query_subject(1), later.append)
+        with pytest.raises(Problem):
+            await gateway.query_all_partitions(UnfinishedQuery(limit=1), UnfinishedResponse)
+    assert first.count
+    assert not later

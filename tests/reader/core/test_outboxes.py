@@ -1,6 +1,5 @@
 """Transfers through outboxes: when their results are pushed, and how their records are found."""
 
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from contracts.coordination import Coordination
@@ -10,7 +9,6 @@ from contracts.messages.commands import OpenAccount
 from contracts.messages.queries import TransferQuery, TransferResponse
 from contracts.messages.results import Result
 from contracts.rejections import Rejection
-from reader.queries.lookups import Lookups
 from reader.queries.transfers import TransferQueryHandler
 from tests.reader.desk import Desk
 from tests.reader.histories import opened_writer, transfer
@@ -28,9 +26,8 @@ def scene(folder: Path) -> tuple[Writer, Desk]:
 
 
 def record(desk: Desk, transaction_id: str) -> TransferResponse:
-    with ThreadPoolExecutor(1) as thread:
-        handler = TransferQueryHandler(0, desk.projection, desk.history, Lookups(thread))
-        found = handler.transfer(TransferQuery("issuer", transaction_id))
+    handler = TransferQueryHandler(0, desk.projection, desk.history)
+    found = handler.transfer(TransferQuery("issuer", transaction_id))
     assert isinstance(found, TransferResponse)
     return found
 

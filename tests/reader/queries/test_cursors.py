@@ -1,7 +1,6 @@
 """A reader accepts every cursor that it issued, and none from a different history."""
 
 import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -26,10 +25,10 @@ from infra.runtime.waits import Progress
 from reader.core.projection import COLUMNS_MIN
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.journal_cache import JournalCache
-from reader.queries.lookups import Lookups
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, transfer, written, written_frames
 from tests.reader.journal_writer import Writer
+from tests.reader.query_client import served
 from tests.reader.running import Journals, Running
 from tests.strategies import examples
 
@@ -38,9 +37,9 @@ async def is_replaced(
     dispatcher: QueryDispatcher, account_id: str, sequence: int, at_ms: int
 ) -> bool:
     """Return whether a cursor is rejected. Statements, listings and live balances must agree."""
-    entries = await dispatcher.respond(EntriesQuery(account_id, 1, sequence, before_ms=at_ms))
-    transfers = await dispatcher.respond(TransfersQuery(1, Rank(at_ms, 0, sequence)))
-    live = await dispatcher.respond(ChangesQuery([Gap(account_id, sequence, None, at_ms)], 1))
+    entries = await served(dispatcher, EntriesQuery(account_id, 1, sequence, before_ms=at_ms))
+    transfers = await served(dispatcher, TransfersQuery(1, Rank(at_ms, 0, sequence)))
+    live = await served(dispatcher, ChangesQuery([Gap(account_id, sequence, None, at_ms)], 1))
     assert isinstance(live, ChangesResponse)
     assert live.accounts[0] is not None
     for page in (entries, transfers):
@@ -59,30 +58,26 @@ async def check_cursors(writer: Writer, stored_frames: int, folder: Path) -> Non
     async def catch_up() -> None:
         """The desk has the whole journal."""
 
-    with ThreadPoolExecutor(1) as thread:
-        dispatcher = QueryDispatcher(
-            0,
-            desk.projection,
-            Progress(writer.tip.sequence),
-            catch_up,
-            history=desk.history,
-            lookups=Lookups(thread),
-            on_damage=lambda _: None,
-            journal=JournalCache(MemoryServer(lambda: 0).connect()),
-        )
-        for change in changes[:: 1 + len(changes) // 20]:
-            cursor = change.account_id, change.sequence
-            assert not await is_replaced(dispatcher, *cursor, change.at_ms)
-            assert await is_replaced(dispatcher, *cursor, change.at_ms - 1)
-        page = await dispatcher.respond(TransfersQuery(20))
-        assert isinstance(page, TransfersResponse)
-        for each in page.transfers:
-            assert isinstance(
-                await dispatcher.respond(TransfersQuery(1, each.rank)), TransfersResponse
-            )
-        for sequence, fact in list(enumerate(writer.facts, 1))[-20:]:  # as in a `state` message
-            query = TransfersQuery(1, Rank(fact.at_ms, 0, sequence))
-            assert isinstance(await dispatcher.respond(query), TransfersResponse)
+    dispatcher = QueryDispatcher(
+        0,
+        desk.projection,
+        Progress(writer.tip.sequence),
+        catch_up,
+        history=desk.history,
+        on_damage=lambda _: None,
+        journal=JournalCache(MemoryServer(lambda: 0).connect()),
+    )
+    for change in changes[:: 1 + len(changes) // 20]:
+        cursor = change.account_id, change.sequence
+        assert not await is_replaced(dispatcher, *cursor, change.at_ms)
+        assert await is_replaced(dispatcher, *cursor, change.at_ms - 1)
+    page = await served(dispatcher, TransfersQuery(20))
+    assert isinstance(page, TransfersResponse)
+    for each in page.transfers:
+        assert isinstance(await served(dispatcher, TransfersQuery(1, each.rank)), TransfersResponse)
+    for sequence, fact in list(enumerate(writer.facts, 1))[-20:]:  # as in a `state` message
+        query = TransfersQuery(1, Rank(fact.at_ms, 0, sequence))
+        assert isinstance(await served(dispatcher, query), TransfersResponse)
 
 
 @examples(40)

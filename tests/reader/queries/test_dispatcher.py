@@ -51,7 +51,6 @@ from infra.storage import rows, segments
 from infra.storage.checked_file import CheckedFile, CorruptFileError
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.journal_cache import JournalCache
-from reader.queries.lookups import Lookups
 from tests.reader.changed_books import changes_response
 from tests.reader.desk import Desk
 from tests.reader.histories import (
@@ -68,6 +67,7 @@ from tests.reader.histories import (
     written_frames,
 )
 from tests.reader.journal_writer import AS_KNOWN_NOW, FAR_IDS, Writer
+from tests.reader.query_client import served
 from tests.reader.running import Journals, Running
 from tests.reader.transaction_books import TransactionBooks
 from tests.strategies import examples
@@ -277,21 +277,19 @@ def _everything(writer: Writer) -> list[Query]:
 
 async def _check(desk: Desk, books: TransactionBooks, requests: list[Query]) -> None:
     tip, tip_ms = len(books.facts), desk.projection.cursor.tip.at_ms
-    with ThreadPoolExecutor(1) as threads:
-        dispatcher = QueryDispatcher(
-            0,
-            desk.projection,
-            Progress(tip),
-            _catch_up,
-            history=desk.history,
-            lookups=Lookups(threads),
-            on_damage=_no_damage,
-            journal=JournalCache(MemoryServer(lambda: 0).connect()),
-        )
-        for query in requests:
-            if _claimed(query) > tip:
-                continue  # it waits: see test_dispatcher_waits.py
-            assert await dispatcher.respond(query) == _expected(books, query, tip, tip_ms), query
+    dispatcher = QueryDispatcher(
+        0,
+        desk.projection,
+        Progress(tip),
+        _catch_up,
+        history=desk.history,
+        on_damage=_no_damage,
+        journal=JournalCache(MemoryServer(lambda: 0).connect()),
+    )
+    for query in requests:
+        if _claimed(query) > tip:
+            continue  # it waits: see test_dispatcher_waits.py
+        assert await served(dispatcher, query) == _expected(books, query, tip, tip_ms), query
 
 
 def _claimed(query: Query) -> int:

@@ -21,6 +21,7 @@ from contracts.messages.events import (
     TransactionCompleted,
 )
 from contracts.messages.feed import FeedQuery, FeedRecord, FeedResponse, Position
+from contracts.messages.frames import response_frames
 from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
@@ -67,7 +68,9 @@ class Journal:
             page = await self.respond(pages[-1].position if pages else after, limit)
             assert isinstance(page, FeedResponse)
             assert len(page.records) <= limit
-            assert len(encoded := encode_response(page)) <= FRAME_BYTES_MAX
+            assert (
+                len(encoded := response_frames([(1, encode_response(page))])[0]) <= FRAME_BYTES_MAX
+            )
             assert KEY not in encoded
             pages.append(page)
         return pages

@@ -43,9 +43,12 @@ async def test_without_a_quorum_only_stale_reads_are_served(
             connected(cluster.nats_urls("proxy")[survivor], "proxy") as proxy,
         ):
             await serve_reader_consumers(writer, [0])
-            readers, ready = Readers(proxy), asyncio.Event()
+            readers, ready = Readers(proxy, "test"), asyncio.Event()
             settings = JournalSettings(partition_count=1, data_dir=tmp_path / "reader")
-            async with running(serve_on(reader, settings, asyncio.Event(), ready.set)):
+            async with (
+                running(readers.run()),
+                running(serve_on(reader, settings, asyncio.Event(), ready.set)),
+            ):
                 await ready.wait()
                 before = await readers.query(0, AccountQuery("anna"))
                 for number in set(range(SERVERS)) - {survivor}:

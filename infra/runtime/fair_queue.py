@@ -1,0 +1,56 @@
+"""Fair queueing (Nagle, RFC 970): one FIFO queue per caller, served in round-robin order. No I/O.
+
+A caller with a long backlog then delays another by one turn, and not by that backlog. Callers are
+identified by name. None stands for all clients of a wallet without authentication.
+"""
+
+from collections import OrderedDict, deque
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class FairQueue(Generic[T]):
+    """Items that wait for their caller's turn. Each has a cost, in a unit of the owner's choice."""
+
+    def __init__(self) -> None:
+        self._queues = OrderedDict[str | None, deque[tuple[T, int]]]()
+        """The non-empty queues. The first one has the next turn."""
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    def put(self, caller: str | None, item: T, cost: int) -> None:
+        """Append an item to a caller's queue."""
+        queue = self._queues.get(caller)
+        if queue is None:
+            queue = self._queues[caller] = deque()
+        queue.append((item, cost))
+        self._count += 1
+
+    def take(self, budget: int) -> list[T]:
+        """Remove and return the next items, until their cost reaches `budget`.
+
+        A caller's turn ends when its queue is empty or the budget is spent.
+        """
+        taken: list[T] = []
+        while self._queues and budget > 0:
+            caller, queue = self._queues.popitem(last=False)
+            while queue and budget > 0:
+                item, cost = queue.popleft()
+                taken.append(item)
+                budget -= cost
+            if queue:
+                self._queues[caller] = queue
+        self._count -= len(taken)
+        return taken
+
+    def shed(self) -> T:
+        """Remove and return the newest item of the longest queue. There must be one."""
+        caller, queue = max(self._queues.items(), key=lambda each: len(each[1]))
+        item, _ = queue.pop()
+        if not queue:
+            del self._queues[caller]
+        self._count -= 1
+        return item

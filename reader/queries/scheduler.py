@@ -1,0 +1,198 @@
+"""Decides when a reader serves each query, on behalf of all its partitions.
+
+    frame ─▶ journal's end ─▶ sequence ─▶ caller's turn ─▶ response ─▶ frame
+              (ReadIndex)                       └─▶ lookup or scan ─┘
+
+A frame's linearizable queries share one wait for the journal's end. After that each query goes its
+own way, so a slow one delays no other: its response follows in a later frame. Only a query that
+must wait for a sequence, or that scans, gets a task.
+
+Callers take turns, and the event loop runs between two turns. So a flood of queries delays neither
+the journal and its results nor another caller by more than a turn at each step.
+"""
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from msgspec import Raw, Struct
+
+from contracts.limits import QUERY_TIMEOUT_MS
+from contracts.messages.frames import (
+    DECODE_ERRORS,
+    QUERY_FRAME,
+    FrameDecodeError,
+    response_frames,
+)
+from contracts.messages.queries import (
+    Missing,
+    Overloaded,
+    Query,
+    Response,
+    decode_query,
+    encode_response,
+)
+from contracts.subjects import is_response_subject
+from infra.broker.port import Broker, DisconnectedError
+from infra.runtime.fair_queue import FairQueue
+from infra.storage.checked_file import CorruptFileError
+from reader.queries.dispatcher import QueryDispatcher, rows_on_loop
+from reader.queries.lookups import Lookup, Lookups, Scan
+
+_log = logging.getLogger(__name__)
+
+_TURN_ROWS: Final = 256
+"""Rows that are served between two iterations of the event loop: about a millisecond's worth."""
+
+
+class _Job(Struct, frozen=True):
+    """A query that has been received, and where its response goes."""
+
+    dispatcher: QueryDispatcher
+    query: Query
+    caller: str | None
+    reply_to: str
+    number: int
+    received_s: float
+
+
+class QueryScheduler:
+    """Receives frames of queries, and sends frames of responses."""
+
+    def __init__(self, broker: Broker, lookups: Lookups) -> None:
+        self._broker = broker
+        self._lookups = lookups
+        self._loop = asyncio.get_running_loop()
+        self._ready = FairQueue[_Job]()
+        self._unsent = defaultdict[str, list[tuple[int, Raw]]](list)
+        """Numbered responses by reply subject."""
+        self._has_work = asyncio.Event()
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._scan_locks = WeakValueDictionary[tuple[object, ...], asyncio.Lock]()
+
+    def receive(self, dispatcher: QueryDispatcher, data: bytes) -> None:
+        """Accept a frame of queries for the partition of `dispatcher`."""
+        try:
+            frame = QUERY_FRAME.decode(data)
+        except FrameDecodeError as error:
+            _log.error("Queries can't be read: %s. Run all services of one version.", error)
+            return
+        if not is_response_subject(frame.reply_to):
+            return  # a reader may publish to subjects that the sender may not
+        now_s, linearizable = self._loop.time(), []
+        for number, caller, encoded in frame.queries:
+            try:
+                query = decode_query(encoded)
+            except DECODE_ERRORS as error:
+                _log.error("A query can't be read: %s. Run all services of one version.", error)
+                continue
+            job = _Job(dispatcher, query, caller, frame.reply_to, number, now_s)
+            if dispatcher.needs_journal_end(query):
+                linearizable.append(job)
+            else:
+                self._admit(job)
+        if linearizable:
+            self._spawn(self._await_journal_end(linearizable))
+
+    async def run(self) -> None:
+        """Serve queries and send responses until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._lookups.run())
+                await self._take_turns()
+        finally:
+            for task in self._tasks:
+                task.cancel()
+
+    # --- waiting ---
+
+    async def _await_journal_end(self, jobs: list[_Job]) -> None:
+        dispatcher = jobs[0].dispatcher
+        has_reached = await dispatcher.reach_journal_end(jobs[0].received_s)
+        for job in jobs:
+            if has_reached:
+                self._admit(job)
+            else:
+                self._finish(job, dispatcher.missing(Missing.JOURNAL_END))
+
+    def _admit(self, job: _Job) -> None:
+        if job.dispatcher.is_behind(job.query):
+            self._spawn(self._await_sequence(job))
+        else:
+            self._enqueue(job)
+
+    async def _await_sequence(self, job: _Job) -> None:
+        await job.dispatcher.reach_sequence(job.query, job.received_s)
+        self._enqueue(job)
+
+    def _enqueue(self, job: _Job) -> None:
+        self._ready.put(job.caller, job, rows_on_loop(job.query))
+        self._has_work.set()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self._loop.create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+
+    # --- serving ---
+
+    async def _take_turns(self) -> None:
+        while True:
+            await self._has_work.wait()
+            # Dropping what no proxy waits for any more bounds the queue.
+            oldest_s = self._loop.time() - QUERY_TIMEOUT_MS / 1_000
+            for job in self._ready.take(_TURN_ROWS):
+                if job.received_s >= oldest_s:
+                    self._serve(job)
+            self._has_work.clear()
+            await self._send()
+            if self._ready:
+                self._has_work.set()
+                await asyncio.sleep(0)  # noqa: TID251  # yields
+
+    def _serve(self, job: _Job) -> None:
+        try:
+            outcome = job.dispatcher.respond(job.query)
+        except Exception as error:  # noqa: BLE001  # `_finish` reports it
+            self._finish(job, error)
+            return
+        if isinstance(outcome, Scan):
+            self._spawn(self._scan(job, outcome))
+        else:
+            self._finish(job, outcome)
+
+    async def _scan(self, job: _Job, scan: Scan) -> None:
+        """Run a scan. A caller runs one of each kind at a time in a partition."""
+        key = job.dispatcher, type(job.query), job.caller
+        lock = self._scan_locks.setdefault(key, asyncio.Lock())
+        try:
+            async with asyncio.timeout_at(job.received_s + QUERY_TIMEOUT_MS / 1_000), lock:
+                self._finish(job, await scan.run())
+        except TimeoutError:
+            self._finish(job, Overloaded())
+        except Exception as error:  # noqa: BLE001  # `_finish` reports it
+            self._finish(job, error)
+
+    def _finish(self, job: _Job, outcome: Response | Lookup | Exception) -> None:
+        """Send a response, or queue the lookup for it. After a failure the proxy resends."""
+        if isinstance(outcome, Lookup):
+            self._lookups.submit(job.caller, outcome, partial(self._finish, job))
+        elif isinstance(outcome, CorruptFileError):
+            job.dispatcher.on_damage(outcome)
+        elif isinstance(outcome, Exception):
+            _log.error("A query failed because of a bug. Report it.", exc_info=outcome)
+        else:
+            self._unsent[job.reply_to].append((job.number, encode_response(outcome)))
+            self._has_work.set()
+
+    async def _send(self) -> None:
+        unsent, self._unsent = self._unsent, defaultdict(list)
+        for reply_to, responses in unsent.items():
+            with suppress(DisconnectedError):  # the proxy resends
+                for data in response_frames(responses):
+                    await self._broker.publish(reply_to, data)
