@@ -80,7 +80,9 @@ class WholeResponse(web.StreamResponse):
         cache_control: str = "no-store",
     ) -> None:
         super().__init__(status=status)
-        self._head = _head_prefix(status, content_type, cache_control) + header_lines(headers)
+        self._head = _head_prefix(status, content_type, cache_control)
+        if headers:
+            self._head += header_lines(headers)
         self._content = body
         self._reuses_connection = True
 

@@ -277,9 +277,7 @@ def members_of(body: bytes) -> list[tuple[str, object]]:
     Raise Problem if the body is not a JSON object.
     """
     try:
-        value = json.loads(
-            body.decode("utf-8"), object_pairs_hook=Members, parse_constant=_reject_constant
-        )
+        value = _MEMBERS.decode(body.decode("utf-8"))
     except (ValueError, RecursionError) as error:
         raise Problem(INVALID_JSON, f"The body is not JSON: {error}.") from None
     if not isinstance(value, Members):
@@ -289,3 +287,6 @@ def members_of(body: bytes) -> list[tuple[str, object]]:
 
 def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a JSON number")
+
+
+_MEMBERS: Final = json.JSONDecoder(object_pairs_hook=Members, parse_constant=_reject_constant)

@@ -1,11 +1,11 @@
 """Validate path, query and body fields against a request schema."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from typing import Any
 
 from msgspec import UNSET, Struct
-from msgspec.structs import FieldInfo, fields
+from msgspec.structs import fields
 
 from contracts.limits import ID_LENGTH_MAX
 from proxy.problems import FieldProblem
@@ -19,6 +19,23 @@ class Members(list[tuple[str, object]]):
     """A JSON object's members, as a type distinct from a JSON array."""
 
 
+class _Field(Struct, frozen=True):
+    key: str
+    """Its name in the schema, which may differ from that in the API."""
+    rule: Callable[[Any], object]
+    is_text: bool
+
+
+class _Plan(Struct, frozen=True):
+    """What `validate` needs of a schema, computed once."""
+
+    fields: dict[str, _Field]
+    """By API name."""
+    defaults: dict[str, Any]
+    required: tuple[str, ...]
+    """API names."""
+
+
 def validate(
     schema: type[Struct], pairs: Iterable[tuple[str, object]]
 ) -> tuple[dict[str, Any], list[FieldProblem]]:
@@ -27,44 +44,50 @@ def validate(
     Return the valid values, with defaults for omitted fields, and an error for each field that is
     invalid, unknown, missing, duplicated or of the wrong type.
     """
-    known = _fields_of(schema)
-    values = {
-        field.name: None if field.default is UNSET else field.default
-        for field in known.values()
-        if not field.required
-    }
+    plan = _plan_of(schema)
+    values = plan.defaults.copy()
     problems: list[FieldProblem] = []
     seen: set[str] = set()
     for name, value in pairs:
-        key = known[name].name if name in known else ""
-        found = _validate_one(key, value, is_duplicate=name in seen)
-        seen.add(name)
-        if isinstance(found, InvalidValue):
-            values.pop(key, None)
-            problems.append(found.of(printable(name)))
+        field = plan.fields.get(name)
+        if field is None:
+            problems.append(invalid("unknown_field").of(printable(name)))
+            continue
+        found: object
+        if name in seen:
+            found = invalid("duplicate_field")
+        elif field.is_text and not isinstance(value, str):
+            found = invalid("invalid_type")
         else:
-            values[key] = found
-    missing = (name for name, field in known.items() if field.required and name not in seen)
-    problems += [invalid("missing_field").of(name) for name in missing]
+            found = field.rule(value)
+        seen.add(name)
+        if type(found) is InvalidValue:
+            values.pop(field.key, None)
+            problems.append(found.of(name))
+        else:
+            values[field.key] = found
+    if not seen.issuperset(plan.required):
+        problems += [
+            invalid("missing_field").of(name) for name in plan.required if name not in seen
+        ]
     return values, problems
 
 
 @cache
-def _fields_of(schema: type[Struct]) -> dict[str, FieldInfo]:
-    """Return a schema's fields by API name."""
-    return {field.encode_name: field for field in fields(schema)}
-
-
-def _validate_one(key: str, value: object, *, is_duplicate: bool) -> object:
-    if not key:
-        return invalid("unknown_field")
-    if is_duplicate:
-        return invalid("duplicate_field")
-    if key in JSON_RULES:
-        return JSON_RULES[key](value)
-    if not isinstance(value, str):
-        return invalid("invalid_type")
-    return RULES[key](value)
+def _plan_of(schema: type[Struct]) -> _Plan:
+    known, rules = fields(schema), {**RULES, **JSON_RULES}
+    return _Plan(
+        {
+            each.encode_name: _Field(each.name, rules[each.name], each.name in RULES)
+            for each in known
+        },
+        {
+            each.name: None if each.default is UNSET else each.default
+            for each in known
+            if not each.required
+        },
+        tuple(each.encode_name for each in known if each.required),
+    )
 
 
 def printable(name: str) -> str:
