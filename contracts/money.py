@@ -28,6 +28,7 @@ _ASSET_CURRENCY: Final = re.compile(f"{CODE_PATTERN[:-1]}/[0-{ASSET_DECIMALS_MAX
 _AMOUNT: Final = re.compile(AMOUNT_PATTERN)
 _CENTS: Final = re.compile(r"(?:(?:0|[1-9][0-9]{0,15})\.[0-9]{2}\n)*")
 """Matches lines of two-decimal amounts that are short enough not to overflow."""
+_HUNDREDTHS: Final = [f".{each:02}" for each in range(100)]
 
 _CODES_BY_DECIMALS: Final = {
     0: "BIF CLP DJF GNF ISK JPY KMF KRW PYG RWF UGX UYI VND VUV XAF XOF XPF",
@@ -158,6 +159,8 @@ def format_amount(minor: int, currency: str) -> str:
     Responses that include it must still work, so its amounts stay in minor units.
     """
     decimals = ISO_DECIMALS.get(currency)
+    if decimals == 2 and minor >= 0:  # noqa: PLR2004  # by far the most common case
+        return f"{minor // 100}{_HUNDREDTHS[minor % 100]}"
     if decimals is None:
         if not is_currency(currency):
             return str(minor)

@@ -14,6 +14,11 @@ TIMESTAMP_PATTERN: Final = (
 _TIMESTAMP: Final = re.compile(TIMESTAMP_PATTERN)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
+_DAY_MS: Final = 86_400_000
+# A page has many timestamps. Looking up their parts is much faster than formatting them.
+_MINUTES: Final = [f"T{hour:02}:{minute:02}" for hour in range(24) for minute in range(60)]
+_SECONDS: Final = [f":{second:02}" for second in range(60)]
+_MILLISECONDS: Final = [f".{ms:03}Z" for ms in range(1_000)]
 
 
 def parse_timestamp(text: str) -> int | None:
@@ -29,10 +34,13 @@ def parse_timestamp(text: str) -> int | None:
 
 def format_timestamp(at_ms: int) -> str:
     """Format Unix milliseconds (years 1 to 9999) as "2031-02-03T04:05:06.789Z"."""
-    seconds, ms = divmod(at_ms, 1_000)
-    return f"{_format_second(seconds)}.{ms:03d}Z"
+    ms = at_ms % _DAY_MS
+    return (
+        f"{_format_day(at_ms // _DAY_MS)}{_MINUTES[ms // 60_000]}"
+        f"{_SECONDS[ms // 1_000 % 60]}{_MILLISECONDS[ms % 1_000]}"
+    )
 
 
-@lru_cache(maxsize=64)  # responses within the same second share this prefix
-def _format_second(seconds: int) -> str:
-    return datetime.fromtimestamp(seconds, UTC).isoformat()[:19]
+@lru_cache(maxsize=4_096)
+def _format_day(days: int) -> str:
+    return (_EPOCH + timedelta(days)).date().isoformat()

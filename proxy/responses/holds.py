@@ -1,6 +1,6 @@
 """Responses about holds: their types, and the functions that build them."""
 
-from typing import Annotated, Literal, NotRequired, TypedDict
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
@@ -22,6 +22,8 @@ from proxy.responses.representations import (
     TransactionId,
 )
 
+_STATUS_NAMES: Final = {status: status.name.lower() for status in HoldStatus}
+
 
 class Hold(TypedDict):
     """A hold in its present state."""
@@ -32,7 +34,7 @@ class Hold(TypedDict):
         str,
         Meta(
             description="Only an `open` hold reserves funds. A `rejected` one never did.",
-            extra_json_schema={"enum": [status.name.lower() for status in HoldStatus]},
+            extra_json_schema={"enum": [*_STATUS_NAMES.values()]},
         ),
     ]
     code: NotRequired[Annotated[RejectionCode, Meta(description="Why it was rejected.")]]
@@ -76,7 +78,7 @@ def hold_state(found: HoldResponse) -> Hold:
     hold: Hold = {
         "account_id": found.account_id,
         "hold_id": found.hold_id,
-        "status": found.status.name.lower(),
+        "status": _STATUS_NAMES[found.status],
         "amount": format_amount(found.amount_minor, currency),
         "currency": currency_code(currency),
         "reference": found.reference,
