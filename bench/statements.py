@@ -122,7 +122,7 @@ def measure(folder: Path, transfers: int, storing_us: float) -> Statements:
     history, rng = History(Memtable(), files), Random(2)  # noqa: S311  # chooses accounts
 
     def page() -> None:
-        history.entries_before(rng.randrange(ACCOUNTS), rng.randrange(transfers), PAGE + 1)
+        list(history.entries_before(rng.randrange(ACCOUNTS), rng.randrange(transfers), PAGE + 1))
 
     def balance() -> None:
         at_ms = rng.randrange(transfers // BATCH_SIZE * BATCH_INTERVAL_MS)

@@ -297,7 +297,7 @@ class AccountResponse(Struct, frozen=True, array_like=True, tag=2):
     """Sequence of the account's opening or newest change."""
 
 
-class Entry(Struct, frozen=True, array_like=True):
+class Entry(Struct, frozen=True, array_like=True, gc=False):
     """A line of a statement. A transaction has one for each transfer, all with one sequence."""
 
     sequence: int

@@ -14,9 +14,10 @@ import logging
 import os
 import zlib
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from errno import EACCES, EROFS
+from itertools import starmap
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -29,11 +30,16 @@ _log = logging.getLogger(__name__)
 
 _BLOCK_BYTES: Final = 4_096
 _CHECKSUM_BYTES: Final = 4
-_CONTENT_BYTES: Final = _BLOCK_BYTES - _CHECKSUM_BYTES
+CONTENT_BYTES: Final = _BLOCK_BYTES - _CHECKSUM_BYTES
+"""Content of one block, which is the least that a read verifies."""
 _PARITY_BLOCKS: Final = 16
 _CONTENT_BLOCKS: Final = 63 * _PARITY_BLOCKS
 """Content blocks in a full stripe."""
 _STRIPE_BLOCKS: Final = _CONTENT_BLOCKS + _PARITY_BLOCKS
+_CRC_RESIDUE: Final = 0x2144_DF1C
+"""The CRC-32 of any content followed by its own CRC-32."""
+_NO_WAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)
+"""On Linux, makes a read fail instead of waiting for the disk."""
 
 
 def sync_folder(folder: Path) -> None:
@@ -81,9 +87,9 @@ def write_file(path: Path, content: Iterable[bytes]) -> None:
 def stripes(content: Iterable[bytes]) -> Iterator[memoryview]:
     """Yield the content with checksums and parity. Each stripe is valid only until the next."""
     salt, buffer = 0, np.empty((_STRIPE_BLOCKS, _BLOCK_BYTES), np.uint8)
-    for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * _CONTENT_BYTES)):
+    for number, part in enumerate(_parts(content, _CONTENT_BLOCKS * CONTENT_BYTES)):
         if number == 0:
-            salt = zlib.crc32(bytes(part[:_CONTENT_BYTES]).ljust(_CONTENT_BYTES, b"\0"))
+            salt = zlib.crc32(bytes(part[:CONTENT_BYTES]).ljust(CONTENT_BYTES, b"\0"))
         yield _stripe(part, number * _CONTENT_BLOCKS, salt, buffer)
 
 
@@ -98,7 +104,7 @@ class CheckedContent(ABC):
         self._block_count = full * _CONTENT_BLOCKS + max(rest - _PARITY_BLOCKS, 0)
         self.salt = 0
         """Distinguishes this file from others. The first block's checksum is unsalted."""
-        self.salt = zlib.crc32(self.read(0, _CONTENT_BYTES))
+        self.salt = zlib.crc32(self.read(0, CONTENT_BYTES))
 
     @abstractmethod
     def _pread(self, position: int, count: int) -> bytes:
@@ -110,11 +116,11 @@ class CheckedContent(ABC):
 
     def read(self, at: int, size: int) -> bytes:
         """Return `size` bytes of content from offset `at`. Raise CorruptFileError."""
-        first, end = at // _CONTENT_BYTES, -(-(at + size) // _CONTENT_BYTES)
+        first, end = at // CONTENT_BYTES, -(-(at + size) // CONTENT_BYTES)
         if end > self._block_count:
             raise CorruptFileError(f"{self.name} is truncated")
         content = b"".join(self._contents(first, end))
-        start = at - first * _CONTENT_BYTES
+        start = at - first * CONTENT_BYTES
         return content[start : start + size]
 
     def _contents(self, first: int, end: int) -> Iterator[bytes | memoryview]:
@@ -122,12 +128,10 @@ class CheckedContent(ABC):
         while first < end:
             count = min(end - first, _CONTENT_BLOCKS - first % _CONTENT_BLOCKS)
             blocks = memoryview(self._raw(first, count))
-            for number in range(count):
-                at = number * _BLOCK_BYTES
-                content = blocks[at : at + _CONTENT_BYTES]
-                checksum = blocks[at + _CONTENT_BYTES : at + _BLOCK_BYTES]
-                is_intact = _checksum(content, first + number, self.salt) == checksum
-                yield content if is_intact else self._repair(first + number)
+            for number in range(first, first + count):
+                block, blocks = blocks[:_BLOCK_BYTES], blocks[_BLOCK_BYTES:]
+                is_intact = _is_intact(block, number, self.salt)
+                yield block[:CONTENT_BYTES] if is_intact else self._repair(number)
             first += count
 
     def _raw(self, number: int, count: int = 1) -> bytes:
@@ -146,8 +150,8 @@ class CheckedContent(ABC):
             if other != position:
                 restored ^= np.frombuffer(self._pread(start + other, 1), np.uint8)
         block = restored.tobytes()
-        content = block[:_CONTENT_BYTES]
-        if _checksum(content, number, self.salt) != block[_CONTENT_BYTES:]:
+        content = block[:CONTENT_BYTES]
+        if not _is_intact(block, number, self.salt):
             raise CorruptFileError(
                 f"{self.name} is damaged at byte {(start + position) * _BLOCK_BYTES}"
             )
@@ -180,12 +184,40 @@ class CheckedFile(CheckedContent):
         with suppress(AttributeError):  # it was never opened
             os.close(self._descriptor)
 
-    def prefetch(self, at: int, size: int) -> None:
+    def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> Iterator[bytes]:
+        """Yield the content of small ranges, each an offset and a size. Raise CorruptFileError.
+
+        A range within one cached block takes one system call. When a block is not in the page
+        cache, all remaining ranges are read ahead concurrently.
+        """
+        view = memoryview(bytearray(_BLOCK_BYTES))
+        buffers, descriptor, salt = [view], self._descriptor, self.salt
+        for index, (at, size) in enumerate(ranges):
+            number, start = divmod(at, CONTENT_BYTES)
+            position = number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS
+            try:
+                count = os.preadv(descriptor, buffers, position * _BLOCK_BYTES, _NO_WAIT)
+            except OSError:
+                for each in ranges[index:]:
+                    self._prefetch(*each)
+                yield from starmap(self.read, ranges[index:])
+                return
+            if (
+                count == _BLOCK_BYTES
+                and start + size <= CONTENT_BYTES
+                and number < self._block_count
+                and _is_intact(view, number, salt)
+            ):
+                yield view[start : start + size].tobytes()
+            else:
+                yield self.read(at, size)  # which repairs a damaged block
+
+    def _prefetch(self, at: int, size: int) -> None:
         """Advise the kernel to read a range of content ahead, where that is supported."""
         if hasattr(os, "posix_fadvise"):
-            stripe, position = divmod(at // _CONTENT_BYTES, _CONTENT_BLOCKS)
+            stripe, position = divmod(at // CONTENT_BYTES, _CONTENT_BLOCKS)
             start = (stripe * _STRIPE_BLOCKS + position) * _BLOCK_BYTES
-            size += _BLOCK_BYTES  # it may begin at the end of a block
+            size = -(-(at % CONTENT_BYTES + size) // CONTENT_BYTES) * _BLOCK_BYTES
             os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
 
     def _pread(self, position: int, count: int) -> bytes:
@@ -249,16 +281,16 @@ def _parts(content: Iterable[bytes], size: int) -> Iterator[memoryview]:
 
 def _stripe(content: memoryview, first: int, salt: int, buffer: NDArray[np.uint8]) -> memoryview:
     """Build a stripe's blocks and parity in `buffer`. `first` is the number of its first block."""
-    count = -(-len(content) // _CONTENT_BYTES)
+    count = -(-len(content) // CONTENT_BYTES)
     stripe = buffer[: count + _PARITY_BLOCKS]
     blocks, parity = stripe[:count], stripe[count:]
-    full, last = np.split(np.frombuffer(content, np.uint8), [(count - 1) * _CONTENT_BYTES])
-    blocks[:-1, :_CONTENT_BYTES] = full.reshape(-1, _CONTENT_BYTES)
+    full, last = np.split(np.frombuffer(content, np.uint8), [(count - 1) * CONTENT_BYTES])
+    blocks[:-1, :CONTENT_BYTES] = full.reshape(-1, CONTENT_BYTES)
     blocks[-1, : len(last)], blocks[-1, len(last) :] = last, 0
     data = stripe.data.cast("B")
     starts = enumerate(range(0, count * _BLOCK_BYTES, _BLOCK_BYTES), first)
-    sums = [_checksum(data[at : at + _CONTENT_BYTES], number, salt) for number, at in starts]
-    blocks[:, _CONTENT_BYTES:] = np.frombuffer(b"".join(sums), np.uint8).reshape(count, -1)
+    sums = [_checksum(data[at : at + CONTENT_BYTES], number, salt) for number, at in starts]
+    blocks[:, CONTENT_BYTES:] = np.frombuffer(b"".join(sums), np.uint8).reshape(count, -1)
     for n, block in enumerate(parity):
         np.bitwise_xor.reduce(blocks[n::_PARITY_BLOCKS], axis=0, out=block)
     return data
@@ -268,3 +300,8 @@ def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
     """Return a block's checksum, seeded with the file's salt and the block's number."""
     seed = number + salt if number else 0
     return zlib.crc32(content, seed & 0xFFFF_FFFF).to_bytes(_CHECKSUM_BYTES, "little")
+
+
+def _is_intact(block: bytes | memoryview, number: int, salt: int) -> bool:
+    """Return whether a block ends with its `_checksum`."""
+    return zlib.crc32(block, (number + salt) & 0xFFFF_FFFF if number else 0) == _CRC_RESIDUE

@@ -24,7 +24,7 @@ from contracts.messages.batches import Numbers
 from contracts.partitions import partition_name
 from infra.storage import segments, sorted_runs
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
-from infra.storage.rows import RowGroup
+from infra.storage.rows import Rows
 from infra.storage.segments import NO_KEYS, Segment
 from infra.storage.sorted_runs import FingerprintList, Records, Run
 
@@ -137,7 +137,7 @@ class PartitionStore:
         self,
         records: Records,
         chunks: Iterable[bytes],
-        rows: Sequence[RowGroup] = (),
+        rows: Sequence[Rows] = (),
         index: Numbers = NO_KEYS,
     ) -> None:
         """Flush new id records and rows, then write a snapshot from `chunks`, which are non-empty.

@@ -1,24 +1,47 @@
-"""Serialisation of rows in small groups.
+"""Serialisation of rows in groups, from which one row can be decoded without the others.
 
-A group is MessagePack: either a list of rows, or a table of consecutive rows that share a
-timestamp. Tables are much faster to write, because no Python object is created per row.
+    list     kind, count, the low byte of each sequence, the rows' offsets, rows as MessagePack
+    table    kind, count, the length of a `struct` format, that format, rows of that fixed size
+
+A table holds consecutive rows that share a timestamp. It is much faster to write than a list,
+because no Python object is created per row.
+
+A group lies within one block of its file, unless its only row is larger. Looking up a row therefore
+reads and verifies one block.
 """
 
+import struct
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 from functools import lru_cache
-from itertools import count, islice, repeat
-from typing import Any, Final, NamedTuple, TypeVar
+from itertools import accumulate, count, islice, repeat
+from operator import attrgetter
+from typing import Any, Final, TypeVar
 
 import numpy as np
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 from numpy.typing import NDArray
 
-GROUP_ROWS: Final = 32
-_TABLE_ROWS: Final = 8 * GROUP_ROWS
-"""Rows per table group. Reading one takes as long as reading a list of GROUP_ROWS rows."""
+from infra.storage.checked_file import CONTENT_BYTES
+
+_CHUNK_ROWS: Final = 1_024
+"""Rows that are encoded at a time, while other threads wait for the GIL."""
 _LONG_BYTES: Final = 128
 """Most rows are shorter, because they have short ids and references."""
+_NARROWED_ROWS: Final = 256
+"""A table with longer rows is narrowed again for every so many rows."""
+
+_LIST: Final = 1
+_TABLE: Final = 2
+_HEAD_BYTES: Final = 2
+_BYTE_MAX: Final = 0xFF
+_OFFSET: Final = struct.Struct("<I")
+_LIST_ROW_BYTES: Final = 1 + _OFFSET.size
+"""What a list stores about each row."""
+_START_AND_END: Final = struct.Struct("<2I")
+_INTEGER_FORMATS: Final = {1: "b", 2: "h", 4: "i", 8: "q"}
 
 
 class Row(Struct, frozen=True, array_like=True, gc=False):
@@ -29,90 +52,152 @@ class Row(Struct, frozen=True, array_like=True, gc=False):
     """Unix ms. Never decreases from one row to the next."""
 
 
-StoredRow = tuple[Any, ...]
-"""A row as read from a file: (tag, sequence, at_ms, *other fields)."""
-
-
-class RowGroup(NamedTuple):
-    """An encoded group of rows, with the sequences and the timestamp that index it."""
-
-    first_sequence: int
-    first_ms: int
-    last_sequence: int
-    data: bytes
-
-
-class _Encoded(Struct, frozen=True):
-    """The wire format of a slice of a table."""
+class _AnyRow(Struct, array_like=True, gc=False):
+    """Decodes the leading fields of any kind of row."""
 
     tag: int
-    first_sequence: int
+    sequence: int
     at_ms: int
-    types: str
-    """Comma-separated NumPy type strings of the remaining fields."""
-    fields: bytes
 
+
+StoredRow = bytes | list[Any]
+"""A row as read from a file: a `Row` as MessagePack, or the fields of a table's row."""
 
 _R = TypeVar("_R", bound=Row)
-_ENCODER: Final = Encoder()
-_GROUP: Final = Decoder(list[StoredRow] | _Encoded)
+_encode: Final = Encoder().encode
+_decode_any: Final = Decoder(_AnyRow).decode
+_sequence: Final = attrgetter("sequence")
 _type = lru_cache(np.dtype)
 
 
-@lru_cache
-def _types_of(fields: np.dtype[Any]) -> str:
-    return ",".join(field[1] for field in fields.descr)
-
-
-class Table(Sequence[StoredRow]):
+class Table:
     """Rows of one kind with consecutive sequences and the same timestamp."""
 
-    def __init__(self, tag: int, first_sequence: int, at_ms: int, fields: NDArray[Any]) -> None:
-        """`fields` is a structured array of the fields after `at_ms`. Strings are UTF-8."""
-        self._tag = tag
-        self._first_sequence = first_sequence
-        self._at_ms = at_ms
-        self._fields = fields
-
-    @classmethod
-    def of(
-        cls, tag: int, first_sequence: int, at_ms: int, columns: Sequence[NDArray[Any]]
-    ) -> "Table":
-        """Build a table from the columns after `at_ms`."""
+    def __init__(self, first_sequence: int, at_ms: int, columns: Sequence[NDArray[Any]]) -> None:
+        """`columns` are the fields after `at_ms`: signed integers, or strings in UTF-8."""
+        self.first_sequence = first_sequence
+        self.at_ms = at_ms
         columns = [*map(_narrowed, columns)]
+        self.format = " ".join(map(_format_of, columns)).encode()
+        """The `struct` format of a row's fields."""
         types = ",".join(column.dtype.str for column in columns)
-        fields: NDArray[Any] = np.empty(len(columns[0]), _type(types))
-        for name, column in zip(fields.dtype.names or (), columns, strict=True):
-            fields[name] = column
-        return cls(tag, first_sequence, at_ms, fields)
+        self.fields: NDArray[Any] = np.empty(len(columns[0]), _type(types))
+        for name, column in zip(self.fields.dtype.names or (), columns, strict=True):
+            self.fields[name] = column
+        self.data = self.fields.view(np.uint8).data
 
-    def __len__(self) -> int:
-        return len(self._fields)
+    @property
+    def columns(self) -> list[NDArray[Any]]:
+        """The fields after `at_ms`."""
+        return [self.fields[name] for name in self.fields.dtype.names or ()]
 
-    def __getitem__(self, index: int) -> StoredRow:  # type: ignore[override]  # no slicing
-        fields = map(_decoded, self._fields[index].item())
-        return self._tag, self._first_sequence + index, self._at_ms, *fields
+    def row(self, index: int) -> list[Any]:
+        """Return the fields of a row, starting with its sequence and its timestamp."""
+        return _table_row(self.format, self.data, index, self.first_sequence, self.at_ms)
 
     def rows(self, kind: Callable[..., _R]) -> Iterator[_R]:
-        """Yield all rows as instances of `kind`, five times as fast as indexing them one by one."""
-        columns = (self._fields[name] for name in self._fields.dtype.names or ())
+        """Yield all rows as instances of `kind`, several times as fast as one by one."""
         fields = (
             map(bytes.decode, column.tolist()) if column.dtype.kind == "S" else column.tolist()
-            for column in columns
+            for column in self.columns
         )
-        return map(kind, count(self._first_sequence), repeat(self._at_ms), *fields)
+        return map(kind, count(self.first_sequence), repeat(self.at_ms), *fields)
 
-    def groups(self, start: int, end: int) -> Iterator[RowGroup]:
-        """Yield the rows with indexes in [start, end) as encoded groups."""
-        for at in range(start, end, _TABLE_ROWS):
-            chunk, first = self._fields[at : min(at + _TABLE_ROWS, end)], self._first_sequence + at
-            if chunk.itemsize > _LONG_BYTES:  # one long string must not widen every group
-                columns = [chunk[name] for name in chunk.dtype.names or ()]
-                chunk = Table.of(self._tag, first, self._at_ms, columns)._fields
-            encoded = _Encoded(
-                self._tag, first, self._at_ms, _types_of(chunk.dtype), chunk.tobytes()
-            )
-            yield RowGroup(first, self._at_ms, first + len(chunk) - 1, _ENCODER.encode(encoded))
+    def part(self, start: int, end: int) -> "Table":
+        """Return the rows with indexes in [start, end), without copying them."""
+        part = copy(self)
+        part.first_sequence, part.fields = self.first_sequence + start, self.fields[start:end]
+        part.data = part.fields.view(np.uint8).data
+        return part
+
+
+Rows = Table | Iterable[Row]
+"""Rows in sequence order."""
+
+
+class RowGroups:
+    """Encodes rows, in sequence order, as the groups of a file."""
+
+    def __init__(self, offset: int) -> None:
+        """The first group will be at `offset` in the file's content."""
+        self.data: list[bytes] = []
+        """The groups and the padding between them, in chunks."""
+        self.size = 0
+        self.positions: list[tuple[int, int, int]] = []
+        """The first sequence and first timestamp of each group, and its offset in `data`."""
+        self.last_sequence = 0
+        self._offset = offset
+
+    def add(self, rows: Rows) -> None:
+        """Append rows."""
+        if not isinstance(rows, Table):
+            rest = iter(rows)
+            while chunk := list(islice(rest, _CHUNK_ROWS)):
+                self._add_list(chunk)
+        elif rows.fields.itemsize <= _LONG_BYTES:
+            self._add_table(rows)
+        else:  # one long string must not widen every row
+            for at in range(0, len(rows.fields), _NARROWED_ROWS):
+                part = rows.part(at, at + _NARROWED_ROWS)
+                self._add_table(Table(part.first_sequence, part.at_ms, part.columns))
+
+    def finish(self) -> None:
+        """Pad the data to whole blocks, so that data that is appended to it stays aligned."""
+        self._append(bytes(-self.size % CONTENT_BYTES))
+
+    def _add_list(self, rows: Sequence[Row]) -> None:
+        """The sequences in one group differ only in their low byte."""
+        encoded, sequences = [*map(_encode, rows)], [*map(_sequence, rows)]
+        offsets = [*accumulate(map(len, encoded), initial=0)]
+        packed_offsets = struct.pack(f"<{len(offsets)}I", *offsets)
+        low_bytes = struct.pack(f"<{len(rows)}q", *sequences)[::8]
+        indexes = range(len(offsets))
+
+        def bytes_before(index: int) -> int:
+            return offsets[index] + index * _LIST_ROW_BYTES
+
+        start = 0
+        while start < len(rows):
+            first = sequences[start]
+            room = self._room(_HEAD_BYTES + _OFFSET.size, len(encoded[start]) + _LIST_ROW_BYTES)
+            most = min(start + _BYTE_MAX, bisect_right(sequences, first | _BYTE_MAX, start))
+            limit = bytes_before(start) + room
+            end = bisect_right(indexes, limit, start + 2, most + 1, key=bytes_before) - 1
+            parts = [
+                bytes([_LIST, end - start]),
+                low_bytes[start:end],
+                packed_offsets[start * _OFFSET.size : (end + 1) * _OFFSET.size],
+                *encoded[start:end],
+            ]
+            self.positions.append((first, rows[start].at_ms, self.size))
+            self._append(b"".join(parts))
+            start = end
+        self.last_sequence = sequences[-1]
+
+    def _add_table(self, table: Table) -> None:
+        size, total = table.fields.itemsize, len(table.fields)
+        data, row_format = table.data, table.format
+        start = 0
+        while start < total:
+            room = self._room(_HEAD_BYTES + 1 + len(row_format), size)
+            end = start + min(room // size or 1, total - start, _BYTE_MAX)
+            head = bytes([_TABLE, end - start, len(row_format)]) + row_format
+            self.positions.append((table.first_sequence + start, table.at_ms, self.size))
+            self._append(head + data[start * size : end * size])
+            start = end
+        self.last_sequence = table.first_sequence + total - 1
+
+    def _room(self, head_bytes: int, row_bytes: int) -> int:
+        """Return the bytes left for rows in this block, or in the next if no row fits here."""
+        left = -(self._offset + self.size) % CONTENT_BYTES
+        if left < head_bytes + row_bytes:
+            self._append(bytes(left))
+            left = CONTENT_BYTES
+        return left - head_bytes
+
+    def _append(self, data: bytes) -> None:
+        self.data.append(data)
+        self.size += len(data)
 
 
 def _narrowed(column: NDArray[Any]) -> NDArray[Any]:
@@ -122,23 +207,58 @@ def _narrowed(column: NDArray[Any]) -> NDArray[Any]:
     return column.astype(f"S{np.strings.str_len(column).max(initial=1)}")
 
 
-def _decoded(field: Any) -> Any:
-    return field.decode() if isinstance(field, bytes) else field
+def _format_of(column: NDArray[Any]) -> str:
+    return f"{column.itemsize}s" if column.dtype.kind == "S" else _INTEGER_FORMATS[column.itemsize]
 
 
-def in_groups(rows: Iterable[Row]) -> Iterator[RowGroup]:
-    """Encode rows in groups of up to GROUP_ROWS."""
-    rest = iter(rows)
-    while chunk := list(islice(rest, GROUP_ROWS)):
-        yield RowGroup(
-            chunk[0].sequence, chunk[0].at_ms, chunk[-1].sequence, _ENCODER.encode(chunk)
-        )
+@lru_cache(maxsize=1_024)
+def _layout(row_format: bytes) -> tuple[struct.Struct, Sequence[int]]:
+    """Return how to unpack a table's row, and which of a `StoredRow`'s fields are strings."""
+    strings = [at for at, field in enumerate(row_format.split(), 2) if field.endswith(b"s")]
+    return struct.Struct(b"=" + row_format), strings
 
 
-def rows_in(data: bytes) -> Sequence[StoredRow]:
-    """Decode the rows of a group."""
-    found = _GROUP.decode(data)
-    if isinstance(found, list):
-        return found
-    fields = np.frombuffer(found.fields, _type(found.types))
-    return Table(found.tag, found.first_sequence, found.at_ms, fields)
+def _table_row(
+    row_format: bytes, rows: bytes | memoryview, index: int, first_sequence: int, at_ms: int
+) -> list[Any]:
+    layout, strings = _layout(row_format)
+    fields = [first_sequence + index, at_ms, *layout.unpack_from(rows, index * layout.size)]
+    for at in strings:
+        fields[at] = fields[at].rstrip(b"\0").decode()
+    return fields
+
+
+def row_until(group: bytes, first_sequence: int, first_ms: int, sequence: int) -> StoredRow:
+    """Return a group's last row at or before a sequence, which is at least its first."""
+    if group[0] == _TABLE:
+        index, start = min(sequence - first_sequence, group[1] - 1), _HEAD_BYTES + 1 + group[2]
+        row_format = group[_HEAD_BYTES + 1 : start]
+        return _table_row(row_format, group[start:], index, first_sequence, first_ms)
+    low_byte = sequence & _BYTE_MAX if sequence < first_sequence | _BYTE_MAX else _BYTE_MAX
+    after = bisect_right(group, low_byte, _HEAD_BYTES, _HEAD_BYTES + group[1])
+    return _list_row(group, after - _HEAD_BYTES - 1)
+
+
+def first_row(group: bytes, first_sequence: int, first_ms: int) -> StoredRow:
+    """Return a group's first row. The next may have the same sequence."""
+    if group[0] == _LIST:
+        return _list_row(group, 0)
+    return row_until(group, first_sequence, first_ms, first_sequence)
+
+
+def row_after(group: bytes, at_ms: int) -> tuple[int, StoredRow] | None:
+    """Return the first row after a time with its sequence, in a group that begins by that time."""
+    indexes = range(group[1] if group[0] == _LIST else 0)
+    index = bisect_right(indexes, at_ms, key=lambda at: _decode_any(_list_row(group, at)).at_ms)
+    if index == len(indexes):
+        return None
+    row = _list_row(group, index)
+    return _decode_any(row).sequence, row
+
+
+def _list_row(group: bytes, index: int) -> bytes:
+    offsets_at = _HEAD_BYTES + group[1]
+    rows_at = offsets_at + _OFFSET.size * (group[1] + 1)
+    shift = rows_at - _OFFSET.unpack_from(group, offsets_at)[0]  # offsets don't start at 0
+    start, end = _START_AND_END.unpack_from(group, offsets_at + _OFFSET.size * index)
+    return group[start + shift : end + shift]

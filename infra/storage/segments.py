@@ -14,10 +14,10 @@ lookup searches few segments.
 """
 
 import struct
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, chain, groupby, pairwise
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,12 +25,13 @@ import numpy as np
 
 from contracts.messages.batches import Numbers
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
-from infra.storage.rows import RowGroup, StoredRow, rows_in
+from infra.storage.rows import RowGroups, Rows, StoredRow, first_row, row_after, row_until
 
 KEYS_MAX: Final = 1 << 30
 """Exclusive upper limit of keys."""
 
 _MAGIC: Final = b"rows\0\0\0\3"
+"""Any other counts as corruption. The encoding of rows is versioned by the snapshot's state."""
 _HEAD: Final = struct.Struct("<8s6q")
 _NUMBER_BYTES: Final = 8
 _MARK_DISTANCE: Final = 512
@@ -47,9 +48,6 @@ _PART_BYTES: Final = 1 << 20
 
 NO_KEYS: Final = np.empty((2, 0), np.int64)
 """The empty index, for rows that are looked up by sequence only."""
-
-_sequence: Final = itemgetter(1)
-_time: Final = itemgetter(2)
 
 
 class _Head(NamedTuple):
@@ -79,7 +77,9 @@ class Segment:
         numbers = self._numbers(index_count, 3 * groups + marks)
         self.groups = numbers[: 3 * groups].reshape(3, groups)
         self.marks = numbers[3 * groups :]
-        self._cached_group: tuple[int, Sequence[StoredRow]] = (-1, ())
+        # Single numbers are read from a memoryview several times as fast as from an array.
+        self._firsts, self._times, self._starts = (each.data for each in self.groups)
+        self._marks = self.marks.data
 
     @property
     def memory_bytes(self) -> int:
@@ -88,76 +88,70 @@ class Segment:
 
     def until(self, sequence: int) -> StoredRow | None:
         """Return the last row at or before a sequence, or None. Raise CorruptFileError."""
-        if sequence < self.first_sequence:
-            return None
-        rows = self._group(int(np.searchsorted(self.groups[0], sequence, "right")) - 1)
-        return rows[bisect_right(rows, sequence, key=_sequence) - 1]
+        return None if sequence < self.first_sequence else next(self.rows_at([sequence]))
+
+    def rows_at(self, sequences: Sequence[int]) -> Iterator[StoredRow]:
+        """Yield the last row at or before each sequence. Raise CorruptFileError.
+
+        The sequences are sorted in either direction, and none precedes the segment. A row is only
+        read when it is needed, and neighbours share a read.
+        """
+        firsts, times = self._firsts, self._times
+        numbers = [bisect_right(firsts, sequence) - 1 for sequence in sequences]
+        groups = self.file.read_ranges([*map(self._byte_range, dict.fromkeys(numbers))])
+        current, group = -1, b""
+        for number, sequence in zip(numbers, sequences, strict=True):
+            if number != current:
+                current, group = number, next(groups)
+            yield row_until(group, firsts[number], times[number], sequence)
 
     def row_after(self, at_ms: int) -> StoredRow | None:
         """Return the first row after `at_ms`, or None. Raise CorruptFileError."""
-        group = int(np.searchsorted(self.groups[1], at_ms, "right"))
-        if group:
-            rows = self._group(group - 1)
-            at = bisect_right(rows, at_ms, key=_time)
-            if at < len(rows):
-                return rows[at]
-        return self._group(group)[0] if group < self.head.group_count else None
+        number = bisect_right(self._times, at_ms)
+        if number and (found := row_after(self._group(number - 1), at_ms)):
+            return found[1]
+        if number == self.head.group_count:
+            return None
+        return first_row(self._group(number), self._firsts[number], self._times[number])
 
     def first_after(self, at_ms: int) -> int | None:
         """Return the sequence of the first row after `at_ms`, or None. Raise CorruptFileError."""
-        if at_ms < self.groups[1][0]:
-            return self.first_sequence  # without reading the file
-        row = self.row_after(at_ms)
-        return None if row is None else int(_sequence(row))
+        number = bisect_right(self._times, at_ms)
+        if number and (found := row_after(self._group(number - 1), at_ms)):
+            return found[0]
+        return self._firsts[number] if number < self.head.group_count else None
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return a key's newest `count` sequences strictly between `after` and `before`.
 
         The newest comes first. Raise CorruptFileError.
         """
-        numbers = self.index(
-            self._index_number(key, after + 1), self._index_number(key, before), count
-        )
-        newest_first: list[int] = (numbers[::-1] & _SEQUENCE_MASK).tolist()
-        return [self.first_sequence + each for each in newest_first]
+        low, high = index_range(key, self.first_sequence, after, before)
+        return sequences_of(self.index(low, high, count), self.first_sequence)
 
-    def prefetch(self, sequences: Sequence[int]) -> None:
-        """Start reading the rows with these sequences ahead, concurrently."""
-        first, last = self.first_sequence, self.head.last_sequence
-        here = np.array([each for each in sequences if first <= each <= last], np.int64)
-        for group in set(np.searchsorted(self.groups[0], here, "right").tolist()):
-            self.file.prefetch(*self._byte_range(group - 1))
-
-    def index(self, low: int, high: int, count: int) -> Numbers:
+    def index(self, low: int, high: int, count: int) -> memoryview:
         """Return the last `count` index entries in [low, high). Raise CorruptFileError."""
-        end = int(np.searchsorted(self.marks, high)) * _MARK_DISTANCE
-        first = (int(np.searchsorted(self.marks, low)) - 1) * _MARK_DISTANCE
+        end = bisect_left(self._marks, high) * _MARK_DISTANCE
+        first = (bisect_left(self._marks, low) - 1) * _MARK_DISTANCE
         first = max(first, end - _MARK_DISTANCE - count, 0)
-        numbers = self._numbers(first, min(end, self.head.index_count) - first)
-        start, stop = np.searchsorted(numbers, (low, high))
-        return numbers[max(start, stop - count) : stop]
+        size = max(min(end, self.head.index_count) - first, 0) * _NUMBER_BYTES
+        at = self._index_at + first * _NUMBER_BYTES
+        return newest_in(memoryview(self.file.read(at, size)).cast("q"), low, high, count)
 
     def row_bytes(self) -> Iterator[bytes]:
         """Yield the encoded rows in chunks. Raise CorruptFileError."""
         for at in range(_HEAD.size, self._index_at, _PART_BYTES):
             yield self.file.read(at, min(_PART_BYTES, self._index_at - at))
 
-    def _group(self, number: int) -> Sequence[StoredRow]:
-        known, rows = self._cached_group
-        if known != number:
-            rows = rows_in(self.file.read(*self._byte_range(number)))
-            self._cached_group = (number, rows)
-        return rows
+    def _group(self, number: int) -> bytes:
+        return self.file.read(*self._byte_range(number))
 
     def _byte_range(self, group: int) -> tuple[int, int]:
         """Return the offset of a group in the file, and its size."""
-        start, *end = self.groups[2][group : group + 2].tolist()
-        return _HEAD.size + start, (*end, self.head.row_bytes)[0] - start
-
-    def _index_number(self, key: int, sequence: int) -> int:
-        """Pack a key and a sequence into an index entry."""
-        distance = min(max(sequence - self.first_sequence, 0), _SEQUENCE_MASK)
-        return key << _KEY_SHIFT | distance
+        starts = self._starts
+        start = starts[group]
+        end = starts[group + 1] if group + 1 < len(starts) else self.head.row_bytes
+        return _HEAD.size + start, end - start
 
     def _numbers(self, first: int, count: int) -> Numbers:
         """Read `count` int64 values. `first` is counted from the start of the index."""
@@ -165,18 +159,50 @@ class Segment:
         return np.frombuffer(self.file.read(at, max(count, 0) * _NUMBER_BYTES), np.int64)
 
 
-def write_segment(path: Path, groups: Iterable[RowGroup], index: Numbers) -> Segment:
-    """Write one or more row groups, in sequence order, as a new segment.
+def sorted_index(index: Numbers, first_sequence: int) -> Numbers:
+    """Pack keys and sequences, shape (2, n), into sorted index entries."""
+    keys, sequences = index
+    entries: Numbers = keys << _KEY_SHIFT | (sequences - first_sequence)
+    entries.sort()  # unlike Python's sort, NumPy's releases the GIL
+    return entries
+
+
+def index_range(key: int, first_sequence: int, after: int, before: int) -> tuple[int, int]:
+    """Return the bounds [low, high) of a key's index entries in (after, before)."""
+    zero = key << _KEY_SHIFT
+    return zero + _distance(after + 1 - first_sequence), zero + _distance(before - first_sequence)
+
+
+def _distance(events: int) -> int:
+    """Clamp a distance between sequences to what an index entry can hold."""
+    return 0 if events < 0 else min(events, _SEQUENCE_MASK)
+
+
+def newest_in(entries: memoryview, low: int, high: int, count: int) -> memoryview:
+    """Return the last `count` of the sorted index entries in [low, high)."""
+    stop = bisect_left(entries, high)
+    return entries[bisect_left(entries, low, max(stop - count, 0), stop) : stop]
+
+
+def sequences_of(entries: memoryview, first_sequence: int) -> list[int]:
+    """Return the sequences in one key's index entries, newest first."""
+    return [first_sequence + (each & _SEQUENCE_MASK) for each in entries[::-1]]
+
+
+def write_segment(path: Path, rows: Iterable[Rows], index: Numbers) -> Segment:
+    """Write one or more rows, in sequence order, as a new segment.
 
     `index` has shape (2, n): keys, and the sequence of a row for each key, in any order.
     """
-    firsts, times, lasts, rows = zip(*groups, strict=True)
-    starts = [0, *accumulate(map(len, rows))]
-    keys, sequences = index
-    numbers = keys << _KEY_SHIFT | (sequences - firsts[0])
-    numbers.sort()  # unlike Python's sort, NumPy's releases the GIL
-    head = _Head(0, firsts[0], lasts[-1], starts[-1], len(numbers), len(rows))
-    return _write(path, head, rows, [numbers], np.array([firsts, times, starts[:-1]], np.int64))
+    groups = RowGroups(_HEAD.size)
+    for each in rows:
+        groups.add(each)
+    groups.finish()
+    positions = np.array(groups.positions, np.int64).T
+    first, group_count = groups.positions[0][0], len(groups.positions)
+    numbers = sorted_index(index, first)
+    head = _Head(0, first, groups.last_sequence, groups.size, len(numbers), group_count)
+    return _write(path, head, groups.data, [numbers], positions)
 
 
 def due_for_compaction(segments: Iterable[Segment]) -> Sequence[Segment]:
@@ -232,7 +258,7 @@ def _merged_index(
     for low, high in pairwise(bounds):
         check_interrupt()
         parts = [
-            segment.index(low - shift, high - shift, segment.head.index_count) + shift
+            np.asarray(segment.index(low - shift, high - shift, segment.head.index_count)) + shift
             for segment, shift in shifted
         ]
         yield np.sort(np.concatenate(parts))

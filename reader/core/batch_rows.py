@@ -29,7 +29,8 @@ from contracts.messages.frames import DecidedBatch, ReceivedBatch
 from contracts.postings import PostingColumn, batch_postings, net_changes
 from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED
-from infra.storage.rows import GROUP_ROWS, RowGroup, Table, in_groups
+from infra.storage.rows import Rows, Table
+from infra.storage.segments import index_range, newest_in, sequences_of, sorted_index
 from reader.core.fingerprints import (
     NO_RECORDS,
     KeyFingerprints,
@@ -38,10 +39,12 @@ from reader.core.fingerprints import (
     fingerprints_of,
     records_of,
 )
-from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, TRANSFER_TAG, RejectionRow, TransferRow
+from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, RejectionRow, TransferRow
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
+_RUN_ROWS: Final = 32
+"""Transfers are stored as a table in runs of this many, if all in the run moved money."""
 _REFERENCE_BYTES_PER_EVENT: Final = 375
 """Bytes of references for which one transfer of a batch counts as an ordinary event."""
 
@@ -79,6 +82,10 @@ class ColumnarRows(ABC):
             index -= 1
         return self._row(index) if index >= 0 else None
 
+    def rows_at(self, sequences: Sequence[int]) -> Iterator[TransferRow | RejectionRow]:
+        """Yield the rows with these sequences, which come from `sequences`."""
+        return map(self._row, [sequence - self.first_sequence for sequence in sequences])
+
     def first_after(self, at_ms: int) -> int | None:
         """Return the first sequence if the batch was decided after `at_ms`, otherwise None."""
         return self.first_sequence if self._at_ms > at_ms else None
@@ -87,35 +94,34 @@ class ColumnarRows(ABC):
         """Return up to `count` sequences under `key` in (after, before), newest first."""
         if key >= HOLDS and key != OUTCOMES:
             return []
-        found = self.first_sequence + np.flatnonzero(self._is_under(key))
-        newest_first: list[int] = found[(found > after) & (found < before)][::-1][:count].tolist()
-        return newest_first
+        low, high = index_range(key, self.first_sequence, after, before)
+        return sequences_of(newest_in(self._index, low, high, count), self.first_sequence)
 
     @abstractmethod
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
 
-    @abstractmethod
-    def _is_under(self, key: int) -> Mask:
-        """Return which events have a row that is indexed under a key."""
+    @cached_property
+    def _index(self) -> memoryview:
+        """The index entries as a segment has them, built by the first lookup."""
+        return sorted_index(self.index(), self.first_sequence).data
 
     # --- flushing ---
 
-    def row_groups(self) -> Iterator[RowGroup]:
-        """Yield the rows in their on-disk form."""
+    def stored_rows(self) -> Iterator[Rows]:
+        """Yield the rows to store: as tables where possible."""
         count = len(self._has_row)
         if self._is_posted.all():
-            yield from self._table.groups(0, count)
+            yield self._table
             return
-        starts = np.arange(0, count, GROUP_ROWS)
+        starts = np.arange(0, count, _RUN_ROWS)
         are_posted = np.logical_and.reduceat(self._is_posted, starts)
         changes = starts[np.flatnonzero(np.diff(are_posted)) + 1].tolist()
         for start, end in pairwise([0, *changes, count]):
             if self._is_posted[start:end].all():
-                yield from self._table.groups(start, end)
-            else:
-                indexes = np.flatnonzero(self._has_row[start:end]) + start
-                yield from in_groups(map(self._row, indexes.tolist()))
+                yield self._table.part(start, end)
+            elif indexes := (np.flatnonzero(self._has_row[start:end]) + start).tolist():
+                yield map(self._row, indexes)
 
     @abstractmethod
     def records(self) -> Records:
@@ -134,12 +140,12 @@ class ColumnarRows(ABC):
 
     def _row(self, index: int) -> TransferRow | RejectionRow:
         """Return the row of a transfer that has one."""
-        return TransferRow(*self._table[index][1:])
+        return TransferRow(*self._table.row(index))
 
     @cached_property
     def _table(self) -> Table:
         """The rows, as if all transfers had moved money."""
-        return Table.of(TRANSFER_TAG, self.first_sequence, self._at_ms, self._columns())
+        return Table(self.first_sequence, self._at_ms, self._columns())
 
     def _reference_column(self) -> Texts:
         return np.zeros(len(self._has_row), "S1") if self._references is None else self._references
@@ -208,15 +214,6 @@ class DecidedRows(ColumnarRows):
 
     # --- lookups ---
 
-    def _is_under(self, key: int) -> Mask:
-        if key == OUTCOMES:
-            return self._has_row
-        is_match = self._numbers == key
-        if not is_match.any():  # most accounts are not in most batches
-            return np.zeros(0, np.bool_)
-        is_entry: Mask = (is_match[self._payers] | is_match[self._payees]) & self._is_posted
-        return is_entry
-
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return the sequences of the keys found here. `wanted` maps fingerprints to keys."""
         known = self._sequences
@@ -256,7 +253,7 @@ class DecidedRows(ColumnarRows):
     # --- rows ---
 
     def _row(self, index: int) -> TransferRow | RejectionRow:
-        row = TransferRow(*self._table[index][1:])
+        row = TransferRow(*self._table.row(index))
         if self._is_posted[index]:
             return row
         ids = self._account_ids
@@ -341,10 +338,6 @@ class ReceivedRows(ColumnarRows):
         balances = np.empty_like(sums)
         balances[order] = sums
         return balances + self._before
-
-    def _is_under(self, key: int) -> Mask:
-        is_entry: Mask = (self._payees == key) & self._is_posted
-        return is_entry
 
     def find_keys(self, _wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
         """Return nothing: only the payer's partition records idempotency keys."""

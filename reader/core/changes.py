@@ -1,4 +1,4 @@
-"""Derives account changes from rows.
+"""Derives account changes and statement entries from rows.
 
 A change is identical whether it is pushed as its event is projected or queried later.
 """
@@ -10,13 +10,74 @@ from typing import Final
 from contracts.accounts import Accounts
 from contracts.coordination import Step
 from contracts.messages.changes import Change, Direction, Kind
-from reader.core.rows import NO_ACCOUNT, EntryRow, PostingsRow, StepRow, TransferRow
+from contracts.messages.queries import Entry
+from reader.core.rows import NO_ACCOUNT, EntryRow, Line, LinesRow, StepRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT
 _TRANSFER: Final = Kind.TRANSFER
 _RETURN: Final = Kind.RETURN
 _OF_HOLDS: Final = frozenset({Kind.HOLD, Kind.CAPTURE, Kind.VOID, Kind.EXPIRY})
+
+
+def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
+    """Return the entries that a row added to an account's statement, in order.
+
+    `ids` are the account ids by number. The row must have changed the posted balance.
+    """
+    if type(row) is TransferRow:
+        if account == row.payer:
+            other, amount_minor, balance_minor = (
+                row.payee,
+                -row.amount_minor,
+                row.payer_balance_minor,
+            )
+        else:
+            other, amount_minor, balance_minor = (
+                row.payer,
+                row.amount_minor,
+                row.payee_balance_minor,
+            )
+        return [
+            Entry(
+                row.sequence,
+                row.at_ms,
+                row.transaction_id,
+                row.remote_id or ids[other],
+                amount_minor,
+                balance_minor,
+                row.reference,
+                _RETURN if row.is_return else _TRANSFER,
+            )
+        ]
+    if isinstance(row, LinesRow):
+        return [
+            Entry(
+                row.sequence,
+                row.at_ms,
+                row.transaction_id,
+                line.counterparty_id,
+                -line.amount_minor if line.direction is _DEBIT else line.amount_minor,
+                line.balance_minor,
+                line.reference,
+                line.kind,
+            )
+            for line in row.lines
+            if line.account == account
+        ]
+    assert isinstance(row, StepRow)
+    return [
+        Entry(
+            row.sequence,
+            row.at_ms,
+            row.transaction_id,
+            row.counterparty_id,
+            row.moved_minor,
+            row.balance_minor,
+            row.reference,
+            _RETURN if row.step == Step.REFUND else _TRANSFER,
+        )
+    ]
 
 
 def changes_of(row: TransferRow, accounts: Accounts) -> list[Change]:
@@ -38,18 +99,22 @@ def changes_to(account: int, row: EntryRow, ids: Sequence[str], held_minor: int)
 
     `ids` are the account ids by number. `held_minor` is the amount on hold before the row.
     """
-    if isinstance(row, PostingsRow):
-        return [each for each in line_changes(row, ids) if each.account_id == ids[account]]
+    if isinstance(row, LinesRow):
+        return _line_changes(row, [line for line in row.lines if line.account == account], ids)
     if isinstance(row, StepRow):
         return [_step(row, ids[account])]
     return [(_debit if account == row.payer else _credit)(row, ids, held_minor)]
 
 
-def line_changes(row: PostingsRow, ids: Sequence[str]) -> list[Change]:
+def line_changes(row: LinesRow, ids: Sequence[str]) -> list[Change]:
     """Return the changes that an event of a transaction or a hold made to all its accounts."""
-    remaining = Counter(line.account for line in row.lines)
+    return _line_changes(row, row.lines, ids)
+
+
+def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> list[Change]:
+    remaining = Counter(line.account for line in lines)
     changes = []
-    for line in row.lines:
+    for line in lines:
         remaining[line.account] -= 1
         changes.append(
             Change(

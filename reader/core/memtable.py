@@ -4,6 +4,7 @@ Each batch is one part, as is each run of single events between two batches. All
 together. Rows only ever move from here to a file, so a lookup in that order never misses one.
 """
 
+from array import array
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +15,7 @@ import numpy as np
 
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Numbers
-from infra.storage.rows import RowGroup, in_groups
+from infra.storage.rows import Rows
 from reader.core.batch_rows import ColumnarRows
 from reader.core.fingerprints import KeyFingerprints, Records, records_of
 from reader.core.rows import AnyRow
@@ -26,11 +27,13 @@ _time = attrgetter("at_ms")
 class EventRows:
     """Rows of single events, with the lookup interface of `infra.storage.segments.Segment`."""
 
-    __slots__ = ("_fingerprints", "rows", "sequence_by_key", "sequences_of")
+    __slots__ = ("_fingerprints", "_sequences", "rows", "sequence_by_key", "sequences_of")
 
     def __init__(self, fingerprints: KeyFingerprints) -> None:
         self._fingerprints = fingerprints
         self.rows: list[AnyRow] = []
+        self._sequences = array("q")
+        """The sequences of the first rows. Searching them is faster than visiting the rows."""
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
         """Row key → sequences of its rows, ascending."""
         self.sequence_by_key: dict[IdempotencyKey, int] = {}
@@ -45,6 +48,14 @@ class EventRows:
         """Return the newest row up to a sequence, None if all are later."""
         at = bisect_right(self.rows, sequence, key=_sequence)
         return self.rows[at - 1] if at else None
+
+    def rows_at(self, sequences: Sequence[int]) -> list[AnyRow]:
+        """Return the rows with these sequences, which come from `sequences`."""
+        rows, known = self.rows, self._sequences
+        if (count := len(known)) < len(rows):
+            added = array("q", map(_sequence, rows[count:]))
+            known[count : count + len(added)] = added  # another thread may have added them too
+        return [rows[bisect_right(known, sequence) - 1] for sequence in sequences]
 
     def row_after(self, at_ms: int) -> AnyRow | None:
         """Return the first row after a time, None if there is none."""
@@ -70,9 +81,9 @@ class EventRows:
 
     # --- flushing ---
 
-    def row_groups(self) -> Iterator[RowGroup]:
-        """Yield the rows in their on-disk form."""
-        return in_groups(self.rows)
+    def stored_rows(self) -> Iterator[Rows]:
+        """Yield the rows to store."""
+        yield self.rows
 
     def records(self) -> Records:
         """Return the on-disk records that map idempotency keys to sequences."""

@@ -5,9 +5,10 @@ Each kind of row is a type, identified on disk by its tag.
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
-from typing import Final, NamedTuple, get_args
+from typing import Final, NamedTuple
 
-from msgspec import Struct, convert
+from msgspec import Struct
+from msgspec.msgpack import Decoder
 
 from contracts.assets import Asset
 from contracts.chain import Tip
@@ -68,10 +69,7 @@ class SettingsRow(Row, frozen=True, tag=2):
     """contracts.messages.commands.AccountStatus"""
 
 
-TRANSFER_TAG: Final = 3
-
-
-class TransferRow(Row, frozen=True, tag=TRANSFER_TAG):
+class TransferRow(Row, frozen=True, tag=3):
     """Money that moved in one event. Payer and payee are account numbers.
 
     A debit into an outbox has the payee NO_ACCOUNT. A credit or a refund from another partition has
@@ -239,8 +237,8 @@ class TransactionState(Struct, frozen=True, array_like=True):
     """What the first payer's partition last did with its debits, while there is no outcome."""
 
 
-class PostingsRow(Row, frozen=True, tag=7):
-    """An event of a transaction or a hold. It may change several accounts, each several times."""
+class LinesRow(Row, frozen=True, tag=7):
+    """The leading fields of a `PostingsRow`, which are all that statements need to decode."""
 
     transaction_id: str
     """Empty for the events of a hold, except its capture."""
@@ -248,8 +246,6 @@ class PostingsRow(Row, frozen=True, tag=7):
     """In posting order. One account's lines are either all statement entries, or none is."""
     hold: Hold | None = None
     """The hold that the event placed, rejected or closed."""
-    outcome: TransactionState | None = None
-    """The transaction that the event finished."""
 
     def last_line(self, account: int) -> Line:
         """Return the line with an account's balances after this event."""
@@ -260,7 +256,14 @@ class PostingsRow(Row, frozen=True, tag=7):
         return self.last_line(account).balance_minor
 
 
-EntryRow = TransferRow | StepRow | PostingsRow
+class PostingsRow(LinesRow, frozen=True, tag=7):
+    """An event of a transaction or a hold. It may change several accounts, each several times."""
+
+    outcome: TransactionState | None = None
+    """The transaction that the event finished."""
+
+
+EntryRow = TransferRow | StepRow | LinesRow
 """A row that changed an account's posted balance, or its amount on hold."""
 
 OutcomeRow = TransferRow | RejectionRow | StepRow | PostingsRow
@@ -272,15 +275,18 @@ AnyRow = (
     TimestampRow | SettingsRow | TransferRow | RejectionRow | SettlementRow | StepRow | PostingsRow
 )
 
-_KINDS: Final[dict[int, type[AnyRow]]] = {
-    kind.__struct_config__.tag: kind for kind in get_args(AnyRow)
-}
+_ROWS: Final[Decoder[AnyRow]] = Decoder(AnyRow)
+_ENTRY_ROWS: Final[Decoder[EntryRow]] = Decoder(EntryRow)
 
 
 def row_of(stored: StoredRow) -> AnyRow:
-    """Return a stored row as an instance of its kind."""
-    kind = _KINDS[stored[0]]
-    return convert(stored, PostingsRow) if kind is PostingsRow else kind(*stored[1:])
+    """Decode a stored row. Tables hold only transfers."""
+    return TransferRow(*stored) if isinstance(stored, list) else _ROWS.decode(stored)
+
+
+def entry_row_of(stored: StoredRow) -> EntryRow:
+    """Decode a stored row that changed an account, without the outcome of its transaction."""
+    return TransferRow(*stored) if isinstance(stored, list) else _ENTRY_ROWS.decode(stored)
 
 
 def credit_key(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
@@ -310,10 +316,11 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=8):
+class State(Struct, frozen=True, array_like=True, tag=9):
     """A projection's state, excluding its history.
 
-    Increase the tag when a field or a row changes, so that older snapshots are skipped.
+    Increase the tag when a field, a row or the encoding of rows changes, so that the stores of
+    other versions are rebuilt.
     """
 
     cursor: Cursor

@@ -11,7 +11,6 @@ from typing import Final
 import numpy as np
 
 from contracts.limits import PAGE_ENTRIES_MAX
-from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -30,7 +29,7 @@ from contracts.messages.queries import (
     TotalsResponse,
 )
 from contracts.totals import encode_totals
-from reader.core.changes import changes_to
+from reader.core.changes import entries_of
 from reader.core.directory import Account
 from reader.core.projection import Projection
 from reader.core.rows import HOLDS
@@ -94,10 +93,10 @@ class AccountQueryHandler:
             entries: list[Entry] = []
             after, until = max(query.after_sequence, 0), query.min_sequence
             for row in self._history.entries_after(account.number, after, until, PAGE_ENTRIES_MAX):
-                changes = changes_to(account.number, row, self._accounts.account_ids, 0)
-                if len(entries) + len(changes) > PAGE_ENTRIES_MAX:
+                added = entries_of(account.number, row, self._accounts.account_ids)
+                if len(entries) + len(added) > PAGE_ENTRIES_MAX:
                     break
-                entries += map(_entry, changes)
+                entries += added
             return EntriesResponse(self._partition, until, account.currency, entries, None)
 
         return Lookup(lookup, PAGE_ENTRIES_MAX)
@@ -242,24 +241,15 @@ class AccountQueryHandler:
             if query.remaining > 0:
                 before, split = before + 1, before
         entries: list[Entry] = []
+        ids, from_ms = self._accounts.account_ids, query.from_ms or 0
         for row in self._history.entries_before(account, before, count):
-            if row.at_ms >= (query.from_ms or 0):
-                changes = changes_to(account, row, self._accounts.account_ids, 0)
-                if row.sequence == split:
-                    del changes[query.remaining :]
-                entries += map(_entry, reversed(changes))
+            if row.at_ms < from_ms:
+                break
+            added = entries_of(account, row, ids)
+            if row.sequence == split:
+                del added[query.remaining :]
+            added.reverse()
+            entries += added
+            if len(entries) >= count:
+                break
         return entries
-
-
-def _entry(change: Change) -> Entry:
-    is_debit = change.direction is Direction.DEBIT
-    return Entry(
-        sequence=change.sequence,
-        at_ms=change.at_ms,
-        transaction_id=change.transaction_id,
-        counterparty_id=change.counterparty_id,
-        amount_minor=-change.amount_minor if is_debit else change.amount_minor,
-        balance_minor=change.posted_minor,
-        reference=change.reference,
-        kind=change.kind,
-    )

@@ -4,8 +4,10 @@ Each lookup searches the memtable first and the segments second. Rows only ever 
 direction, so a lookup from any thread misses none.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Final, TypeVar, cast
 
 import numpy as np
 
@@ -17,6 +19,7 @@ from contracts.messages.commands import AccountStatus
 from contracts.totals import Totals, decode_totals
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
+from infra.storage.rows import Row, StoredRow
 from infra.storage.segments import NO_KEYS, Segment
 from infra.storage.sorted_runs import KEY_BYTES
 from reader.core.fingerprints import NO_RECORDS, fingerprints_of
@@ -37,6 +40,7 @@ from reader.core.rows import (
     TimestampRow,
     TransferRow,
     credit_key,
+    entry_row_of,
     hold_key,
     row_of,
 )
@@ -48,6 +52,8 @@ _FIRST_STRIDE: Final = 256
 _Part = AnyRows | Segment
 """Rows of consecutive events, in memory or in a file."""
 
+_R = TypeVar("_R", bound=Row)
+
 
 class History:
     """One partition's history. Lookups raise CorruptFileError if a file they need is damaged."""
@@ -58,13 +64,16 @@ class History:
 
     # --- entries ---
 
-    def entries_before(self, account: int, sequence: int, limit: int) -> list[EntryRow]:
-        """Return up to `limit` rows that changed an account's posted balance, newest first."""
-        found = self._sequences(account, sequence, limit)
-        return [self._entry(at) for at in self._prefetched(found)]
+    def entries_before(self, account: int, sequence: int, limit: int) -> Iterator[EntryRow]:
+        """Yield up to `limit` rows that changed an account's posted balance, newest first.
 
-    def entries_after(self, account: int, after: int, until: int, limit: int) -> list[EntryRow]:
-        """Return the first `limit` of those rows in (after, until], oldest first.
+        Rows are only read when they are needed, so a caller may stop early.
+        """
+        found = self._search(account, sequence, limit)
+        return chain.from_iterable(_rows_in(*each, entry_row_of) for each in found)
+
+    def entries_after(self, account: int, after: int, until: int, limit: int) -> Iterator[EntryRow]:
+        """Yield the first `limit` of those rows in (after, until], oldest first.
 
         The index is read newest first, so this advances in windows that it widens while they fit.
         """
@@ -78,7 +87,7 @@ class History:
             else:
                 found += reversed(window)
                 after, stride = end, 2 * stride
-        return [self._entry(at) for at in self._prefetched(found[:limit])]
+        return self._rows(found[:limit], entry_row_of)
 
     def posted_at(self, account: int, sequence: int) -> int:
         """Return an account's posted balance after a sequence, in minor units."""
@@ -127,7 +136,7 @@ class History:
         }
         if len(found) > limit:
             return None
-        return [self._entry(at) for at in self._prefetched(sorted(found))]
+        return [*self._rows(sorted(found), entry_row_of)]
 
     def ended_hold(self, account_id: str, hold_id: str) -> PostingsRow | None:
         """Return the row that closed or rejected a hold, if there is one."""
@@ -165,7 +174,7 @@ class History:
         """Return the newest outcomes before a sequence, newest first, except for `skipped`."""
         found = np.array(self._sequences(OUTCOMES, sequence, limit + len(skipped)), np.int64)
         wanted = found[~np.isin(found, skipped)][:limit].tolist()
-        return [self._outcome(at) for at in self._prefetched(wanted)]
+        return cast("list[OutcomeRow]", [*self._rows(wanted[::-1], row_of)][::-1])
 
     def transfer_at(self, sequence: int) -> TransferRow:
         """Return the row of a debit into an outbox, or of a refund."""
@@ -229,7 +238,7 @@ class History:
         for part in self._parts():
             if part.first_sequence <= sequence and isinstance(part, EventRows | Segment):
                 found = part.row_after(before_ms)
-                row = row_of(found) if isinstance(found, tuple) else found
+                row = row_of(found) if isinstance(found, bytes | list) else found
                 if isinstance(row, TimestampRow) and row.sequence == sequence:
                     return row
         raise CorruptFileError(f"the timestamp row of sequence {sequence} is missing")
@@ -240,24 +249,35 @@ class History:
 
     def _sequences(self, key: int, before: int, count: int, after: int = 0) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        found: list[int] = []
-        for part in self._parts():
-            if part.first_sequence >= before:
-                continue
-            found += part.sequences(key, after, before, count - len(found))
-            if len(found) == count or part.first_sequence <= after + 1:
-                break
-            if found:
-                before = found[-1]  # these rows may have moved to the next part
-        return found
+        return [each for _, found in self._search(key, before, count, after) for each in found]
 
-    def _prefetched(self, sequences: Sequence[int]) -> Sequence[int]:
-        """Start readahead for the rows of these sequences, and return the sequences."""
-        for segment in reversed(self._files.segments if sequences else ()):
-            segment.prefetch(sequences)
-            if segment.first_sequence <= min(sequences):
+    def _search(
+        self, key: int, before: int, count: int, after: int = 0
+    ) -> Iterator[tuple[_Part, list[int]]]:
+        """Yield the same as `_sequences` part by part, each part with its sequences."""
+        for part in self._parts():
+            first = part.first_sequence
+            if first >= before:
+                continue
+            if found := part.sequences(key, after, before, count):
+                yield part, found
+                count -= len(found)
+                before = found[-1]  # these rows may have moved to the next part
+            if not count or first <= after + 1:
                 break
-        return sequences
+
+    def _rows(self, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterator[_R]:
+        """Yield the rows with these ascending sequences, which come from an index."""
+        found: list[Iterable[_R]] = []
+        parts = self._parts()
+        while sequences:
+            if (part := next(parts, None)) is None:
+                raise CorruptFileError(f"no row with the sequence {sequences[-1]} is known")
+            at = bisect_left(sequences, part.first_sequence)
+            if at < len(sequences):
+                found.append(_rows_in(part, sequences[at:], decode))
+                sequences = sequences[:at]
+        return chain.from_iterable(reversed(found))
 
     def _row(self, sequence: int) -> AnyRow:
         """Return the newest row up to a sequence."""
@@ -300,9 +320,16 @@ class History:
         return dict(zip(fingerprints_of(sums), keys, strict=True))
 
 
+def _rows_in(part: _Part, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterable[_R]:
+    """Return a part's rows with these sorted sequences. `decode` must know their kinds."""
+    if isinstance(part, Segment):
+        return map(decode, part.rows_at(sequences))
+    return cast("Iterable[_R]", part.rows_at(sequences))
+
+
 def store(files: PartitionStore, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
     """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`."""
-    rows = [group for part in parts for group in part.row_groups()]
+    rows = [each for part in parts for each in part.stored_rows()]
     index = np.concatenate([NO_KEYS, *(part.index() for part in parts)], axis=1)
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])
     files.store(records, chunks, rows, index)

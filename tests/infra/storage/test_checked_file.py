@@ -1,5 +1,6 @@
 """A checked file returns what was written, whatever happens to a part of it."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -7,8 +8,8 @@ from random import Random
 import pytest
 
 from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
+from tests.infra.storage.reads import BLOCK, counted_reads
 
-BLOCK = 4_096
 STRIPE = 4_127_616
 """Bytes of content before the first parity."""
 
@@ -49,6 +50,40 @@ def test_every_flipped_bit_is_repaired_on_read(tmp_path: Path) -> None:
         damage(path, at)
         assert CheckedFile(path).read(0, len(content)) == content
         assert path.read_bytes() == before, "also on the disk"
+
+
+def test_ranges_are_verified_and_repaired_like_any_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "file"
+    content = written(path, STRIPE + 5 * 4_092)
+    file, reads = CheckedFile(path), counted_reads(monkeypatch)
+    ranges = [(9, 9), (4_092, 4_092), (STRIPE + 9, 9), (4_090, 9), (STRIPE - 2, 9)]
+    expected = [content[at : at + size] for at, size in ranges]
+    assert [*file.read_ranges(ranges[:3])] == expected[:3]
+    assert reads == [BLOCK] * 3
+    for at in (10, BLOCK + 10, 1_024 * BLOCK + 10):
+        damage(path, at)
+    assert [*file.read_ranges(ranges)] == expected
+    with pytest.raises(CorruptFileError, match="truncated"):
+        next(file.read_ranges([(len(content) + 5 * 4_092, 9)]))
+
+
+@pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="needs readahead advice")
+def test_ranges_that_are_not_cached_are_read_ahead_together(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    content, advised = written(tmp_path / "file", 9 * 4_092), list[tuple[int, int]]()
+
+    def not_cached(*_: object) -> int:
+        raise BlockingIOError
+
+    monkeypatch.setattr(os, "preadv", not_cached)
+    monkeypatch.setattr(os, "posix_fadvise", lambda _, at, size, __: advised.append((at, size)))
+    found = CheckedFile(tmp_path / "file").read_ranges([(8 * 4_092, 9), (4_090, 9)])
+    assert next(found) == content[8 * 4_092 :][:9]
+    assert advised == [(8 * BLOCK, BLOCK), (0, 2 * BLOCK)]
+    assert [*found] == [content[4_090:][:9]]
 
 
 def test_lost_consecutive_blocks_are_repaired_in_any_stripe(

@@ -13,7 +13,6 @@ import pytest
 from infra.storage import checked_file, partition_store, segments, sorted_runs
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore, StoreInterruptedError
-from infra.storage.rows import in_groups
 from infra.storage.sorted_runs import KEY_BYTES, Records
 from tests.infra.storage.notes import Note
 
@@ -41,7 +40,7 @@ def stored(folder: Path, groups: int, size: int = 5) -> PartitionStore:
 
 def store(history: PartitionStore, number: int, size: int = 5) -> None:
     records = records_of(names(number * size, size))
-    rows = [*in_groups([Note(number + 1, number)])]
+    rows = [[Note(number + 1, number)]]
     chunks = iter([b"state", str(number).encode(), b"end"])
     history.store(records, chunks, rows, np.array([[7], [number + 1]]))
 
@@ -195,7 +194,7 @@ def test_a_compaction_never_fills_the_disk(tmp_path: Path, monkeypatch: pytest.M
     with pytest.raises(OSError, match="not enough free space"):
         history.merge()
     assert len(history.segments) == 8
-    room.free += 1
+    room.free = 2 * max(sum(sizes), sum(each.file.size for each in history.segments))
     history.merge()
     assert len(history.segments) == 1
     store(history, 8)

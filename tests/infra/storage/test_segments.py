@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from contracts.messages.batches import Numbers
 from infra.storage import segments
-from infra.storage.rows import in_groups
 from infra.storage.segments import Segment, due_for_compaction, merge, write_segment
 from tests.infra.storage.notes import Note
 
@@ -42,7 +41,7 @@ def parts(seed: int, sizes: list[int]) -> list[Part]:
     rng, made, first, at_ms = Random(seed), list[Part](), 0, 0
     for size in sizes:
         made.append(Part(rng, first, at_ms, size))
-        first, at_ms = made[-1].rows[-1].stored[1:3]
+        first, at_ms = made[-1].rows[-1].sequence, made[-1].rows[-1].at_ms
     return made
 
 
@@ -52,14 +51,14 @@ def check_interrupt() -> None:
 
 def check(found: list[Segment], written: list[Part], rng: Random) -> None:
     """Check that segments, oldest first, have exactly these rows."""
-    rows = [row.stored for part in written for row in part.rows]
-    last, last_ms = rows[-1][1:3]
+    rows = [row for part in written for row in part.rows]
+    last, last_ms = rows[-1].sequence, rows[-1].at_ms
     for sequence in {0, 1, last, last + 9, *(rng.randint(0, last) for _ in range(40))}:
-        expected = rows[bisect_right(rows, sequence, key=lambda row: row[1]) - 1]
+        expected = rows[bisect_right(rows, sequence, key=lambda row: row.sequence) - 1]
         row = next((row for each in found[::-1] if (row := each.until(sequence))), None)
-        assert row == (expected if expected[1] <= sequence else None)
+        assert row == (expected.stored if expected.sequence <= sequence else None)
     for at_ms in {-1, 0, last_ms, *(rng.randint(0, last_ms) for _ in range(40))}:
-        later = next((row[1] for row in rows if row[2] > at_ms), None)
+        later = next((row.sequence for row in rows if row.at_ms > at_ms), None)
         firsts = (each.first_after(at_ms) for each in found)
         assert next((first for first in firsts if first is not None), None) == later
     for key in (*KEYS, 3):
@@ -79,7 +78,7 @@ def test_segments_behave_like_a_list_of_rows(
 ) -> None:
     folder, written = tmp_path_factory.mktemp("segments"), parts(seed, sizes)
     found = [
-        write_segment(folder / str(number), [*in_groups(part.rows)], part.index())
+        write_segment(folder / str(number), [part.rows], part.index())
         for number, part in enumerate(written)
     ]
     check(found, written, Random(seed))
@@ -93,7 +92,7 @@ def test_a_large_index_is_compacted_in_parts(
     monkeypatch.setattr(segments, "_PART_BYTES", 1_000)
     written = parts(1, [4_000] * 8)
     found = [
-        write_segment(tmp_path / str(number), [*in_groups(part.rows)], part.index())
+        write_segment(tmp_path / str(number), [part.rows], part.index())
         for number, part in enumerate(written)
     ]
     assert due_for_compaction(found[1:]) == []
@@ -106,7 +105,6 @@ def test_a_large_index_is_compacted_in_parts(
 
 
 def test_a_row_without_a_key_is_found_by_its_sequence(tmp_path: Path) -> None:
-    groups = [*in_groups([Note(7, 1), Note(9, 2)])]
-    segment = write_segment(tmp_path / "one", groups, segments.NO_KEYS)
+    segment = write_segment(tmp_path / "one", [[Note(7, 1), Note(9, 2)]], segments.NO_KEYS)
     assert segment.until(8) == Note(7, 1).stored
     assert segment.sequences(0, 0, 99, 9) == []

@@ -48,9 +48,10 @@ from contracts.rejections import Rejection
 from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from infra.storage import rows, segments
-from infra.storage.checked_file import CheckedFile, CorruptFileError
+from infra.storage.checked_file import CorruptFileError
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.journal_cache import JournalCache
+from tests.infra.storage.reads import counted_reads
 from tests.reader.changed_books import changes_response
 from tests.reader.desk import Desk
 from tests.reader.histories import (
@@ -141,8 +142,7 @@ def _tiny_segments() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         for name in ("_MARK_DISTANCE", "_MERGED_SEGMENTS", "_PART_MARKS"):
             patch.setattr(segments, name, 2)
-        for name in ("GROUP_ROWS", "_TABLE_ROWS"):
-            patch.setattr(rows, name, 2)
+        patch.setattr(rows, "CONTENT_BYTES", 100)
         yield
 
 
@@ -446,24 +446,18 @@ def test_pages_and_changes_read_few_parts_of_a_long_statement(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a client that polls frequently would keep the disk busy."""
-    writer, desk, reads = busy_writer(400), Desk(tmp_path), list[int]()
+    writer, desk = busy_writer(400), Desk(tmp_path)
     desk.take_all(writer.frames)
     desk.store_pending()
     issuer = desk.projection.directory.account("issuer")
     assert issuer is not None
     tip = writer.tip.sequence
     entries = len(writer.books.entries("issuer", 1_000, None, tip=tip).entries)
-    read = CheckedFile.read
-
-    def noted(file: CheckedFile, at: int, size: int) -> bytes:
-        reads.append(size)
-        return read(file, at, size)
-
-    monkeypatch.setattr(CheckedFile, "read", noted)
+    reads = counted_reads(monkeypatch)
     for before in range(2, tip + 2):
         reads.clear()
-        desk.history.entries_before(issuer.number, before, 4)
-        assert len(reads) <= 5
+        page = [*desk.history.entries_before(issuer.number, before, 4)]
+        assert len(reads) <= 2 + len(page)
     for limit in range(0, entries + 30, 10):
         reads.clear()
         found = desk.history.changes(issuer.number, 0, tip, limit)

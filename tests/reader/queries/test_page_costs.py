@@ -1,0 +1,47 @@
+"""A page of entries or holds costs in proportion to its size, however long the history is."""
+
+from pathlib import Path
+
+import pytest
+
+from contracts.limits import ACCOUNT_HOLDS_MAX, TRANSACTION_TRANSFERS_MAX
+from contracts.messages.commands import LinkedTransfer, Transaction
+from contracts.messages.queries import EntriesQuery
+from reader.core.holds import OpenHolds
+from reader.core.rows import Hold
+from tests.infra.storage.reads import BLOCK, counted_reads
+from tests.reader.histories import opened_writer
+from tests.reader.running import Journals, Running
+
+
+async def test_a_page_reads_only_the_transactions_that_fill_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journals, writer, limit = Journals(), opened_writer(), 20
+    transfers = (LinkedTransfer("issuer", "anna", 1, "USD", "x" * 30),) * TRANSACTION_TRANSFERS_MAX
+    writer.write([("p1", 1, [Transaction(f"x{number}", transfers) for number in range(70)])])
+    await journals.append(writer.frames)
+    async with Running(journals, tmp_path) as reader:
+        await reader.stores(writer.tip.sequence)
+        reads = counted_reads(monkeypatch)
+        page = await reader.query(EntriesQuery("anna", limit))
+    assert page == writer.books.entries("anna", limit, None, tip=writer.tip.sequence)
+    assert 0 < sum(reads) <= 6 * BLOCK, "the index, and two transactions"
+
+
+def test_a_page_of_holds_visits_few_of_the_others() -> None:
+    comparisons = 0
+
+    class CountedId(str):
+        __slots__ = ()
+
+        def __lt__(self, other: str) -> bool:
+            nonlocal comparisons
+            comparisons += 1
+            return str.__lt__(self, other)
+
+    ids = [f"h{number}" for number in range(ACCOUNT_HOLDS_MAX)]
+    holds = OpenHolds(Hold("anna", each, 1, 1, 1, 0, "") for each in ids)
+    page = holds.after("anna", CountedId("h5"), 20)
+    assert [hold.hold_id for hold in page] == sorted(each for each in ids if each > "h5")[:20]
+    assert 0 < comparisons <= ACCOUNT_HOLDS_MAX.bit_length()
