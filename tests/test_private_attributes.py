@@ -10,6 +10,7 @@ from types import ModuleType
 import pytest
 from aiohttp import web
 from nats.aio.client import Client
+from nats.aio.subscription import Subscription
 from nats.aio.transport import TcpTransport
 from nats.protocol.parser import Parser
 
@@ -29,13 +30,15 @@ def attributes_read_by(kind: type) -> set[str]:
 @pytest.mark.parametrize(
     ("ours", "theirs", "names"),
     [
-        (wire, Client, {"_transport", "_nuid", "_process_info", "_current_server"}),
+        (wire, Client, {"_transport", "_inbox_prefix", "_process_info", "_current_server"}),
         (wire, Client, {"_attempt_reconnect", "_status"}),
-        (wire, Parser, {"_process_pong"}),
+        (wire, Client, {"_pending", "_pending_data_size", "_max_payload", "_sid", "_error_cb"}),
+        (wire, Subscription, {"_remove_sub"}),
+        (wire, Parser, {"_process_pong", "_process_msg"}),
         (wire, TcpTransport, {"_io_writer"}),
         (connection, web.RequestHandler, {"_request_count"}),
     ],
-    ids=["nats-py client", "nats-py reconnect", "nats-py parser", "nats-py transport", "aiohttp"],
+    ids=["client", "reconnect", "messages", "subscription", "parser", "transport", "aiohttp"],
 )
 def test_the_library_still_uses_the_private_attributes_that_we_rely_on(
     ours: ModuleType, theirs: type, names: set[str]
@@ -43,8 +46,9 @@ def test_the_library_still_uses_the_private_attributes_that_we_rely_on(
     assert names <= attributes_read_by(theirs), f"adapt {ours.__name__}"
 
 
-def test_our_override_of_the_greeting_has_the_parameters_of_nats_py() -> None:
+@pytest.mark.parametrize("name", ["_process_info", "_process_msg", "_remove_sub"])
+def test_our_overrides_have_the_parameters_of_nats_py(name: str) -> None:
     ours, theirs = (
-        inspect.signature(vars(kind)["_process_info"]).parameters for kind in (wire.Client, Client)
+        inspect.signature(vars(kind)[name]).parameters for kind in (wire.Client, Client)
     )
     assert list(ours) == list(theirs)

@@ -9,10 +9,9 @@ import asyncio
 from typing import Final
 
 import msgspec
-from nats.aio.client import Client
-from nats.aio.msg import Msg
 
 from infra.broker.nats.streams import WRONG_LAST_SEQUENCE
+from infra.broker.nats.wire import Client, Message
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, BrokerError
 
 EXPECTED_LAST_SEQUENCE: Final = "Nats-Expected-Last-Sequence"
@@ -43,77 +42,67 @@ class Appends:
     def __init__(self, client: Client, *, timeout_s: float) -> None:
         self._client = client
         self._timeout_s = timeout_s
+        self._late = f"no acknowledgement within {timeout_s} s"
         self._loop = asyncio.get_running_loop()
         self._inbox = ""
         self._count = 0
-        self._in_flight: dict[int, tuple[str, asyncio.Future[int]]] = {}
-        """Number → subject, and future stream sequence."""
+        self._in_flight: dict[int, tuple[str, asyncio.Future[int], asyncio.TimerHandle]] = {}
+        """Number → subject, future stream sequence, and the timer of its deadline."""
 
     async def start(self) -> None:
         """Subscribe to acknowledgements. The client must be connected."""
         self._inbox = self._client.new_inbox()
-        await self._client.subscribe(f"{self._inbox}.*", cb=self._on_reply)
+        await self._client.listen(f"{self._inbox}.*", self._on_reply)
 
-    async def send(
+    def send(
         self, subject: str, data: bytes, expected_last_sequence: int, note: str
     ) -> asyncio.Future[int]:
         """Send an append now, and return a future of its stream sequence."""
         self._count += 1
         number = self._count
-        future: asyncio.Future[int] = self._loop.create_future()
-        late = AppendTimeoutError(f"no acknowledgement within {self._timeout_s} s")
-        timer = self._loop.call_later(self._timeout_s, _settle, future, late)
-
-        def forget(_: asyncio.Future[int]) -> None:
-            timer.cancel()
-            del self._in_flight[number]
-
-        # Register before sending, because the acknowledgement may arrive during the await.
-        self._in_flight[number] = subject, future
-        future.add_done_callback(forget)
         headers = {EXPECTED_LAST_SEQUENCE: str(expected_last_sequence)}
         if note:
             headers[NOTE] = note
-        try:
-            await self._client.publish(
-                subject, data, reply=f"{self._inbox}.{number}", headers=headers
-            )
-        except BaseException:
-            future.cancel()
-            raise
+        self._client.send(subject, data, f"{self._inbox}.{number}", headers)
+        future: asyncio.Future[int] = self._loop.create_future()
+        timer = self._loop.call_later(self._timeout_s, self._time_out, number, self._late)
+        self._in_flight[number] = subject, future, timer
         return future
 
     def note_new_leader(self, subject: str) -> None:
         """Time out a stream's in-flight appends unless they are acknowledged soon."""
-        lost = AppendTimeoutError("the stream has a new leader, and the old one did not respond")
-        for appended_to, future in self._in_flight.values():
+        why = "the stream has a new leader, and the old one did not respond"
+        for number, (appended_to, _, _) in self._in_flight.items():
             if appended_to == subject:
-                self._loop.call_later(_LEADER_CHANGE_GRACE_S, _settle, future, lost)
+                self._loop.call_later(_LEADER_CHANGE_GRACE_S, self._time_out, number, why)
 
     def fail_all(self, why: str) -> None:
         """Settle all appends after the connection was lost."""
-        for _, future in self._in_flight.values():
-            _settle(future, AppendTimeoutError(why))
+        for number in list(self._in_flight):
+            self._time_out(number, why)
 
-    async def _on_reply(self, message: Msg) -> None:
-        number = int(message.subject.rpartition(".")[2])
-        if number in self._in_flight:
-            _settle(self._in_flight[number][1], _outcome(message))
+    def _time_out(self, number: int, why: str) -> None:
+        self._settle(number, AppendTimeoutError(why))
+
+    def _on_reply(self, message: Message) -> None:
+        self._settle(int(message.subject.rpartition(".")[2]), _outcome(message))
+
+    def _settle(self, number: int, outcome: int | Exception) -> None:
+        if number not in self._in_flight:
+            return
+        _, future, timer = self._in_flight.pop(number)
+        timer.cancel()
+        if future.cancelled():
+            return
+        if isinstance(outcome, int):
+            future.set_result(outcome)
+        else:
+            future.set_exception(outcome)
 
 
-def _settle(future: asyncio.Future[int], outcome: int | Exception) -> None:
-    if future.done():
-        return
-    if isinstance(outcome, int):
-        future.set_result(outcome)
-    else:
-        future.set_exception(outcome)
-
-
-def _outcome(message: Msg) -> int | Exception:
+def _outcome(message: Message) -> int | Exception:
     if not message.data:
-        status = (message.headers or {}).get("Status")
-        return AppendRejectedError(f"no server currently accepts it (status {status})")
+        return AppendRejectedError(f"no server currently accepts it (status {message.status})")
     try:
         response = _DECODER.decode(message.data)
     except msgspec.DecodeError as error:

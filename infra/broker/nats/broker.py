@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 import msgspec
 import nats
 import nats.errors
-from nats.aio.msg import Msg
 
 from contracts.subjects import (
     JOURNAL_STREAM_PREFIX,
@@ -36,7 +35,7 @@ from infra.broker.nats.streams import (
     stored_message,
     unix_ns,
 )
-from infra.broker.nats.wire import Client, run_with_timeout, tls_context
+from infra.broker.nats.wire import Client, Message, run_with_timeout, tls_context
 from infra.broker.port import (
     APPEND_S_MAX,
     BrokerError,
@@ -152,7 +151,8 @@ class NatsBroker(ArchivedJournals, NatsMessages):
         check_version(client.connected_server_version)
         broker._note_server()
         await broker._appends.start()
-        await client.subscribe(f"{LEADER_ELECTED}.*", cb=broker._on_leader_elected)
+        await broker._listen_for_responses()
+        await client.listen(f"{LEADER_ELECTED}.*", broker._on_leader_elected)
         return broker
 
     async def offer(self, subject: str, data: bytes) -> None:
@@ -176,7 +176,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
     ) -> asyncio.Future[int]:
         """See the port."""
         try:
-            return await self._appends.send(subject, data, expected_last_sequence, note)
+            return self._appends.send(subject, data, expected_last_sequence, note)
         except nats.errors.Error as error:
             raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
 
@@ -296,7 +296,7 @@ class NatsBroker(ArchivedJournals, NatsMessages):
             await self._client.flush(_FLUSH_S_MAX)
         await self._client.close()
 
-    async def _on_leader_elected(self, message: Msg) -> None:
+    def _on_leader_elected(self, message: Message) -> None:
         stream = message.subject.rpartition(".")[2]
         self._appends.note_new_leader(journal_subject_of(stream))
         self._reset_memory_consumers(stream)

@@ -11,10 +11,10 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final
 
-from nats.aio.client import Client
-from nats.aio.msg import Msg
+import nats.errors
 
 from infra.broker.nats.appends import NOTE
+from infra.broker.nats.wire import Client, Message
 from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, StoredMessage
 
 _log = logging.getLogger(__name__)
@@ -57,7 +57,10 @@ class OrderedBuffer:
         self._messages: deque[StoredMessage] = deque()
         self._byte_count = 0
         self._arrived = asyncio.Event()
-        self._read = asyncio.Event()
+        self._deferred: deque[Message] = deque()
+        """What the consumer sent while the buffer was full. Its flow control request waits here
+        too, which applies backpressure to NATS.
+        """
         self._clock = asyncio.get_running_loop().time
         self.active_at_s = 0.0
         """Event loop time of the consumer's last activity."""
@@ -70,6 +73,7 @@ class OrderedBuffer:
     def begin(self) -> int:
         """Expect a new consumer, and return the stream sequence with which it must begin."""
         self._active.clear()
+        self._deferred.clear()
         self._consumer_sequence = 0
         self._duplicate = None if self._may_rewind else self.last
         if self.last is None:
@@ -95,8 +99,8 @@ class OrderedBuffer:
     def close(self) -> None:
         """End the iteration."""
         self._is_closed = True
+        self._deferred.clear()
         self._arrived.set()
-        self._read.set()
 
     # --- read ---
 
@@ -124,25 +128,26 @@ class OrderedBuffer:
             count = min(len(self._messages), _GROUP_MESSAGES_MAX)
             group = [self._messages.popleft() for _ in range(count)]
             self._byte_count -= sum(len(message.data) for message in group)
-            self._read.set()
+            while self._deferred and not self.is_full:
+                self._handle(self._deferred.popleft())
             yield group
             if self._messages:
                 await asyncio.sleep(0)  # let other tasks run during a long catch-up
 
     # --- received ---
 
-    async def wait_for_capacity(self) -> None:
-        """Wait until the buffer has capacity. Flow control then applies backpressure to NATS."""
-        while self.is_full and not self._is_closed:
-            self._read.clear()
-            await self._read.wait()
+    def receive(self, message: Message) -> None:
+        """Take a stream message, heartbeat or flow control request of the current consumer."""
+        if self._deferred or self.is_full:
+            self._deferred.append(message)
+        else:
+            self._handle(message)
 
-    async def receive(self, message: Msg) -> None:
-        """Handle a stream message, heartbeat or flow control request of the current consumer."""
+    def _handle(self, message: Message) -> None:
         self.note_activity()
         self._active.set()
         if not message.reply.startswith("$JS.ACK."):
-            await self._control(message)
+            self._control(message)
             return
         stored, consumer_sequence = _stored_message(message)
         if consumer_sequence != self._consumer_sequence + 1:
@@ -201,25 +206,24 @@ class OrderedBuffer:
             self.gap_message = gap_message
         self.needs_consumer.set()
 
-    async def _control(self, message: Msg) -> None:
+    def _control(self, message: Message) -> None:
         """Respond to flow control, and compare the heartbeat's delivery count with ours."""
-        headers = message.headers or {}
-        stalled = message.reply or headers.get("Nats-Consumer-Stalled")
-        if stalled:
-            await self._client.publish(stalled)
-        sent = headers.get("Nats-Last-Consumer")
-        if sent is not None and int(sent) > self._consumer_sequence:
+        if stalled := message.reply or message.header("Nats-Consumer-Stalled"):
+            with suppress(nats.errors.Error):  # the next heartbeat asks again
+                self._client.send(stalled)
+        sent = message.header("Nats-Last-Consumer")
+        if sent and int(sent) > self._consumer_sequence:
             self._abandon_consumer("a heartbeat")
         elif sent == "0" and self._duplicate is not None:
             self._abandon_replica(f"message {self._duplicate.sequence}, which was read before,")
 
 
-def _stored_message(message: Msg) -> tuple[StoredMessage, int]:
+def _stored_message(message: Message) -> tuple[StoredMessage, int]:
     """Return a delivered message and its consumer sequence."""
     tokens = message.reply.split(".")
     at = 5 if len(tokens) == _PLAIN_ACK_TOKENS else 7
     sequence, at_ns = int(tokens[at]), int(tokens[at + 2])
-    note = message.headers.get(NOTE, "") if message.headers else ""
+    note = message.header(NOTE) if message.header_block else ""
     fields = sequence, at_ns, message.subject, message.data
     stored = NotedMessage(*fields, note) if note else StoredMessage(*fields)
     return stored, int(tokens[at + 1])

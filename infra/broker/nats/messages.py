@@ -12,13 +12,12 @@ from typing import Any, Final
 
 import msgspec
 import nats.errors
-from nats.aio.client import Client
-from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
 from contracts.subjects import REQUESTERS_INBOXES, WALLET_STREAM
 from infra.broker.nats.appends import stored_revision
 from infra.broker.nats.streams import API_TIMEOUT_S, is_missing, stored_message
+from infra.broker.nats.wire import Client, Message, new_token
 from infra.broker.port import DisconnectedError, NoResponseError, StoredMessage, SubjectSubscription
 
 _log = logging.getLogger(__name__)
@@ -27,6 +26,7 @@ _API_RETRY_S: Final = 0.5
 """A cluster drops requests during an election, so they are retried to reach the new leader."""
 _EXPECTED_REVISION: Final = "Nats-Expected-Last-Subject-Sequence"
 _TTL: Final = "Nats-TTL"
+_NO_RESPONDERS: Final = "503"
 
 
 class NatsSubscription:
@@ -51,6 +51,21 @@ class NatsMessages:
         self._responses: set[asyncio.Task[None]] = set()
         self._closed = asyncio.Event()
         self._bug: Exception | None = None
+        self._loop = asyncio.get_running_loop()
+        self._inbox = ""
+        self._requests: dict[str, asyncio.Future[Message | None]] = {}
+        """Reply subject → the future response, or None after the timeout."""
+
+    async def _listen_for_responses(self) -> None:
+        self._inbox = self._client.new_inbox()
+        await self._client.listen(
+            f"{self._inbox}.*", lambda response: self._resolve(response.subject, response)
+        )
+
+    def _resolve(self, reply: str, response: Message | None) -> None:
+        future = self._requests.get(reply)
+        if future is not None and not future.done():
+            future.set_result(response)
 
     @property
     def is_connected(self) -> bool:
@@ -73,7 +88,7 @@ class NatsMessages:
         if self._reconnect_timeout_s:
             await self._wait_for_reconnect()
         try:
-            await self._client.publish(subject, data)
+            self._client.send(subject, data)
         except nats.errors.Error as error:
             raise DisconnectedError(f"not sent to {subject}: {error!r}") from error
 
@@ -82,39 +97,39 @@ class NatsMessages:
     ) -> SubjectSubscription:
         """See the port."""
 
-        async def received(message: Msg) -> None:
+        def received(message: Message) -> None:
             try:
                 handler(message.data)
-            except Exception as bug:  # noqa: BLE001  # nats-py would only call `_on_error`
+            except Exception as bug:  # noqa: BLE001  # the client would only call `_on_error`
                 self._bug = bug
                 self._closed.set()
 
-        return NatsSubscription(await self._client.subscribe(subject, queue=queue, cb=received))
+        return NatsSubscription(await self._client.listen(subject, received, queue=queue))
 
     async def serve(
         self, subject: str, handler: Callable[[bytes], Awaitable[bytes | None]], *, queue: str = ""
     ) -> SubjectSubscription:
         """See the port."""
 
-        async def respond(message: Msg) -> None:
+        async def respond(message: Message) -> None:
             # NATS lets clients name any reply subject, even one that only this role may publish to.
             if not message.reply.startswith(REQUESTERS_INBOXES):
                 return
             try:
                 data = await handler(message.data)
                 if data is not None:
-                    await message.respond(data)
+                    self._client.send(message.reply, data)
             except nats.errors.Error as error:
                 _log.warning("%s: response not sent: %r", subject, error)
             except Exception:  # noqa: BLE001  # logged with its traceback; the request times out
                 _log.exception("%s: the request handler failed", subject)
 
-        async def received(message: Msg) -> None:
+        def received(message: Message) -> None:
             task = asyncio.create_task(respond(message))
             self._responses.add(task)
             task.add_done_callback(self._responses.discard)
 
-        return NatsSubscription(await self._client.subscribe(subject, queue=queue, cb=received))
+        return NatsSubscription(await self._client.listen(subject, received, queue=queue))
 
     async def request(
         self,
@@ -127,18 +142,17 @@ class NatsMessages:
         """See the port."""
         if self._reconnect_timeout_s:
             await self._wait_for_reconnect()
-        if not self._client.is_connected:  # nats-py would leak a future
-            raise NoResponseError(f"{subject}: not connected")
-        cancellations = _cancellations()
+        reply = f"{self._inbox}.{new_token()}"
+        future = self._requests[reply] = self._loop.create_future()
+        timer = self._loop.call_later(timeout_s, self._resolve, reply, None)
         try:
-            sent = dict(headers) if headers else None  # an empty dict takes bytes too
-            response = await self._client.request(subject, data, timeout=timeout_s, headers=sent)
-        except (nats.errors.Error, TimeoutError) as error:
+            self._client.send(subject, data, reply, headers)
+            return _data_of(await future)
+        except nats.errors.Error as error:
             raise NoResponseError(f"{subject}: {error!r}") from error
-        if _cancellations() > cancellations:
-            # In Python 3.11 the wait may swallow a cancellation (CPython issue 86296).
-            raise asyncio.CancelledError
-        return response.data
+        finally:
+            timer.cancel()
+            del self._requests[reply]
 
     async def request_all(self, subject: str, data: bytes, *, timeout_s: float) -> list[bytes]:
         """See the port."""
@@ -146,14 +160,14 @@ class NatsMessages:
             raise NoResponseError(f"{subject}: not connected")
         responses: list[bytes] = []
 
-        async def received(message: Msg) -> None:
+        def received(message: Message) -> None:
             if message.data:
                 responses.append(message.data)
 
         inbox = self._client.new_inbox()
-        subscription = await self._client.subscribe(inbox, cb=received)
+        subscription = await self._client.listen(inbox, received)
         try:
-            await self._client.publish(subject, data, reply=inbox)
+            self._client.send(subject, data, inbox)
             await asyncio.sleep(timeout_s)
         except nats.errors.Error as error:
             raise NoResponseError(f"{subject}: {error!r}") from error
@@ -213,6 +227,9 @@ class NatsMessages:
                 return decoded
 
 
-def _cancellations() -> int:
-    task = asyncio.current_task()
-    return 0 if task is None else task.cancelling()
+def _data_of(response: Message | None) -> bytes:
+    if response is None:
+        raise nats.errors.TimeoutError
+    if response.status == _NO_RESPONDERS:
+        raise nats.errors.NoRespondersError
+    return response.data

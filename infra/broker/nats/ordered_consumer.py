@@ -14,11 +14,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
 import nats.errors
-from nats.aio.client import Client
 
 from infra.broker.nats.buffer import OrderedBuffer
 from infra.broker.nats.push_consumer import HEARTBEAT_S, PushConsumer
 from infra.broker.nats.streams import JetStreamApi, stored_message
+from infra.broker.nats.wire import Client
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 
 _log = logging.getLogger(__name__)

@@ -9,12 +9,11 @@ from secrets import token_hex
 from typing import Any, Final
 
 import nats.errors
-from nats.aio.client import Client
-from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 
 from infra.broker.nats.buffer import OrderedBuffer
 from infra.broker.nats.streams import JetStreamApi
+from infra.broker.nats.wire import Client
 from infra.broker.port import BrokerError, NoResponseError
 
 _log = logging.getLogger(__name__)
@@ -91,18 +90,12 @@ class PushConsumer:
 
     async def _create(self) -> bool:
         """Create the next consumer, and return whether that succeeded in time."""
+        await self.unsubscribe()
         inbox = self._client.new_inbox()
         self.count += 1
-        count = self.count
         first_sequence = self._buffer.begin()
-
-        async def received(message: Msg) -> None:
-            await self._buffer.wait_for_capacity()
-            if count == self.count:  # otherwise it comes from a previous consumer
-                await self._buffer.receive(message)
-
-        self._subscription = await self._client.subscribe(inbox, cb=received)
-        response = await self._request(f"{self._name}_{count}", inbox, first_sequence)
+        self._subscription = await self._client.listen(inbox, self._buffer.receive)
+        response = await self._request(f"{self._name}_{self.count}", inbox, first_sequence)
         error = response.get("error")
         self._buffer.has_replicas = (
             error is not None or "cluster" in response
@@ -148,6 +141,6 @@ class PushConsumer:
         await self.unsubscribe()
         name = f"{self._name}_{self.count}"
         with suppress(nats.errors.Error):
-            await self._client.publish(
+            self._client.send(
                 f"$JS.API.CONSUMER.DELETE.{self._stream}.{name}", reply=self._client.new_inbox()
             )

@@ -1,32 +1,60 @@
-"""nats-py's client, with unguessable reply subjects and safe handling of a broken connection.
+"""nats-py's client, with synchronous messaging and safe handling of a broken connection.
+
+nats-py passes each message through a queue and a task, in both directions. That costs more than
+deciding a small frame, so `Client.send` and `Client.listen` bypass both. Connecting, reconnecting
+and parsing remain nats-py's.
 
 nats-py detects a broken connection by reading, shortly after it breaks. A write in between would
 raise the event loop's own errors, which would terminate the process as a bug. Dropping the write is
 safe: any message can be lost at any time, and callers that need to know wait for a response.
 
 This is the only module that uses private attributes of nats-py, which has no public hooks for the
-transport, the reply subjects, the server's greeting or the reconnect loop. If a release renamed
+transport, message delivery, the server's greeting or the reconnect loop. If a release renamed
 one of these attributes, our override would silently stop working, so `pyproject.toml` caps the
 version and `tests/test_private_attributes.py` checks each name.
 """
 
 import asyncio
+import re
 import secrets
 import ssl
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import ParseResult
 
 import nats.aio.client
 import nats.errors
+from msgspec import Struct
+from nats.aio.subscription import Subscription
 from nats.aio.transport import TcpTransport
-from nats.nuid import NUID, TOTAL_LENGTH
 
 from infra.broker.port import FatalBrokerError
 
 _CLOSING_S: Final = 0.2
 _CANCEL_AGAIN_S: Final = 0.1
+_WHITESPACE: Final = re.compile(r"\s")
+"""In a subject, it would end the protocol line and start another command."""
+
+
+class Message(Struct, frozen=True, gc=False):
+    """A received message. Its headers are parsed only on demand."""
+
+    subject: str
+    reply: str
+    data: bytes
+    header_block: bytes
+    """The status line and the header lines; empty if the message has neither."""
+
+    @property
+    def status(self) -> str:
+        """The three-digit status of a message from the server itself; otherwise empty."""
+        return self.header_block[9:12].decode() if self.header_block[8:9] == b" " else ""
+
+    def header(self, name: str) -> str:
+        """Return the value of a header, or an empty string."""
+        _, _, rest = self.header_block.partition(f"\r\n{name}:".encode())
+        return rest.partition(b"\r\n")[0].strip().decode(errors="replace")
 
 
 class Wire(TcpTransport):
@@ -47,12 +75,12 @@ class Wire(TcpTransport):
 
     def write(self, payload: bytes) -> None:
         """Send the bytes, unless the connection is broken."""
-        self.writelines([payload])
+        if self._io_writer is not None and not self._io_writer.transport.is_closing():
+            self._io_writer.transport.write(payload)
 
     def writelines(self, payload: Iterable[bytes]) -> None:
         """Send the bytes, unless the connection is broken."""
-        if self._io_writer is not None and not self._io_writer.is_closing():
-            self._io_writer.writelines(payload)
+        self.write(b"".join(payload))
 
     async def drain(self) -> None:
         """Wait until the write buffer has capacity."""
@@ -90,20 +118,8 @@ class Wire(TcpTransport):
                     raise
 
 
-class _RandomNuid(NUID):
-    """Generates the last token of reply subjects at random.
-
-    nats-py uses a counter instead, and a reader sees a reply subject with every query. An attacker
-    with a reader's password could then respond ahead of NATS when a proxy reads the API keys.
-    """
-
-    def next(self) -> bytearray:
-        """Return an unguessable token."""
-        return bytearray(secrets.token_hex(TOTAL_LENGTH // 2), "ascii")
-
-
 class Client(nats.aio.client.Client):
-    """A client that sends over a Wire, and whose responses can't be forged by others.
+    """A client that sends over a Wire.
 
     It runs one reconnect loop at a time, and needs `max_reconnect_attempts=-1`: a loop that gave up
     would call `close`, which waits for the loop.
@@ -112,8 +128,75 @@ class Client(nats.aio.client.Client):
     def __init__(self) -> None:
         super().__init__()
         self._transport = Wire()
-        self._nuid = _RandomNuid()
         self._reconnect_loop: asyncio.Task[Any] | None = None
+        self._handlers: dict[int, Callable[[Message], None]] = {}
+        """By subscription id."""
+        self._call_soon = asyncio.get_running_loop().call_soon
+        self._is_write_due = False
+
+    def new_inbox(self) -> str:
+        """Return an unguessable subject for this connection. nats-py's would hold a counter."""
+        return f"{self._inbox_prefix.decode()}.{new_token()}"
+
+    def send(
+        self,
+        subject: str,
+        data: bytes = b"",
+        reply: str = "",
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        """Publish a message. Those of one event loop iteration share a system call.
+
+        Raise nats.errors.Error, without sending or buffering anything.
+        """
+        if self._status != self.CONNECTED:
+            raise nats.errors.Error("not connected")
+        if not subject or _WHITESPACE.search(subject + reply):
+            raise nats.errors.BadSubjectError
+        if len(data) > self._max_payload:
+            raise nats.errors.MaxPayloadError
+        if headers:
+            block = b"NATS/1.0\r\n"
+            for name, value in headers.items():
+                block += f"{name}: {' '.join(value.split())}\r\n".encode()
+            size = len(block) + 2
+            head = f"HPUB {subject} {reply} {size} {size + len(data)}\r\n".encode() + block
+        else:
+            head = f"PUB {subject} {reply} {len(data)}".encode()
+        self._pending += (head, b"\r\n", data, b"\r\n")
+        self._pending_data_size += len(head) + len(data) + 4
+        if not self._is_write_due:
+            self._is_write_due = True
+            self._call_soon(self._write_pending)
+
+    def _write_pending(self) -> None:
+        self._is_write_due = False
+        pending, self._pending, self._pending_data_size = self._pending, [], 0
+        if pending and self._transport is not None:
+            self._transport.writelines(pending)
+
+    async def listen(
+        self, subject: str, handler: Callable[[Message], None], *, queue: str = ""
+    ) -> Subscription:
+        """Subscribe, and call the handler with each message as soon as it is parsed.
+
+        The handler's exceptions go to the error callback.
+        """
+        self._handlers[self._sid + 1] = handler  # first: a message may arrive during the await
+        return await self.subscribe(subject, queue=queue)
+
+    def _remove_sub(self, sid: int, max_msgs: int = 0) -> None:
+        self._handlers.pop(sid, None)
+        super()._remove_sub(sid, max_msgs)
+
+    async def _process_msg(
+        self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes | None
+    ) -> None:
+        if handler := self._handlers.get(sid):
+            try:
+                handler(Message(subject.decode(), reply.decode(), data, headers or b""))
+            except Exception as error:  # noqa: BLE001  # it would end nats-py's read loop
+                await self._error_cb(error)
 
     async def close(self) -> None:
         """Close the connection permanently, even in the middle of a reconnect."""
@@ -150,6 +233,15 @@ class Client(nats.aio.client.Client):
         if is_plain and server is not None and server.uri.scheme == "tls":
             raise nats.errors.Error("the server at a tls:// address offers no TLS")
         await super()._process_info(info, initial_connection)
+
+
+def new_token() -> str:
+    """Return an unguessable token for a reply subject.
+
+    A reader sees the reply subjects of requests. If they held a counter, an attacker with a
+    reader's password could respond ahead of NATS when a proxy reads the API keys.
+    """
+    return secrets.token_hex(11)
 
 
 async def run_with_timeout(seconds: float, work: Coroutine[Any, Any, None]) -> None:
