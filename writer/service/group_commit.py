@@ -21,10 +21,14 @@ class GroupCommit:
         self._is_open = asyncio.Event()
         self._is_open.set()
         self._timer: asyncio.TimerHandle | None = None
-        """Opens the next round after GROUP_COMMIT_WAIT_S_MAX; None while a round is open."""
+        """Opens the next round after GROUP_COMMIT_WAIT_S_MAX; None unless a partition waits."""
 
     async def join(self) -> None:
         """Wait until a round is open."""
+        if self._is_open.is_set():
+            return
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(GROUP_COMMIT_WAIT_S_MAX, self._open)
         await self._is_open.wait()
 
     def sent(self, acknowledged: asyncio.Future[int]) -> None:
@@ -32,7 +36,7 @@ class GroupCommit:
         self._in_flight.add(acknowledged)
         acknowledged.add_done_callback(self._acknowledged)
         # Deferred, so that partitions woken in this event loop iteration join the same round.
-        asyncio.get_running_loop().call_soon(self._close)
+        acknowledged.get_loop().call_soon(self._close)
 
     def _acknowledged(self, acknowledged: asyncio.Future[int]) -> None:
         self._in_flight.discard(acknowledged)
@@ -47,6 +51,5 @@ class GroupCommit:
             self._timer = None
 
     def _close(self) -> None:
-        if self._in_flight and self._is_open.is_set():
+        if self._in_flight:
             self._is_open.clear()
-            self._timer = asyncio.get_running_loop().call_later(GROUP_COMMIT_WAIT_S_MAX, self._open)
