@@ -200,7 +200,8 @@ class Accounts:
                 self._post_in_transit(posting.currency, posting.posted_minor)
                 continue
             number = self.numbers[posting.account_id]
-            self._add(number, posting.posted_minor)
+            if posting.posted_minor:
+                self._add(number, posting.posted_minor)
             self.held_minor[number] = held = self.held_minor[number] + posting.held_minor
             incoming = self.incoming_minor[number] + posting.incoming_minor
             self.incoming_minor[number] = incoming

@@ -35,7 +35,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.queries import HoldStatus
 from contracts.messages.results import Result
-from contracts.postings import Postings, entry_kind, transaction_entries, transaction_postings
+from contracts.postings import entry_kind, transaction_entries, transaction_postings
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from reader.core.changes import line_changes
 from reader.core.context import Applier, Context, WaitingRequests
@@ -248,15 +248,19 @@ class Transactions:
 
     # --- postings and rows ---
 
-    def _post(self, event: TransactionEvent | HoldEvent, sequence: int) -> Postings:
-        """Apply an event's postings, and return those that changed an amount on hold.
+    def _post(self, event: TransactionEvent | HoldEvent, sequence: int) -> dict[int, int]:
+        """Apply an event's postings, and return the changes of the amounts on hold, by account.
 
-        If there are any, the caller must add a row with a line for each of their accounts.
+        If there are any, the caller must add a row with a line for each of these accounts.
         """
-        postings = transaction_postings(event)
-        self._accounts.post(postings)
-        held = tuple(posting for posting in postings if posting.held_minor)
-        for account in {self._accounts.numbers[each.account_id or ""] for each in held}:
+        accounts, postings = self._accounts, transaction_postings(event)
+        accounts.post(postings)
+        held: dict[int, int] = {}
+        for posting in postings:
+            if posting.held_minor:
+                account = accounts.numbers[posting.account_id or ""]
+                held[account] = held.get(account, 0) + posting.held_minor
+        for account in held:
             self._memtable.pending.sequences_of[HOLDS + account].append(sequence)
         return held
 
@@ -265,13 +269,10 @@ class Transactions:
     ) -> Sequence[Line]:
         """Post an event that moves no money, and return its lines."""
         accounts, lines = self._accounts, []
-        for posting in self._post(event, sequence):
-            account = accounts.numbers[posting.account_id or ""]
-            direction = _HOLD if posting.held_minor > 0 else _RELEASE
+        for account, held_minor in self._post(event, sequence).items():
+            direction = _HOLD if held_minor > 0 else _RELEASE
             after = (accounts.posted_minor[account], accounts.held_minor[account])
-            lines.append(
-                Line(account, direction, kind, abs(posting.held_minor), *after, "", reference)
-            )
+            lines.append(Line(account, direction, kind, abs(held_minor), *after, "", reference))
         return lines
 
     def _post_entries(
