@@ -76,9 +76,8 @@ class Funds:
 
     def exclude(self, account: int, change_minor: int) -> None:
         """Change the amount that is set aside on an account, but is not expected to come back."""
-        self._excluded_minor[account] += change_minor
-        if not self._excluded_minor[account]:
-            del self._excluded_minor[account]
+        if excluded_minor := self._excluded_minor.pop(account, 0) + change_minor:
+            self._excluded_minor[account] = excluded_minor
 
     def reserved(self, payer: int, key: IdempotencyKey, sequence: int) -> None:
         """Note that a transaction reserved a debit."""

@@ -12,7 +12,6 @@ every timestamp is a consistent cut across partitions.
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import chain, islice
-from typing import Final
 
 from msgspec import Struct
 
@@ -21,6 +20,7 @@ from contracts.limits import (
     CLOSE_AHEAD_MS_MAX,
     OUTBOX_TRANSFERS_MAX,
 )
+from contracts.messages import commands, steps
 from contracts.messages.batches import Columns, TransferBatch
 from contracts.messages.commands import CloseTimestamp, Command, Transfer
 from contracts.messages.events import JOURNAL_FORMAT, EpochOpened, Event
@@ -37,10 +37,7 @@ from contracts.messages.frames import (
 )
 from contracts.messages.steps import (
     Acknowledgement,
-    Coordinate,
-    Credit,
     CreditRange,
-    TakeStep,
     Tick,
 )
 from contracts.partitions import COORDINATOR
@@ -54,12 +51,10 @@ from writer.core.rules import (
     Awaits,
     AwaitsCapacity,
     AwaitsFunds,
-    AwaitsHold,
-    AwaitsOutcome,
     Blocked,
     Message,
     Outgoing,
-    weight_of,
+    Wait,
 )
 from writer.core.waits import Envelope, Waits
 
@@ -81,7 +76,10 @@ class QueuedFrame(Struct, frozen=True):
     @property
     def weight(self) -> int:
         """The number of events that its messages can cause."""
-        return sum(map(weight_of, self.messages))
+        frame = self.frame
+        if isinstance(frame, CommandFrame):
+            return sum(map(commands.weight_of, frame.commands))
+        return sum(map(steps.weight_of, frame.steps))
 
     @property
     def messages(self) -> Sequence[Message]:
@@ -132,11 +130,6 @@ class Decision(Struct, frozen=True):
     """Messages to send when the frame is durable."""
     resumed: Sequence[QueuedFrame] = ()
     """Messages whose wait for a settlement has ended. Decide them before any others."""
-
-
-_KEYED_MESSAGES: Final = (Transfer, TakeStep, Coordinate)
-"""Messages whose idempotency keys may have an outcome."""
-_WAITS: Final = (Blocked, AwaitsFunds, AwaitsCapacity, AwaitsOutcome, AwaitsHold)
 
 
 class Machine:
@@ -197,13 +190,7 @@ class Machine:
     def keys(self, group: Sequence[QueuedFrame]) -> list[bytes]:
         """Return the fingerprints of all idempotency keys that `decide` may look up for a group."""
         messages = chain(self.waits.blocked_messages, *(queued.messages for queued in group))
-        rules, fingerprint, keys = self.rules, self.rules.outcomes.fingerprint, []
-        for message in messages:
-            if isinstance(message, _KEYED_MESSAGES):
-                keys.append(fingerprint(message.from_account_id, message.transaction_id))
-            elif type(message) is not Credit and isinstance(rules, Partition):
-                keys += rules.keys(message)
-        return keys
+        return [*chain.from_iterable(map(self.rules.keys, messages))]
 
     def decide(
         self, group: Sequence[QueuedFrame], now_ms: int, stored: dict[bytes, bytes]
@@ -348,7 +335,7 @@ class Machine:
         if self.fences.blocks(envelope.sender_id, caller, envelope.number):
             return None
         event = rules.decide(message)
-        if isinstance(event, _WAITS):
+        if isinstance(event, Wait):
             if isinstance(event, Blocked):
                 self.waits.await_unlock(event.account, envelope)
                 return None

@@ -5,11 +5,11 @@ are settled before a message gets here, so the same messages always produce the 
 coordinator (`protocols.coordinator`) has the same interface.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from typing import assert_never
+from typing import Any, assert_never, get_args
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from contracts.accounts import Accounts
 from contracts.assets import Asset, Assets
@@ -113,9 +113,17 @@ from writer.core.rules import (
     Message,
     Outgoing,
 )
-from writer.core.transactions.driver import TransactionMessage, Transactions, payer_ids_of
+from writer.core.transactions.driver import Transactions, payer_ids_of
 from writer.core.transactions.holds import Holds
 from writer.core.transfers import Transfers
+
+
+class _Handler(Struct, frozen=True):
+    """`Partition.decide`, `keys` and `after` for one type of message. By default, nothing."""
+
+    decide: Callable[[Any], Event | Blocked | Awaits | None] = lambda _message: None
+    keys: Callable[[Any], list[bytes]] = lambda _message: []
+    after: Callable[[Any, Any], Iterable[Outgoing]] = lambda _message, _event: ()
 
 
 class Partition:
@@ -154,6 +162,46 @@ class Partition:
         )
         self.latest_sequence = 0
         """Sequence of the latest event."""
+        self._handlers = self._handlers_by_type()
+
+    def _handlers_by_type(self) -> dict[type, _Handler]:
+        """Return the table that dispatches messages. A `match` would try each class in turn."""
+        transfers, transactions, holds = self.transfers, self.transactions, self.holds
+        request = _Handler(
+            transactions.decide_request, transactions.request_keys, transactions.after_request
+        )
+        handlers: dict[type, _Handler] = {
+            Transfer: _Handler(transfers.decide, self._transfer_keys, self._after_transfer),
+            Credit: _Handler(transfers.decide_credit, after=self._after_credit),
+            TakeStep: _Handler(transfers.decide_step, self._transfer_keys, self._after_step),
+            StepResponse: _Handler(self.legs.decide_response),
+            Transaction: _Handler(
+                transactions.decide_command, transactions.command_keys, transactions.after_command
+            ),
+            ReserveShare: request,
+            PostShare: request,
+            ReleaseShare: request,
+            ShareResponse: _Handler(
+                transactions.decide_response,
+                transactions.response_keys,
+                transactions.after_response,
+            ),
+            PlaceHold: _Handler(holds.decide_place, self._hold_keys),
+            VoidHold: _Handler(holds.decide_void, self._hold_keys),
+            OpenAccount: _Handler(self._decide_opening),
+            ChangeAccount: _Handler(self._decide_change),
+            DefineAsset: _Handler(self._decide_definition),
+            CloseTimestamp: _Handler(lambda _: TimestampClosed()),
+            Tick: _Handler(after=self._after_tick),
+            Probe: _Handler(after=self._after_probe),
+            Resend: _Handler(after=self._after_resend),
+            Coordinate: _Handler(),
+            # These cause many events: see `Outboxes.decide` and `batches.receive`.
+            Acknowledgement: _Handler(),
+            CreditRange: _Handler(),
+        }
+        assert handlers.keys() == set(get_args(Message)), "every message has a handler"
+        return handlers
 
     @property
     def unfinished_count(self) -> int:
@@ -187,45 +235,15 @@ class Partition:
         return events + self.holds.expired(at_ms, DUE_EVENTS_MAX - len(events))
 
     def keys(self, message: Message) -> list[bytes]:
-        """Return the fingerprints of the keys that a message of a transaction or hold may need."""
-        if isinstance(message, PlaceHold | VoidHold):
-            return [self.outcomes.hold_fingerprint(message.account_id, message.hold_id)]
-        return self.transactions.keys(message) if isinstance(message, TransactionMessage) else []
+        """Return the fingerprints of the idempotency keys that deciding a message may look up."""
+        return self._handlers[type(message)].keys(message)
 
-    def decide(self, message: Message) -> Event | Blocked | Awaits | None:  # noqa: C901, PLR0912  # a case per kind
+    def decide(self, message: Message) -> Event | Blocked | Awaits | None:
         """Return the event that a message causes, or the lock or settlement it must wait for.
 
         Return None if it changes nothing, or if there is no capacity and its sender will resend it.
         """
-        match message:
-            case Transfer():
-                return self.transfers.decide(message)
-            case Credit():
-                return self.transfers.decide_credit(message)
-            case TakeStep():
-                return self.transfers.decide_step(message)
-            case StepResponse():
-                return self.legs.decide_response(message)
-            case ShareResponse() | ReserveShare() | PostShare() | Transaction() | ReleaseShare():
-                return self.transactions.decide(message)
-            case PlaceHold():
-                return self.holds.decide_place(message)
-            case VoidHold():
-                return self.holds.decide_void(message)
-            case OpenAccount():
-                return self._decide_opening(message)
-            case ChangeAccount():
-                return self._decide_change(message)
-            case DefineAsset():
-                return decide_definition(message, self.number, self.assets)
-            case CloseTimestamp():
-                return TimestampClosed()
-            case Tick() | Coordinate() | Probe() | Resend():
-                return None
-            case Acknowledgement() | CreditRange():
-                return None  # they cause many events: see `Outboxes.decide`, `batches.receive`
-            case _:
-                assert_never(message)
+        return self._handlers[type(message)].decide(message)
 
     def allows(self, caller: Caller, event: Event) -> bool:
         """Return whether the caller may cause this event in the current state.
@@ -258,9 +276,9 @@ class Partition:
             case OutboxSettled():
                 self._settle(event, sequence)
             case (
-                TransactionBegun()
-                | ShareReserved()
+                ShareReserved()
                 | SharePosted()
+                | TransactionBegun()
                 | TransactionFinished()
                 | TransactionCompleted()
                 | TransactionRejected()
@@ -322,31 +340,7 @@ class Partition:
 
         `message` is None if time caused the event; `event` is None if the message changed nothing.
         """
-        outgoing: Iterable[Outgoing] = ()
-        match message:
-            case Transfer():
-                if type(event) is TransferSent:
-                    outgoing = self.outboxes.credits(event)
-                elif type(event) is TransferStarted:
-                    outgoing = self.transfers.requests_of([self.legs.payers[key_of(event)]])
-            case Credit():
-                self.inboxes.owe(message.sender, message.offset)
-            case ShareResponse() | ReserveShare() | PostShare() | Transaction() | ReleaseShare():
-                outgoing = self.transactions.after(message, event)
-            case TakeStep():
-                response = self.legs.respond(message, event)
-                outgoing = () if response is None else (Outgoing(message.reply_to, response),)
-            case Probe():
-                outgoing = self.inboxes.respond(message)
-            case Resend():
-                outgoing = self.outboxes.resend(message)
-            case Tick():
-                self.shortfalls.tick()
-                overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
-                outgoing = self._pending(overdue, is_tick=True)
-            case _:
-                pass
-        return outgoing
+        return () if message is None else self._handlers[type(message)].after(message, event)
 
     def pending_requests(self) -> Iterable[Outgoing]:
         """Return every request that other partitions have yet to respond to."""
@@ -402,6 +396,43 @@ class Partition:
             *self.outboxes.probes(is_tick=is_tick),
             *self.transactions.pending_requests(is_tick=is_tick),
         ]
+
+    # --- handlers of messages ---
+
+    def _transfer_keys(self, transfer: Transfer | TakeStep) -> list[bytes]:
+        return [self.outcomes.fingerprint(transfer.from_account_id, transfer.transaction_id)]
+
+    def _hold_keys(self, command: PlaceHold | VoidHold) -> list[bytes]:
+        return [self.outcomes.hold_fingerprint(command.account_id, command.hold_id)]
+
+    def _decide_definition(self, command: DefineAsset) -> Event:
+        return decide_definition(command, self.number, self.assets)
+
+    def _after_transfer(self, _: Transfer, event: Event | None) -> Iterable[Outgoing]:
+        if type(event) is TransferSent:
+            return self.outboxes.credits(event)
+        if type(event) is TransferStarted:
+            return self.transfers.requests_of([self.legs.payers[key_of(event)]])
+        return ()
+
+    def _after_credit(self, credit: Credit, _: Event | None) -> Iterable[Outgoing]:
+        self.inboxes.owe(credit.sender, credit.offset)
+        return ()
+
+    def _after_step(self, request: TakeStep, event: Event | None) -> Iterable[Outgoing]:
+        response = self.legs.respond(request, event)
+        return () if response is None else (Outgoing(request.reply_to, response),)
+
+    def _after_probe(self, probe: Probe, _: None) -> Iterable[Outgoing]:
+        return self.inboxes.respond(probe)
+
+    def _after_resend(self, request: Resend, _: None) -> Iterable[Outgoing]:
+        return self.outboxes.resend(request)
+
+    def _after_tick(self, _tick: Tick, _: None) -> Iterable[Outgoing]:
+        self.shortfalls.tick()
+        overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
+        return self._pending(overdue, is_tick=True)
 
     # --- opening and changing an account ---
 

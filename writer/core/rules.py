@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from contracts.messages import commands, steps
-from contracts.messages.commands import Command, Transfer
+from contracts.messages.commands import Command
 from contracts.messages.steps import StepMessage
 
 Message = Command | StepMessage
@@ -11,8 +11,6 @@ Message = Command | StepMessage
 
 def weight_of(message: Message) -> int:
     """Return the number of commands or steps that a message counts as in a group."""
-    if type(message) is Transfer:
-        return 1
     return commands.weight_of(message) if isinstance(message, Command) else steps.weight_of(message)
 
 
@@ -23,33 +21,37 @@ class Outgoing(Struct, frozen=True):
     message: StepMessage
 
 
-class Blocked(Struct, frozen=True):
+class Wait(Struct, frozen=True):
+    """The base of all reasons why a message can't be decided yet."""
+
+
+class Blocked(Wait, frozen=True):
     """A message can't be decided yet: it needs an account that is locked."""
 
     account: int
     """The account's number."""
 
 
-class AwaitsFunds(Struct, frozen=True):
+class AwaitsFunds(Wait, frozen=True):
     """A debit can't be decided until it is known whether unsettled money comes back."""
 
     account: int
     """The payer's number."""
 
 
-class AwaitsCapacity(Struct, frozen=True):
+class AwaitsCapacity(Wait, frozen=True):
     """A transfer can't be decided until its outbox has capacity."""
 
     receiver: int
 
 
-class AwaitsOutcome(Struct, frozen=True):
+class AwaitsOutcome(Wait, frozen=True):
     """A duplicate can't be decided until the original transfer leaves its outbox."""
 
     receiver: int
 
 
-class AwaitsHold(Struct, frozen=True):
+class AwaitsHold(Wait, frozen=True):
     """A capture or void can't be decided until another capture of the hold, or its expiry, is."""
 
     account_id: str

@@ -112,6 +112,10 @@ class Coordinator:
         """See Partition. Transfers that waited too long for a try or a vote are aborted."""
         return [CoordinationTimedOut(*key) for key in islice(self._overdue, DUE_EVENTS_MAX)]
 
+    def keys(self, message: Message) -> list[bytes]:
+        """See Partition."""
+        return [self.outcomes.fingerprint(*key_of(message))] if type(message) is Coordinate else []
+
     def decide(self, message: Message) -> Event | None:
         """See Partition."""
         match message:

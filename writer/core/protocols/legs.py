@@ -5,8 +5,9 @@ steps do to them. Ordering and time are left to the partition and the machine.
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
+from operator import attrgetter
 from typing import Final, Protocol
 
 from msgspec import Struct, msgpack
@@ -319,20 +320,13 @@ class Legs:
             self._track(leg, 0)
 
 
-def key_of(transfer: HasKey) -> IdempotencyKey:
-    """Return the idempotency key of a message or event."""
-    return transfer.from_account_id, transfer.transaction_id
+key_of: Callable[[HasKey], IdempotencyKey] = attrgetter("from_account_id", "transaction_id")
+"""Returns the idempotency key of a message or event."""
 
-
-def content_of(transfer: HasContent) -> Content:
-    """Return the fields that define a transfer."""
-    return (
-        transfer.from_account_id,
-        transfer.to_account_id,
-        transfer.amount_minor,
-        transfer.currency,
-        transfer.transaction_id,
-    )
+content_of: Callable[[HasContent], Content] = attrgetter(
+    "from_account_id", "to_account_id", "amount_minor", "currency", "transaction_id"
+)
+"""Returns the fields that define a transfer."""
 
 
 def count_tick(requester: Requester) -> bool:

@@ -11,6 +11,7 @@ new leader just asks again. `contracts.messages.events` lists the events.
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from msgspec import Struct, msgpack
 
@@ -52,7 +53,8 @@ from writer.core.transactions.rounds import Round, rounds_of
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks
 from writer.core.transactions.shares import Share, Shares
 
-TransactionMessage = Transaction | ShareRequest | ShareResponse
+_DECISIONS: Final = (SharePosted, ShareReleased)
+"""In the driver's partition, the events that commit or abort a transaction."""
 
 
 class _Progress(Struct):
@@ -109,38 +111,49 @@ class Transactions:
         self._lanes = Counter[int]()
         """The same transactions, counted for each other partition that has a share."""
 
-    def keys(self, message: TransactionMessage) -> list[bytes]:
-        """Return the fingerprints of the keys that deciding a message may look up."""
-        key, outcomes = key_of(message), self._outcomes
+    # --- keys: see `Partition.keys` ---
+
+    def command_keys(self, command: Transaction) -> list[bytes]:
+        """Return the keys that `decide_command` may look up."""
+        return self._keys(command, command.hold_id)
+
+    def request_keys(self, request: ShareRequest) -> list[bytes]:
+        """Return the keys that `decide_request` may look up."""
+        return [] if key_of(request) in self.shares.reserved else self._keys(request)
+
+    def response_keys(self, response: ShareResponse) -> list[bytes]:
+        """Return the keys that `decide_response` may look up: those that an abort consumes."""
+        driven = None if response.reason is None else self.driven.get(key_of(response))
+        return [] if driven is None else self._keys(driven.begun)
+
+    def _keys(self, transaction: OfTransaction, hold_id: str = "") -> list[bytes]:
+        first_id, transaction_id = key = key_of(transaction)
+        outcomes, driven = self._outcomes, self.driven.get(key)
+        keys = [outcomes.fingerprint(first_id, transaction_id)]
+        for transfer in transaction.transfers:
+            payer_id = transfer.from_account_id
+            if payer_id != first_id and self._owners.is_here(payer_id):
+                keys.append(outcomes.fingerprint(payer_id, transaction_id))
+        if hold_id:
+            keys.append(outcomes.hold_fingerprint(first_id, hold_id))
+        if driven is not None and driven.begun.hold_id:
+            keys.append(outcomes.hold_fingerprint(first_id, driven.begun.hold_id))
+        return keys
+
+    # --- decide: see `Partition.decide` ---
+
+    def decide_request(self, request: ShareRequest) -> Event | Blocked | Awaits | None:
+        """Decide a driver's request for this partition's share."""
+        key = key_of(request)
+        if not self._owners.is_here(key[0]):
+            return self.shares.decide(request)
         driven = self.driven.get(key)
-        if isinstance(message, ShareResponse):
-            if driven is None or message.reason is None:
-                return []
-            message = Transaction(message.transaction_id, driven.begun.transfers)
-        elif key in self.shares.reserved and not isinstance(message, Transaction):
-            return []
-        payer_ids = {key[0]: 0} | self._checks.payers(message)
-        keys = [outcomes.fingerprint(payer_id, key[1]) for payer_id in payer_ids]
-        hold_ids = [message.hold_id] if isinstance(message, Transaction) else []
-        hold_ids += [driven.begun.hold_id] if driven else []
-        return keys + [outcomes.hold_fingerprint(key[0], each) for each in hold_ids if each]
-
-    # --- decide ---
-
-    def decide(self, message: TransactionMessage) -> Event | Blocked | Awaits | None:
-        """See `Partition.decide`."""
-        if isinstance(message, ShareResponse):
-            return self._decide_response(message)
-        if isinstance(message, Transaction):
-            return self._decide_command(message)
-        if not self._owners.is_here(message.from_account_id):
-            return self.shares.decide(message)
-        driven = self.driven.get(key_of(message))
         if driven is None or driven.is_decided:
             return None
-        return self.shares.decide(message, driven.begun.hold_id)
+        return self.shares.decide(request, driven.begun.hold_id)
 
-    def _decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
+    def decide_command(self, command: Transaction) -> Event | Blocked | Awaits | None:
+        """Decide a client's transaction."""
         # The same order as for a transfer: partition, caller, duplicate, capacity, the rest.
         owners = self._owners
         if not owners.is_here(command.from_account_id):
@@ -166,8 +179,9 @@ class Transactions:
         """Return None if a partition that has a share is at capacity (backpressure)."""
         rounds = rounds_of(command.transfers, self._owners.slots)
         others = self._others(rounds)
-        if any(self._lanes[other] >= LANE_TRANSFERS_MAX for other in others):
-            return None
+        for other in others:
+            if self._lanes[other] >= LANE_TRANSFERS_MAX:
+                return None
         head = (command.transaction_id, command.transfers, command.hold_id, command.caller)
         sides = rounds[0].get(self._owners.partition)
         if sides is None:
@@ -184,7 +198,7 @@ class Transactions:
         free = self._checks.free_payers(command, command.caller)
         return _rejected(command, verdict, (command.from_account_id, *free))
 
-    def _decide_response(self, response: ShareResponse) -> Event | None:
+    def decide_response(self, response: ShareResponse) -> Event | None:
         """Return the decision or the outcome, if this response is the last that it needs."""
         key = key_of(response)
         driven = self.driven.get(key)
@@ -222,23 +236,34 @@ class Transactions:
         return self._outcomes.content_of(transaction.transfers, hold_id)
 
     def _others(self, rounds: list[Round]) -> list[int]:
-        return sorted({each for round_ in rounds for each in round_} - {self._owners.partition})
+        return sorted(set().union(*rounds) - {self._owners.partition})
 
-    # --- messages to send ---
+    # --- messages to send: see `Partition.after` ---
 
-    def after(self, message: TransactionMessage, event: Event | None) -> list[Outgoing]:
-        """See `Partition.after`. This is also where a response counts as progress."""
-        driven = self.driven.get(key_of(message))
-        if driven is not None and isinstance(event, TransactionBegun | SharePosted | ShareReleased):
+    def after_command(self, command: Transaction, event: Event | None) -> list[Outgoing]:
+        """Return the first requests of a transaction that has begun."""
+        is_begun = type(event) is TransactionBegun
+        return self._requests(self.driven[key_of(command)]) if is_begun else []
+
+    def after_request(self, request: ShareRequest, event: Event | None) -> list[Outgoing]:
+        """Return the response to the driver, or the requests if its own share has decided."""
+        key, partition = key_of(request), self._owners.partition
+        driven = self.driven.get(key)
+        if driven is not None and type(event) in _DECISIONS:
             return self._requests(driven)
-        if isinstance(message, ShareResponse):
-            return [] if driven is None else self._advance(driven, message)
-        driver = self._owners.slots.partition_of(message.from_account_id)
-        is_own = driver == self._owners.partition
-        if isinstance(message, Transaction) or (is_own and (driven is None or driven.is_decided)):
+        driver = self._owners.slots.partition_of(key[0])
+        if driver == partition and (driven is None or driven.is_decided):
             return []
-        response = self.shares.respond(message, self._owners.partition)
+        response = self.shares.respond(request, partition)
         return [] if response is None else [Outgoing(driver, response)]
+
+    def after_response(self, response: ShareResponse, event: Event | None) -> list[Outgoing]:
+        """Count a response as progress, and return the requests that it makes due."""
+        driven = self.driven.get(key_of(response))
+        if driven is None:
+            return []
+        is_decision = type(event) in _DECISIONS
+        return self._requests(driven) if is_decision else self._advance(driven, response)
 
     def pending_requests(self, *, is_tick: bool) -> list[Outgoing]:
         """Return the requests that have no response yet; on a tick, only the overdue ones."""
@@ -285,18 +310,15 @@ class Transactions:
         self._accounts.post(transaction_postings(event))
         match event:
             case ShareReserved():
-                self._reserve(event, sequence)
+                self._reserve(key, event, sequence)
             case SharePosted() | ShareReleased():
-                self._end_share(event, sequence)
+                self._end_share(key, event, sequence)
             case TransactionBegun():
                 self._begin(event, at_ms)
                 if event.sides:
-                    self._reserve(event, sequence)
+                    self._reserve(key, event, sequence)
             case TransactionFinished():
-                driven = self.driven.pop(key)
-                assert driven.is_decided, "a transaction finishes after its decision"
-                self._lanes.subtract(driven.others)
-                self._record(driven.begun, driven.begun.hold_id, sequence, event.reason)
+                self._finish(self.driven.pop(key), sequence, event.reason)
             case TransactionCompleted():
                 if hold_id := event.capture.hold_id if event.capture else "":
                     self._holds.close((key[0], hold_id), Rejection.HOLD_CAPTURED)
@@ -311,16 +333,26 @@ class Transactions:
         rounds = rounds_of(begun.transfers, self._owners.slots)
         progress = _Progress(rounds[1:] if begun.sides else rounds)
         driven = self.driven[key_of(begun)] = Driven(begun, at_ms, self._others(rounds), progress)
-        self._lanes.update(driven.others)
+        for other in driven.others:
+            self._lanes[other] += 1
         return driven
 
-    def _reserve(self, event: TransactionBegun | ShareReserved, sequence: int) -> None:
+    def _finish(self, driven: Driven, sequence: int, reason: Rejection | None) -> None:
+        assert driven.is_decided, "a transaction finishes after its decision"
+        for other in driven.others:
+            self._lanes[other] -= 1
+        self._record(driven.begun, driven.begun.hold_id, sequence, reason)
+
+    def _reserve(
+        self, key: IdempotencyKey, event: TransactionBegun | ShareReserved, sequence: int
+    ) -> None:
         self.shares.reserve(event, sequence)
-        if event.sides is not Sides.CREDITS and (hold := self._hold_of(key_of(event))):
+        if (hold := self._hold_of(key)) and event.sides is not Sides.CREDITS:
             self._holds.begin_capture(hold)
 
-    def _end_share(self, event: SharePosted | ShareReleased, sequence: int) -> None:
-        key = key_of(event)
+    def _end_share(
+        self, key: IdempotencyKey, event: SharePosted | ShareReleased, sequence: int
+    ) -> None:
         driven, hold = self.driven.get(key), self._hold_of(key)
         self.shares.end(event, sequence, is_driver=driven is not None)
         if driven is None:
@@ -384,7 +416,7 @@ def payer_ids_of(event: TransactionEvent) -> tuple[str, ...]:
 
 
 def _confirms(response: ShareResponse, round_: Round) -> bool:
-    return bool(response.reserved & round_.get(response.partition, Sides.NONE))
+    return bool(response.reserved & round_.get(response.partition, 0))
 
 
 def _rejected(

@@ -88,7 +88,8 @@ class Holds:
     def expired(self, at_ms: int, count_max: int) -> list[Event]:
         """Return the events that end expired holds. Evolve them before anything is decided."""
         self._due_ms = at_ms
-        expiries, events = self._expiries, dict[HoldKey, Event]()
+        expiries = self._expiries
+        events: dict[HoldKey, Event] = {}
         while expiries and expiries[0][0] <= at_ms and len(events) < count_max:
             _, key = heappop(expiries)
             if key in self.open and key not in self._capturing:

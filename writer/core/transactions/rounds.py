@@ -18,12 +18,14 @@ Round = dict[int, Sides]
 
 def rounds_of(transfers: tuple[LinkedTransfer, ...], slots: SlotMap) -> list[Round]:
     """Return the rounds in order. The last payers' partition reserves both sides at once."""
-    payers = sorted({slots.partition_of(each.from_account_id) for each in transfers})
-    payees = {slots.partition_of(each.to_account_id) for each in transfers}
-    rounds = [{partition: Sides.DEBITS} for partition in payers]
-    if payers[-1] in payees:
-        payees.remove(payers[-1])
-        rounds[-1] = {payers[-1]: Sides.BOTH}
+    payers, payees = set(), set()
+    for transfer in transfers:
+        payers.add(slots.partition_of(transfer.from_account_id))
+        payees.add(slots.partition_of(transfer.to_account_id))
+    *earlier, last = sorted(payers)
+    rounds = [{partition: Sides.DEBITS} for partition in earlier]
+    rounds.append({last: Sides.BOTH if last in payees else Sides.DEBITS})
+    payees.discard(last)
     if payees:
         rounds.append(dict.fromkeys(sorted(payees), Sides.CREDITS))
     return rounds

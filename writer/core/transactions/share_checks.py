@@ -171,7 +171,8 @@ class ShareChecks:
     def _check_credits(
         self, transfers: tuple[LinkedTransfer, ...]
     ) -> tuple[Reservation, ...] | Failure:
-        accounts, found = self._accounts, dict[str, Reservation]()
+        accounts = self._accounts
+        found: dict[str, Reservation] = {}
         for index, transfer in enumerate(transfers):
             payee_id, currency = transfer.to_account_id, transfer.currency
             if not self._owners.is_here(payee_id):
