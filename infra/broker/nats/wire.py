@@ -119,7 +119,7 @@ class Wire(TcpTransport):
 
 
 class Client(nats.aio.client.Client):
-    """A client that sends over a Wire.
+    """A client that sends over a Wire, and delivers messages only to the handlers of `listen`.
 
     It runs one reconnect loop at a time, and needs `max_reconnect_attempts=-1`: a loop that gave up
     would call `close`, which waits for the loop.

@@ -18,7 +18,7 @@ from nats.aio.client import Client, ServerVersion
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import check_version
 from infra.broker.nats.wire import Wire, run_with_timeout
-from infra.broker.port import DisconnectedError, FatalBrokerError
+from infra.broker.port import DisconnectedError, FatalBrokerError, NoResponseError
 from tests.connections import DEADLINE_S
 
 RESET = struct.pack("ii", 1, 0)
@@ -64,6 +64,8 @@ class Peer:
         self.is_dropping = False
         """While set, each connection is reset at its first ping after the handshake."""
         self.dropped = asyncio.Semaphore(0)
+        self.lines: list[bytes] = []
+        """All lines that clients have sent."""
         self._writers: list[asyncio.StreamWriter] = []
 
     async def start(self) -> asyncio.Server:
@@ -81,6 +83,7 @@ class Peer:
         is_greeted = False
         try:
             while line := await reader.readline():
+                self.lines.append(line)
                 if line != b"PING\r\n":
                     continue
                 if self.is_dropping and is_greeted:
@@ -212,6 +215,35 @@ def test_publishing_during_a_loss_raises_only_disconnected(run: Loop) -> None:
             await broker.close()
 
     run(work)
+
+
+@pytest.mark.server
+async def test_a_subject_or_a_header_cannot_inject_a_protocol_line() -> None:
+    peer = Peer()
+    async with await peer.start():
+        broker = await NatsBroker.connect(peer.url, name="test", role="test")
+        with pytest.raises(DisconnectedError):
+            await broker.publish("a 0\r\n\r\nPUB injected", b"")
+        append = await broker.append("a", b"", expected_last_sequence=0, note="x\r\nInjected: 1")
+        append.cancel()
+        await broker.close()
+        await peer.ended.wait()
+    assert [line for line in peer.lines if b"njected" in line] == [b"Note: x Injected: 1\r\n"]
+
+
+@pytest.mark.server
+async def test_one_reply_subject_does_not_reveal_the_next() -> None:
+    peer = Peer()
+    async with await peer.start():
+        broker = await NatsBroker.connect(peer.url, name="test", role="test")
+        for _ in range(2):
+            with pytest.raises(NoResponseError):
+                await broker.request("a", b"", timeout_s=0)
+        await broker.close()
+        await peer.ended.wait()
+    replies = [line.split()[2] for line in peer.lines if line.startswith(b"PUB a ")]
+    first, second = (reply.rpartition(b".")[2] for reply in replies)
+    assert sum(one != other for one, other in zip(first, second, strict=True)) > 8
 
 
 async def test_a_connection_attempt_that_swallows_its_cancellation_ends() -> None:
