@@ -84,7 +84,7 @@ class Commands:
         held = self._held.add(command, route, waiter, now_ms=self._now_ms(), wait_ms=wait_ms)
         if timing is not None:
             held.round_trip = timing.begin(held.partition)
-        self._wake_sender(held.partition)
+        self._wake_sender(route[0])
         self._schedule_timer(held.deadline_ms)
         return held
 

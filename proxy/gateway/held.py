@@ -22,7 +22,7 @@ Requests for a partition without a leader are held until their deadline. As a bu
 may use at most as much capacity as it leaves free for the others.
 """
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from itertools import takewhile
 from typing import Final, Generic, TypeVar
 
@@ -134,7 +134,7 @@ class HeldRequests(Generic[W]):
         self._frames_in_flight_max = frames_in_flight_max
         self._next_number = 1
         self._count = 0
-        self._by_route: Counter[Route] = Counter()
+        self._by_route = defaultdict[Route, int](int)
         self._waiting: list[deque[Held[W]]] = [deque() for _ in range(partition_count)]
         self._in_flight = [0] * partition_count
         self._sent: dict[int, tuple[Held[W], SentFrame[W]]] = {}
@@ -156,14 +156,14 @@ class HeldRequests(Generic[W]):
     def has_capacity(self, route: Route) -> bool:
         """Return whether another request on this route may be held."""
         has_others = len(self._waiting) > 1
-        return len(self) + has_others * self._by_route[route] < HELD_REQUESTS_MAX
+        return self._count + has_others * self._by_route[route] < HELD_REQUESTS_MAX
 
     def add(
         self, command: Command, route: Route, waiter: W, *, now_ms: int, wait_ms: int
     ) -> Held[W]:
         """Hold a request for up to `wait_ms`."""
         held = Held(command, route, waiter, wait_ms, now_ms + wait_ms)
-        self._waiting[held.partition].append(held)
+        self._waiting[route[0]].append(held)
         self._by_route[route] += 1
         self._by_wait_ms[wait_ms][held] = None
         self._count += 1

@@ -109,8 +109,9 @@ class Connection(web.RequestHandler):
             quota = self.app.callers.quota_of(caller)
             if self.transport is not None:  # the client may have left while its key was checked
                 self._hand_over(quota)
-        self._metered = quota
-        quota.check_rate()
+        if quota.limits.requests_per_s:
+            self._metered = quota
+            quota.check_rate()
         return quota
 
     def _hand_over(self, quota: Quota) -> None:
@@ -154,16 +155,17 @@ class Connection(web.RequestHandler):
         """Send a response. During shutdown, close the connection afterwards."""
         if self.app.is_shutting_down:
             resp.force_close()
-        if self._metered is not None and isinstance(resp, WholeResponse):
-            resp.add_lines(self._metered.rate_headers())
-        if self.app.origins and isinstance(resp, WholeResponse):
-            resp.add_lines(header_lines(cors_headers(request, self.app.origins)))
+        status = resp.status
         if isinstance(resp, WholeResponse):
+            if self._metered is not None:
+                resp.add_lines(self._metered.rate_headers())
+            if self.app.origins:
+                resp.add_lines(header_lines(cors_headers(request, self.app.origins)))
             # A request that could not be parsed has no id yet.
             resp.add_request_id(REQUEST_ID.get() or self.app.request_log.new_id())
-            if resp.status in LOGGED_STATUSES:
+            if status in LOGGED_STATUSES:
                 self._log_response(request, resp)
-        self.app.exporter.responses[self.route, resp.status] += 1
+        self.app.exporter.responses[self.route, status] += 1
         if self._trace is not None:
             self._end_trace(self._trace, request, resp)
         self._request = self._task = self._metered = self.route = None

@@ -85,7 +85,7 @@ class Routes:
             raise
         if endpoint.scope is None:
             await anonymous.yield_to_others()
-        if endpoint.is_websocket:
+        if endpoint.is_websocket or checked.quota is anonymous:  # neither counts as in flight
             return await endpoint.handler(self._app, checked)
         await checked.quota.acquire_request()
         try:

@@ -182,7 +182,7 @@ def _body(
     """Return the response body for a successful command, or None if that takes a query."""
     partition_of = app.gateway.slots.partition_of
     partition = partition_of(command.routing_account_id)
-    body: Mapping[str, object] | None = None
+    body: Mapping[str, object] | None
     match command:
         case Transfer() if result.coordination is Coordination.NONE:
             body = transfer_completed(command, result, partition, partition, result.sequence)
@@ -198,6 +198,8 @@ def _body(
         case DefineAsset():
             asset = Asset(command.decimals, result.sequence, result.at_ms)
             body = asset_definition(command.code, asset)
+        case _:
+            body = None
     return body
 
 

@@ -24,7 +24,7 @@ from contracts.messages.queries import (
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.totals import Totals
-from proxy.requests.fields import Owner, Reference, Status
+from proxy.requests.fields import STATUSES, Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 
 AccountId = Annotated[str, Meta(examples=["alice"])]
@@ -249,6 +249,9 @@ class Statement(TypedDict):
     next_page_token: Annotated[str | None, Meta(description="null on the last page.")]
 
 
+_STATUS_NAMES: Final = {status: name for name, status in STATUSES.items()}
+
+
 def account_opened(command: OpenAccount, result: Result, partition: int) -> AccountOpened:
     """Describe an opened account."""
     return {
@@ -328,7 +331,7 @@ def account_state(account_id: str, found: AccountResponse) -> AccountState:
         "available": format_amount(available_minor, currency),
         "overdraft_limit": format_amount(limit_minor, currency),
         "owner": found.owner,
-        "status": found.status.name.lower(),
+        "status": _STATUS_NAMES[found.status],
         "partition": found.partition,
         "sequence": found.sequence,
         "as_of": format_timestamp(found.at_ms),

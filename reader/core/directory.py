@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 from itertools import takewhile
-from typing import Final, NamedTuple
+from typing import Final
 
+from msgspec import Struct
 from sortedcontainers import SortedList
 
 from contracts.accounts import Accounts, AccountSettings
@@ -13,7 +14,7 @@ _AFTER_OWNER: Final = "\0"
 """Separates owner and account id. It occurs in neither and sorts before all their characters."""
 
 
-class Account(NamedTuple):
+class Account(Struct, frozen=True, gc=False):
     """An account's current state."""
 
     number: int
@@ -51,15 +52,15 @@ class Directory:
         """
         accounts = self._accounts
         number = accounts.numbers.get(account_id)
-        if number is None or owner not in {None, accounts.current_owner(number)}:
+        if number is None or (owner is not None and owner != accounts.current_owner(number)):
             return None
         return Account(
-            number=number,
-            currency=accounts.currency(number),
-            settings=accounts.settings(number),
-            posted_minor=accounts.posted_minor[number],
-            held_minor=accounts.held_minor[number],
-            opened_sequence=accounts.opened_sequence[number],
+            number,
+            accounts.currency(number),
+            accounts.settings(number),
+            accounts.posted_minor[number],
+            accounts.held_minor[number],
+            accounts.opened_sequence[number],
         )
 
     def posted_minor(self, account_id: str) -> int:

@@ -9,6 +9,7 @@ from itertools import islice, repeat
 from typing import Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
@@ -193,11 +194,11 @@ class AccountQueryHandler:
         history, number = self._history, account.number
         if account.settings.sequence > sequence:
             settings = history.settings_at(number, sequence)
-            account = account._replace(settings=settings or self._accounts.opening_settings(number))
+            account = replace(account, settings=settings or self._accounts.opening_settings(number))
         if history.has_changed(number, sequence, tip):
-            account = account._replace(posted_minor=history.posted_at(number, sequence))
+            account = replace(account, posted_minor=history.posted_at(number, sequence))
         if history.has_changed(HOLDS + number, sequence, tip):
-            account = account._replace(held_minor=history.held_at(number, sequence))
+            account = replace(account, held_minor=history.held_at(number, sequence))
         return account
 
     def _account_response(self, account: Account, sequence: int, at_ms: int) -> AccountResponse:

@@ -1,6 +1,7 @@
 """Queries share frames, but neither their waits nor their failures, and callers take turns."""
 
 import asyncio
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -91,7 +92,7 @@ async def test_a_result_does_not_wait_for_a_backlog_of_queries(tmp_path: Path) -
 
 async def test_frames_of_large_queries_and_responses_stay_within_the_limit(tmp_path: Path) -> None:
     funds = FundsQuery(" ".join(f"{n:064}" for n in range(10_000)))
-    queries: list[Query] = [funds] * 3 + [EntriesQuery("anna", PAGE_ENTRIES_MAX)] * 30
+    queries: Sequence[Query] = [funds] * 3 + [EntriesQuery("anna", PAGE_ENTRIES_MAX)] * 30
     assert 3 * len(encode_query(funds)) > FRAME_BYTES_MAX
     async with (
         Running(await journals_with(PAGE_ENTRIES_MAX), tmp_path) as reader,
