@@ -21,7 +21,7 @@ from infra.runtime.settings import JournalSettings, read_settings
 from infra.runtime.wall_clock import unix_us
 from infra.storage.partition_store import FILES_MAX, history_folder
 from reader.queries.journal_cache import JournalCache
-from reader.queries.lookups import Lookups
+from reader.queries.lookups import SMALL_ROWS, Lookups
 from reader.queries.scheduler import QueryScheduler
 from reader.service.partition import Partition, Shared
 from reader.service.results import ResultSender
@@ -63,12 +63,13 @@ async def serve_on(
     quarantine: Quarantine | None = None,
     *,
     monitor: Monitor | None = None,
+    small_rows: int = SMALL_ROWS,
 ) -> None:
     """Consume the served journals, push results and serve queries until `stop` is set.
 
     `ready` is called once, on catching up with the journals as they were at startup. A partition
     whose journal can't be trusted is quarantined while the others go on. If no needed partition
-    remains, raise the last error, which a restart will not fix.
+    remains, raise the last error, which a restart will not fix. `small_rows` is that of `Lookups`.
     """
     numbers = settings.served
     quarantine = quarantine or Quarantine(numbers)
@@ -78,7 +79,7 @@ async def serve_on(
         ResultSender(broker, unix_us, monitor.hops["project"]),
         Coalescer(),
         asyncio.Lock(),
-        QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"))),
+        QueryScheduler(broker, Lookups(ThreadPoolExecutor(1, "past"), small_rows)),
         min(settings.snapshot_events, _MEMTABLE_EVENTS_MAX // len(numbers)),
         JournalCache(broker),
     )

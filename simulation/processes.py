@@ -201,7 +201,10 @@ class ReaderProcess(Process):
 
     async def serve(self, connection: MemoryBroker) -> None:
         """Run as reader/bootstrap.py does, but end at the first partition that can't be served."""
-        await serve_on(connection, self.settings, asyncio.Event(), lambda: None, Quarantine([]))
+        # All lookups go to the simulated thread, or a run would depend on the page cache.
+        await serve_on(
+            connection, self.settings, asyncio.Event(), lambda: None, Quarantine([]), small_rows=0
+        )
 
 
 class ProxyProcess(Process):

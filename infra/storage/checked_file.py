@@ -16,6 +16,7 @@ import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from errno import EACCES, EROFS
 from itertools import starmap
 from pathlib import Path
@@ -57,6 +58,23 @@ class CorruptFileError(Exception):
 
 class MissingFileError(CorruptFileError):
     """The whole file is lost, or was never written."""
+
+
+class NotCachedError(Exception):
+    """A read would have to wait for the disk, which `page_cache_only` forbids."""
+
+
+_IS_CACHE_ONLY: Final = ContextVar("is_cache_only", default=False)
+
+
+@contextmanager
+def page_cache_only() -> Iterator[None]:
+    """Make this thread's reads raise NotCachedError instead of waiting for the disk."""
+    token = _IS_CACHE_ONLY.set(True)
+    try:
+        yield
+    finally:
+        _IS_CACHE_ONLY.reset(token)
 
 
 @contextmanager
@@ -220,7 +238,16 @@ class CheckedFile(CheckedContent):
             size = -(-(at % CONTENT_BYTES + size) // CONTENT_BYTES) * _BLOCK_BYTES
             os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
 
+    def _pread_cached(self, position: int, count: int) -> bytes:
+        blocks, at = bytearray(count * _BLOCK_BYTES), position * _BLOCK_BYTES
+        with suppress(OSError):  # also raised if the file system doesn't support the flag
+            if _NO_WAIT and os.preadv(self._descriptor, [blocks], at, _NO_WAIT) == len(blocks):
+                return bytes(blocks)
+        raise NotCachedError
+
     def _pread(self, position: int, count: int) -> bytes:
+        if _IS_CACHE_ONLY.get():
+            return self._pread_cached(position, count)
         try:
             blocks = os.pread(self._descriptor, count * _BLOCK_BYTES, position * _BLOCK_BYTES)
         except OSError as error:

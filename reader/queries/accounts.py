@@ -1,6 +1,6 @@
 """Serves account queries: current and point-in-time state, statements, listings and totals.
 
-Current state comes straight from the in-memory projection. Historical lookups run in a thread.
+Current state comes straight from the in-memory projection. The history is read in lookups.
 """
 
 import asyncio
@@ -173,7 +173,7 @@ class AccountQueryHandler:
 
         return Lookup(lookup, SEARCH_ROWS * (1 + len(currencies)))
 
-    # --- in the thread ---
+    # --- in lookups, which may run in a thread ---
 
     def _account_as_of(self, account: Account, query: AccountQuery, tip: int) -> Response:
         sequence = tip

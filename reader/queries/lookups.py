@@ -1,8 +1,9 @@
-"""Runs the historical lookups of all of a reader's partitions in one thread, with load shedding.
+"""Runs the historical lookups of all of a reader's partitions, with load shedding.
 
-Lookups go to the thread in groups, because a handover costs more than a small lookup, and callers
-take turns. One that has been queued for LOOKUP_WAIT_S is shed, so the thread recovers quickly from
-a burst.
+Callers take turns. A small lookup runs on the event loop if memory and the page cache are enough,
+because a thread would compete with the loop for the GIL after every read. The others go to one
+thread, in groups. A lookup that has been queued for LOOKUP_WAIT_S is shed, so the reader recovers
+quickly from a burst.
 """
 
 import asyncio
@@ -12,24 +13,29 @@ from typing import Final
 
 from msgspec import Struct
 
+from contracts.limits import PAGE_ENTRIES_DEFAULT
 from contracts.messages.queries import Overloaded, Response
 from infra.runtime.fair_queue import FairQueue
+from infra.storage.checked_file import NotCachedError, page_cache_only
 
 LOOKUPS_MAX: Final = 1_024
 """Maximum number of queued lookups. Beyond that, the caller with the most loses its newest."""
 
 LOOKUP_WAIT_S: Final = 1.0
-"""Longest time that a lookup waits for the thread. Most take less than a millisecond."""
+"""Longest time that a lookup waits for its turn. Most take less than a millisecond."""
 
 SEARCH_ROWS: Final = 16
 """The cost of one search in the history, such as by key or by time, as a number of rows."""
 
-_GROUP_ROWS: Final = 500
-"""Rows that a group of lookups reads, which takes a few milliseconds at most."""
+SMALL_ROWS: Final = PAGE_ENTRIES_DEFAULT + SEARCH_ROWS
+"""The largest lookup that is tried on the event loop: a page of the default size, with a cursor."""
+
+_TURN_ROWS: Final = 256
+"""Rows that are read in one turn, which takes a few milliseconds at most."""
 
 
 class Lookup(Struct, frozen=True):
-    """The part of a query's work that may read files."""
+    """The part of a query's work that may read files. It has no effects, so it may run twice."""
 
     run: Callable[[], Response]
     rows: int
@@ -53,12 +59,18 @@ class _Queued(Struct, frozen=True):
 
 
 class Lookups:
-    """Runs lookups in one thread, bounding both queue length and queueing time."""
+    """Runs lookups, bounding both queue length and queueing time."""
 
     def __init__(
-        self, thread: Executor, count_max: int = LOOKUPS_MAX, wait_s: float = LOOKUP_WAIT_S
+        self,
+        thread: Executor,
+        small_rows: int = SMALL_ROWS,
+        count_max: int = LOOKUPS_MAX,
+        wait_s: float = LOOKUP_WAIT_S,
     ) -> None:
+        """`small_rows` is the largest lookup that is tried on the event loop."""
         self._thread = thread
+        self._small_rows = small_rows
         self._count_max = count_max
         self._wait_s = wait_s
         self._loop = asyncio.get_running_loop()
@@ -77,19 +89,42 @@ class Lookups:
         """Run the queued lookups until cancelled."""
         while True:
             await self._has_work.wait()
-            self._has_work.clear()
-            while group := self._queue.take(_GROUP_ROWS):
-                now_s = self._loop.time()
-                outcomes = await self._loop.run_in_executor(self._thread, _run_all, group, now_s)
+            if group := self._try_on_loop(self._queue.take(_TURN_ROWS)):
+                lookups = [queued.lookup for queued in group]
+                outcomes = await self._loop.run_in_executor(self._thread, _run_all, lookups)
                 for queued, outcome in zip(group, outcomes, strict=True):
                     queued.done(outcome)
+            if self._queue:
+                await asyncio.sleep(0)  # noqa: TID251  # yields
+            else:
+                self._has_work.clear()
+
+    def _try_on_loop(self, turn: list[_Queued]) -> list[_Queued]:
+        """Finish the lookups that need no thread, and return the others."""
+        now_s, others = self._loop.time(), []
+        for queued in turn:
+            if now_s > queued.until_s:
+                queued.done(Overloaded())
+            elif (outcome := self._from_cache(queued.lookup)) is None:
+                others.append(queued)
+            else:
+                queued.done(outcome)
+        return others
+
+    def _from_cache(self, lookup: Lookup) -> Response | Exception | None:
+        if lookup.rows > self._small_rows:
+            return None
+        with page_cache_only():
+            outcome = _outcome_of(lookup)
+        return None if isinstance(outcome, NotCachedError) else outcome
 
 
-def _run_all(group: list[_Queued], now_s: float) -> list[Response | Exception]:
-    outcomes: list[Response | Exception] = []
-    for queued in group:
-        try:
-            outcomes.append(queued.lookup.run() if now_s <= queued.until_s else Overloaded())
-        except Exception as error:  # noqa: BLE001  # passed on, so that the others still run
-            outcomes.append(error)
-    return outcomes
+def _run_all(lookups: list[Lookup]) -> list[Response | Exception]:
+    return [*map(_outcome_of, lookups)]
+
+
+def _outcome_of(lookup: Lookup) -> Response | Exception:
+    try:
+        return lookup.run()
+    except Exception as error:  # noqa: BLE001  # passed on, so that the others still run
+        return error

@@ -1,7 +1,7 @@
 """Serves transfer queries: by idempotency key, the newest, the unfinished, and their steps.
 
-The newest transfers are looked up in a thread. A single transfer is looked up on the event loop,
-which is faster than handing it to a thread.
+The newest transfers are read in a lookup. A single transfer is read on the event loop, because its
+response combines the history with the projection.
 """
 
 from collections.abc import Iterable

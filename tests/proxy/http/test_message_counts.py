@@ -145,8 +145,8 @@ async def status_of(server: HttpServer, data: bytes) -> int:
     [
         (balance, 1, 6),
         (balance, 4, 18),
-        (history, 1, 6),
-        (history, 4, 18),
+        (history, 1, 20),
+        (history, 4, 32),
         (transfer, 1, 7),
         (transfer, 4, 55),
         (purchase, 1, 7),

@@ -1,12 +1,18 @@
 """Lookups share a slow disk: callers take turns, and load shedding bounds the queue."""
 
 import asyncio
+import os
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from typing import Final
+
+import pytest
 
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import ClockResponse, Overloaded, Response
+from infra.storage.checked_file import CheckedFile, write_file
 from reader.queries.lookups import LOOKUP_WAIT_S, Lookup, Lookups
 from tests.proxy.world import running
 
@@ -27,7 +33,7 @@ async def outcomes_of(
         done.put_nowait((caller, outcome))
 
     with ThreadPoolExecutor(1) as thread:
-        lookups = Lookups(thread, count_max, wait_s)
+        lookups = Lookups(thread, count_max=count_max, wait_s=wait_s)
         for caller, lookup in submitted:
             lookups.submit(caller, lookup, partial(note, caller))
         async with running(lookups.run()):
@@ -63,3 +69,30 @@ async def test_a_lookup_that_fails_does_not_affect_the_others_in_its_group() -> 
 
     outcomes = await outcomes_of([("ann", SMALL), ("ann", Lookup(fail, 1)), ("bob", SMALL)])
     assert outcomes == [("ann", FOUND), ("ann", error), ("bob", FOUND)]
+
+
+async def test_only_a_small_lookup_that_need_not_wait_for_the_disk_runs_on_the_loop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_file(tmp_path / "file", [b"content"])
+    file, on_loop = CheckedFile(tmp_path / "file"), list[bool]()
+
+    def not_cached(*_: object) -> int:
+        raise BlockingIOError
+
+    def from_memory() -> Response:
+        on_loop.append(threading.current_thread() is threading.main_thread())
+        return FOUND
+
+    def from_disk() -> Response:
+        assert file.read(0, 7) == next(file.read_ranges([(0, 7)])) == b"content"
+        return from_memory()
+
+    monkeypatch.setattr(os, "preadv", not_cached)
+    for lookup in (
+        Lookup(from_memory, 1),
+        Lookup(from_memory, PAGE_ENTRIES_MAX),
+        Lookup(from_disk, 1),
+    ):
+        assert await outcomes_of([("ann", lookup)]) == [("ann", FOUND)]
+    assert on_loop == [True, False, False]
