@@ -52,7 +52,7 @@ class Row(Struct, frozen=True, array_like=True, gc=False):
     """Unix ms. Never decreases from one row to the next."""
 
 
-class _AnyRow(Struct, array_like=True, gc=False):
+class _RowHead(Struct, array_like=True, gc=False):
     """Decodes the leading fields of any kind of row."""
 
     tag: int
@@ -65,9 +65,9 @@ StoredRow = bytes | list[Any]
 
 _R = TypeVar("_R", bound=Row)
 _encode: Final = Encoder().encode
-_decode_any: Final = Decoder(_AnyRow).decode
+_decode_head: Final = Decoder(_RowHead).decode
 _sequence: Final = attrgetter("sequence")
-_type = lru_cache(np.dtype)
+_dtype = lru_cache(np.dtype)
 
 
 class Table:
@@ -81,7 +81,7 @@ class Table:
         self.format = " ".join(map(_format_of, columns)).encode()
         """The `struct` format of a row's fields."""
         types = ",".join(column.dtype.str for column in columns)
-        self.fields: NDArray[Any] = np.empty(len(columns[0]), _type(types))
+        self.fields: NDArray[Any] = np.empty(len(columns[0]), _dtype(types))
         for name, column in zip(self.fields.dtype.names or (), columns, strict=True):
             self.fields[name] = column
         self.data = self.fields.view(np.uint8).data
@@ -159,7 +159,9 @@ class RowGroups:
         start = 0
         while start < len(rows):
             first = sequences[start]
-            room = self._room(_HEAD_BYTES + _OFFSET.size, len(encoded[start]) + _LIST_ROW_BYTES)
+            room = self._make_room(
+                _HEAD_BYTES + _OFFSET.size, len(encoded[start]) + _LIST_ROW_BYTES
+            )
             most = min(start + _BYTE_MAX, bisect_right(sequences, first | _BYTE_MAX, start))
             limit = bytes_before(start) + room
             end = bisect_right(indexes, limit, start + 2, most + 1, key=bytes_before) - 1
@@ -179,7 +181,7 @@ class RowGroups:
         data, row_format = table.data, table.format
         start = 0
         while start < total:
-            room = self._room(_HEAD_BYTES + 1 + len(row_format), size)
+            room = self._make_room(_HEAD_BYTES + 1 + len(row_format), size)
             end = start + min(room // size or 1, total - start, _BYTE_MAX)
             head = bytes([_TABLE, end - start, len(row_format)]) + row_format
             self.positions.append((table.first_sequence + start, table.at_ms, self.size))
@@ -187,7 +189,7 @@ class RowGroups:
             start = end
         self.last_sequence = table.first_sequence + total - 1
 
-    def _room(self, head_bytes: int, row_bytes: int) -> int:
+    def _make_room(self, head_bytes: int, row_bytes: int) -> int:
         """Return the bytes left for rows in this block, or in the next if no row fits here."""
         left = -(self._offset + self.size) % CONTENT_BYTES
         if left < head_bytes + row_bytes:
@@ -249,11 +251,11 @@ def first_row(group: bytes, first_sequence: int, first_ms: int) -> StoredRow:
 def row_after(group: bytes, at_ms: int) -> tuple[int, StoredRow] | None:
     """Return the first row after a time with its sequence, in a group that begins by that time."""
     indexes = range(group[1] if group[0] == _LIST else 0)
-    index = bisect_right(indexes, at_ms, key=lambda at: _decode_any(_list_row(group, at)).at_ms)
+    index = bisect_right(indexes, at_ms, key=lambda at: _decode_head(_list_row(group, at)).at_ms)
     if index == len(indexes):
         return None
     row = _list_row(group, index)
-    return _decode_any(row).sequence, row
+    return _decode_head(row).sequence, row
 
 
 def _list_row(group: bytes, index: int) -> bytes:

@@ -124,7 +124,7 @@ class EventFeed:
         """Return a partition's newest sequence once it is higher or time is up; None on failure."""
         with suppress(Problem):
             query = TipQuery(after_sequence)
-            response = await self._readers.query(partition, query, held_s=TIP_WAIT_MS / 1_000)
+            response = await self._readers.query(partition, query, long_poll_s=TIP_WAIT_MS / 1_000)
             if isinstance(response, ClockResponse):
                 return response.sequence
         return None

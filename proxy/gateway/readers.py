@@ -111,10 +111,10 @@ class Readers:
                     for data in query_frames(self._reply_to, numbered):
                         await self._broker.publish(subject, data)
 
-    async def query(self, partition: int, query: Query, *, held_s: float = 0) -> Response:
+    async def query(self, partition: int, query: Query, *, long_poll_s: float = 0) -> Response:
         """Return the first response from a reader of a partition.
 
-        `held_s` is how long a healthy reader may hold the query, and postpones hedging.
+        `long_poll_s` is how long a healthy reader may wait to respond, and postpones hedging.
         Raise Problem on timeout, or immediately if the reader or this proxy is overloaded.
         """
         if len(self._held) >= QUERIES_MAX:
@@ -123,7 +123,7 @@ class Readers:
             )
         if self._is_stopping:
             raise _timeout(partition)
-        held = self._hold(partition, query, held_s + _RETRY_S)
+        held = self._hold(partition, query, long_poll_s + _RETRY_S)
         try:
             encoded = await held.waiter
         finally:

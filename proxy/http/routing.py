@@ -41,7 +41,7 @@ class _Template:
     def __init__(self, path: str, methods: dict[str, Endpoint]) -> None:
         segments = [*enumerate(path.split("/"))]
         self.methods: Final = methods
-        self.names: Final = [(at, each[1:-1]) for at, each in segments if each.startswith("{")]
+        self.parameters: Final = [(at, each[1:-1]) for at, each in segments if each.startswith("{")]
         """The position and name of each parameter."""
         self.literals_of: Final = itemgetter(
             *(at for at, each in segments if not each.startswith("{"))
@@ -130,7 +130,7 @@ class Routes:
         segments = url.raw_path.split("/")
         for template in self._templates.get(len(segments), ()):
             if template.literals_of(segments) == template.literals:
-                pairs = [(name, unquote(segments[at])) for at, name in template.names]
+                pairs = [(name, unquote(segments[at])) for at, name in template.parameters]
                 query = url.raw_query_string
                 return template.methods, pairs + split_query(query) if query else pairs
         raise Problem(NOT_FOUND)

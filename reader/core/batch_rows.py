@@ -43,8 +43,8 @@ from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, RejectionRow, Transfer
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
-_RUN_ROWS: Final = 32
-"""Transfers are stored as a table in runs of this many, if all in the run moved money."""
+_SLICE_ROWS: Final = 32
+"""A batch is stored in slices of this many transfers. Those that all moved money become tables."""
 _REFERENCE_BYTES_PER_EVENT: Final = 375
 """Bytes of references for which one transfer of a batch counts as an ordinary event."""
 
@@ -114,7 +114,7 @@ class ColumnarRows(ABC):
         if self._is_posted.all():
             yield self._table
             return
-        starts = np.arange(0, count, _RUN_ROWS)
+        starts = np.arange(0, count, _SLICE_ROWS)
         are_posted = np.logical_and.reduceat(self._is_posted, starts)
         changes = starts[np.flatnonzero(np.diff(are_posted)) + 1].tolist()
         for start, end in pairwise([0, *changes, count]):

@@ -27,17 +27,11 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
     """
     if type(row) is TransferRow:
         if account == row.payer:
-            other, amount_minor, balance_minor = (
-                row.payee,
-                -row.amount_minor,
-                row.payer_balance_minor,
-            )
+            other, amount_minor = row.payee, -row.amount_minor
+            balance_minor = row.payer_balance_minor
         else:
-            other, amount_minor, balance_minor = (
-                row.payer,
-                row.amount_minor,
-                row.payee_balance_minor,
-            )
+            other, amount_minor = row.payer, row.amount_minor
+            balance_minor = row.payee_balance_minor
         return [
             Entry(
                 row.sequence,

@@ -157,14 +157,14 @@ class QueryDispatcher:
     def respond(self, query: Query) -> Response | Lookup | Scan:
         """Respond to a query that has finished waiting. Raise CorruptFileError."""
         if _required_sequence(query) > self._projected.reached:
-            return self.missing(Missing.SEQUENCE)
+            return self.not_found(Missing.SEQUENCE)
         outcome = self._dispatch(query)
         if cursor := self._page_cursor(query):
             assert not isinstance(outcome, Scan)
-            return self._verified(cursor, outcome)
+            return self._with_cursor_check(cursor, outcome)
         return outcome
 
-    def missing(self, missing: Missing) -> NotFound:
+    def not_found(self, missing: Missing) -> NotFound:
         """Return the response that says what is missing at the present sequence."""
         return NotFound(self._partition, self._projection.cursor.tip.sequence, missing)
 
@@ -179,7 +179,7 @@ class QueryDispatcher:
                 return EventCursor(rank.sequence, rank.at_ms)
         return None
 
-    def _verified(self, cursor: EventCursor, page: Response | Lookup) -> Lookup:
+    def _with_cursor_check(self, cursor: EventCursor, page: Response | Lookup) -> Lookup:
         """Return a lookup that responds with a page only if its cursor is in this history."""
         tip = self._tip()
 
@@ -238,7 +238,7 @@ class QueryDispatcher:
 
     async def _respond_feed(self, query: FeedQuery) -> Response:
         found = await self._feed.respond(query, self._projection.cursor)
-        return self.missing(found) if isinstance(found, Missing) else found
+        return self.not_found(found) if isinstance(found, Missing) else found
 
     def _respond_changes(self, query: ChangesQuery) -> Response | Lookup:
         gaps = [(gap, self._directory.account(gap.account_id, gap.owner)) for gap in query.gaps]

@@ -118,7 +118,7 @@ class QueryScheduler:
             if has_reached:
                 self._admit(job)
             else:
-                self._finish(job, dispatcher.missing(Missing.JOURNAL_END))
+                self._finish(job, dispatcher.not_found(Missing.JOURNAL_END))
 
     def _admit(self, job: _Job) -> None:
         if job.dispatcher.is_behind(job.query):

@@ -11,5 +11,5 @@ from reader.core import batch_rows, projection
 def batches_of_three_stay_columns() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(projection, "COLUMNS_MIN", 3)
-        patch.setattr(batch_rows, "_RUN_ROWS", 2)
+        patch.setattr(batch_rows, "_SLICE_ROWS", 2)
         yield

@@ -42,7 +42,7 @@ class Appends:
     def __init__(self, client: Client, *, timeout_s: float) -> None:
         self._client = client
         self._timeout_s = timeout_s
-        self._late = f"no acknowledgement within {timeout_s} s"
+        self._timeout_reason = f"no acknowledgement within {timeout_s} s"
         self._loop = asyncio.get_running_loop()
         self._inbox = ""
         self._count = 0
@@ -65,7 +65,7 @@ class Appends:
             headers[NOTE] = note
         self._client.send(subject, data, f"{self._inbox}.{number}", headers)
         future: asyncio.Future[int] = self._loop.create_future()
-        timer = self._loop.call_later(self._timeout_s, self._time_out, number, self._late)
+        timer = self._loop.call_later(self._timeout_s, self._time_out, number, self._timeout_reason)
         self._in_flight[number] = subject, future, timer
         return future
 

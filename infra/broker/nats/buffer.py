@@ -57,7 +57,7 @@ class OrderedBuffer:
         self._messages: deque[StoredMessage] = deque()
         self._byte_count = 0
         self._arrived = asyncio.Event()
-        self._deferred: deque[Message] = deque()
+        self._overflow: deque[Message] = deque()
         """What the consumer sent while the buffer was full. Its flow control request waits here
         too, which applies backpressure to NATS.
         """
@@ -73,7 +73,7 @@ class OrderedBuffer:
     def begin(self) -> int:
         """Expect a new consumer, and return the stream sequence with which it must begin."""
         self._active.clear()
-        self._deferred.clear()
+        self._overflow.clear()
         self._consumer_sequence = 0
         self._duplicate = None if self._may_rewind else self.last
         if self.last is None:
@@ -99,7 +99,7 @@ class OrderedBuffer:
     def close(self) -> None:
         """End the iteration."""
         self._is_closed = True
-        self._deferred.clear()
+        self._overflow.clear()
         self._arrived.set()
 
     # --- read ---
@@ -128,8 +128,8 @@ class OrderedBuffer:
             count = min(len(self._messages), _GROUP_MESSAGES_MAX)
             group = [self._messages.popleft() for _ in range(count)]
             self._byte_count -= sum(len(message.data) for message in group)
-            while self._deferred and not self.is_full:
-                self._handle(self._deferred.popleft())
+            while self._overflow and not self.is_full:
+                self._handle(self._overflow.popleft())
             yield group
             if self._messages:
                 await asyncio.sleep(0)  # let other tasks run during a long catch-up
@@ -138,8 +138,8 @@ class OrderedBuffer:
 
     def receive(self, message: Message) -> None:
         """Take a stream message, heartbeat or flow control request of the current consumer."""
-        if self._deferred or self.is_full:
-            self._deferred.append(message)
+        if self._overflow or self.is_full:
+            self._overflow.append(message)
         else:
             self._handle(message)
 
