@@ -69,7 +69,8 @@ async def serve_on(
 
     `ready` is called once, on catching up with the journals as they were at startup. A partition
     whose journal can't be trusted is quarantined while the others go on. If no needed partition
-    remains, raise the last error, which a restart will not fix. `small_rows` is that of `Lookups`.
+    remains, raise the last error, which a restart will not fix. Lookups of more than `small_rows`
+    rows always run in a thread.
     """
     numbers = settings.served
     quarantine = quarantine or Quarantine(numbers)

@@ -234,14 +234,14 @@ class QueryFrame(Struct, frozen=True, array_like=True):
     reply_to: str
     """The sender's `subjects.response_subject`."""
     queries: list[tuple[int, str | None, Raw]]
-    """The number, the caller's name and the `encode_query` of each. A resend keeps its number."""
+    """For each query: its number, which a resend keeps, its caller, and the encoded query."""
 
 
 class ResponseFrame(Struct, frozen=True, array_like=True):
     """Responses for one process, to queries from any of its frames."""
 
     responses: list[tuple[int, Raw]]
-    """The query's number and the `encode_response` of each."""
+    """For each response: its query's number, and the encoded response."""
 
 
 _T = TypeVar("_T")
@@ -297,7 +297,7 @@ QUERY_FRAME: Final = _Codec(QueryFrame)
 RESPONSE_FRAME: Final = _Codec(ResponseFrame)
 
 _PACKED_BYTES_MAX: Final = FRAME_BYTES_MAX // 4
-"""Size of a frame of queries or responses, unless it has only one."""
+"""Maximum size of a frame of queries or responses. A larger item gets a frame of its own."""
 _ITEM_OVERHEAD_BYTES_MAX: Final = CALLER_LENGTH_MAX + 16
 
 

@@ -570,7 +570,7 @@ class AssetsResponse(Struct, frozen=True, array_like=True, tag=40):
 
 
 class Overloaded(Struct, frozen=True, array_like=True, tag=8):
-    """Load shedding: the query is rejected because too many others wait for the reader's disk."""
+    """Load shedding: the query is rejected because the reader has too many lookups or scans."""
 
 
 Response = (

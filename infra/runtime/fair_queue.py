@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class FairQueue(Generic[T]):
-    """Items that wait for their caller's turn. Each has a cost, in a unit of the owner's choice."""
+    """Items that wait for their caller's turn. Each has a cost, in any unit, such as rows."""
 
     def __init__(self) -> None:
         self._queues = OrderedDict[str | None, deque[tuple[T, int]]]()
@@ -32,7 +32,8 @@ class FairQueue(Generic[T]):
     def take(self, budget: int) -> list[T]:
         """Remove and return the next items, until their cost reaches `budget`.
 
-        A caller's turn ends when its queue is empty or the budget is spent.
+        One call is one turn. A caller whose queue runs empty leaves the rest of it to the next.
+        The last item may exceed the budget, and the excess is not carried over.
         """
         taken: list[T] = []
         while self._queues and budget > 0:

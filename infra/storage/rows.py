@@ -31,7 +31,7 @@ _CHUNK_ROWS: Final = 1_024
 _LONG_BYTES: Final = 128
 """Most rows are shorter, because they have short ids and references."""
 _NARROWED_ROWS: Final = 256
-"""A table with longer rows is narrowed again for every so many rows."""
+"""A table with longer rows is split into parts of this many, each with its own column widths."""
 
 _LIST: Final = 1
 _TABLE: Final = 2
@@ -146,7 +146,7 @@ class RowGroups:
         self._append(bytes(-self.size % CONTENT_BYTES))
 
     def _add_list(self, rows: Sequence[Row]) -> None:
-        """The sequences in one group differ only in their low byte."""
+        """Append rows as lists. The sequences in one list differ only in their low byte."""
         encoded, sequences = [*map(_encode, rows)], [*map(_sequence, rows)]
         offsets = [*accumulate(map(len, encoded), initial=0)]
         packed_offsets = struct.pack(f"<{len(offsets)}I", *offsets)
@@ -190,7 +190,7 @@ class RowGroups:
         self.last_sequence = table.first_sequence + total - 1
 
     def _make_room(self, head_bytes: int, row_bytes: int) -> int:
-        """Return the bytes left for rows in this block, or in the next if no row fits here."""
+        """Return the bytes left for rows in this block. If no row fits, pad to the next first."""
         left = -(self._offset + self.size) % CONTENT_BYTES
         if left < head_bytes + row_bytes:
             self._append(bytes(left))

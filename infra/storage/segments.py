@@ -31,7 +31,7 @@ KEYS_MAX: Final = 1 << 30
 """Exclusive upper limit of keys."""
 
 _MAGIC: Final = b"rows\0\0\0\3"
-"""Any other counts as corruption. The encoding of rows is versioned by the snapshot's state."""
+"""A different magic counts as corruption. The tag of the reader's `State` versions the rows."""
 _HEAD: Final = struct.Struct("<8s6q")
 _NUMBER_BYTES: Final = 8
 _MARK_DISTANCE: Final = 512

@@ -128,7 +128,7 @@ class Gateway:
         self._roster: Roster = {}
 
     async def run(self) -> None:
-        """Send commands and queries, and receive their outcomes, until cancelled."""
+        """Send commands and queries, and receive results and responses, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._readers.run())
             tasks.create_task(self._poll_status())

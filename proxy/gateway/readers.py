@@ -6,8 +6,8 @@ partition. If that reader dies, they are lost silently, so after 0.6 s they are 
 enforces a query's consistency on its own. Every copy was sent after the request arrived, so each
 response is linearizable.
 
-A large response takes milliseconds to render. So callers take turns to receive theirs, and the
-event loop runs between two turns.
+A large response takes milliseconds to render, so callers take turns to receive theirs (fair
+queueing), and the event loop runs after each turn.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ from proxy.problems import QUERY_TIMEOUT, Problem
 _log = logging.getLogger(__name__)
 
 CALLER: Final = ContextVar[str | None]("caller", default=None)
-"""The name of the client that the current task works for. Its queries use that client's turns."""
+"""The caller in whose turns the current task's queries are served. It is set for each request."""
 
 QUERIES_MAX: Final = 4_096
 """Held queries per proxy process. Beyond that, load is shed: queries fail immediately."""

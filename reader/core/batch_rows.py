@@ -83,7 +83,7 @@ class ColumnarRows(ABC):
         return self._row(index) if index >= 0 else None
 
     def rows_at(self, sequences: Sequence[int]) -> Iterator[TransferRow | RejectionRow]:
-        """Yield the rows with these sequences, which come from `sequences`."""
+        """Yield the rows with these sequences, which the method `sequences` returned."""
         return map(self._row, [sequence - self.first_sequence for sequence in sequences])
 
     def first_after(self, at_ms: int) -> int | None:

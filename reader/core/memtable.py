@@ -33,7 +33,7 @@ class EventRows:
         self._fingerprints = fingerprints
         self.rows: list[AnyRow] = []
         self._sequences = array("q")
-        """The sequences of the first rows. Searching them is faster than visiting the rows."""
+        """The rows' sequences, extended by `rows_at`. They are faster to search than the rows."""
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
         """Row key → sequences of its rows, ascending."""
         self.sequence_by_key: dict[IdempotencyKey, int] = {}
@@ -50,7 +50,7 @@ class EventRows:
         return self.rows[at - 1] if at else None
 
     def rows_at(self, sequences: Sequence[int]) -> list[AnyRow]:
-        """Return the rows with these sequences, which come from `sequences`."""
+        """Return the rows with these sequences, which the method `sequences` returned."""
         rows, known = self.rows, self._sequences
         if (count := len(known)) < len(rows):
             added = array("q", map(_sequence, rows[count:]))

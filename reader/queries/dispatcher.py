@@ -2,7 +2,8 @@
 
 A query first waits until the reader has reached the journal's end, unless it may be stale, and the
 sequence that it requires. Current state then comes from the in-memory projection, with no await
-while the response is built. Anything slower is returned to the scheduler, as a lookup or a scan.
+while the response is built. Transfers and closed holds are found by key in the same call, which may
+read a file. Any other read of the history is returned to the scheduler, as a lookup or a scan.
 """
 
 import asyncio
@@ -94,7 +95,7 @@ class QueryDispatcher:
         on_damage: Callable[[CorruptFileError], None],
         journal: JournalCache,
     ) -> None:
-        """`projected` counts sequences. `catch_up` is that of the partition's ReadIndex."""
+        """`projected` counts sequences. `catch_up` is the partition's `ReadIndex.catch_up`."""
         self._partition = partition
         self._projection = projection
         self._directory = projection.directory
@@ -138,7 +139,7 @@ class QueryDispatcher:
         return self._awaited_sequence(query) > self._projected.reached
 
     async def reach_sequence(self, query: Query, received_s: float) -> None:
-        """Wait for that event, or until the query's time runs out."""
+        """Wait for the event that a query needs, or until the query's time runs out."""
         wait_s = TIP_WAIT_MS / 1_000 if isinstance(query, TipQuery) else QUERY_WAIT_S
         with suppress(TimeoutError):
             async with asyncio.timeout_at(received_s + wait_s):

@@ -1,4 +1,4 @@
-"""Serves hold queries. Open holds are in memory; the others take one lookup, on the event loop."""
+"""Serves hold queries. Open holds are in memory; the others are found by key, on the event loop."""
 
 from msgspec.structs import replace
 

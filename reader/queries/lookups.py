@@ -2,8 +2,8 @@
 
 Callers take turns. A small lookup runs on the event loop if memory and the page cache are enough,
 because a thread would compete with the loop for the GIL after every read. The others go to one
-thread, in groups. A lookup that has been queued for LOOKUP_WAIT_S is shed, so the reader recovers
-quickly from a burst.
+thread, a turn at a time. A lookup that has been queued for LOOKUP_WAIT_S is shed, so the reader
+recovers quickly from a burst.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from infra.runtime.fair_queue import FairQueue
 from infra.storage.checked_file import NotCachedError, page_cache_only
 
 LOOKUPS_MAX: Final = 1_024
-"""Maximum number of queued lookups. Beyond that, the caller with the most loses its newest."""
+"""Maximum number of queued lookups. Beyond that, the newest of the longest queue is shed."""
 
 LOOKUP_WAIT_S: Final = 1.0
 """Longest time that a lookup waits for its turn. Most take less than a millisecond."""

@@ -3,12 +3,12 @@
     frame ─▶ journal's end ─▶ sequence ─▶ caller's turn ─▶ response ─▶ frame
               (ReadIndex)                       └─▶ lookup or scan ─┘
 
-A frame's linearizable queries share one wait for the journal's end. After that each query goes its
-own way, so a slow one delays no other: its response follows in a later frame. Only a query that
-must wait for a sequence, or that scans, gets a task.
+A frame's linearizable queries share one wait for the journal's end. After that each query is served
+independently, so the others don't wait for a slow one: its response follows in a later frame. Only
+a query that must wait for a sequence, or that scans, gets its own task.
 
-Callers take turns, and the event loop runs between two turns. So a flood of queries delays neither
-the journal and its results nor another caller by more than a turn at each step.
+Callers take turns (fair queueing), and the scheduler yields to the event loop after each turn. A
+caller's backlog therefore delays results, and other callers' queries, by one turn at a time.
 """
 
 import asyncio
@@ -83,7 +83,7 @@ class QueryScheduler:
             _log.error("Queries can't be read: %s. Run all services of one version.", error)
             return
         if not is_response_subject(frame.reply_to):
-            return  # a reader may publish to subjects that the sender may not
+            return  # or the sender could use this reader's permissions to publish elsewhere
         now_s, linearizable = self._loop.time(), []
         for number, caller, encoded in frame.queries:
             try:
@@ -144,7 +144,7 @@ class QueryScheduler:
     async def _take_turns(self) -> None:
         while True:
             await self._has_work.wait()
-            # Dropping what no proxy waits for any more bounds the queue.
+            # Queries that have timed out in their proxy are dropped, which bounds the queue.
             oldest_s = self._loop.time() - QUERY_TIMEOUT_MS / 1_000
             for job in self._ready.take(_TURN_ROWS):
                 if job.received_s >= oldest_s:
@@ -179,7 +179,7 @@ class QueryScheduler:
             self._finish(job, error)
 
     def _finish(self, job: _Job, outcome: Response | Lookup | Exception) -> None:
-        """Send a response, or queue the lookup for it. After a failure the proxy resends."""
+        """Queue a response or a lookup. A failure gets no response, so the proxy resends."""
         if isinstance(outcome, Lookup):
             self._lookups.submit(job.caller, outcome, partial(self._finish, job))
         elif isinstance(outcome, CorruptFileError):

@@ -119,7 +119,7 @@ from writer.core.transfers import Transfers
 
 
 class _Handler(Struct, frozen=True):
-    """`Partition.decide`, `keys` and `after` for one type of message. By default, nothing."""
+    """`Partition.decide`, `keys` and `after` for one type of message. The defaults do nothing."""
 
     decide: Callable[[Any], Event | Blocked | Awaits | None] = lambda _message: None
     keys: Callable[[Any], list[bytes]] = lambda _message: []

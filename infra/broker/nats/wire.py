@@ -145,9 +145,10 @@ class Client(nats.aio.client.Client):
         reply: str = "",
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """Publish a message. Those of one event loop iteration share a system call.
+        """Publish a message. All messages of one event loop iteration share a system call.
 
-        Raise nats.errors.Error, without sending or buffering anything.
+        Raise nats.errors.Error if the connection is down or the message is invalid. It is then
+        neither sent nor buffered.
         """
         if self._status != self.CONNECTED:
             raise nats.errors.Error("not connected")
@@ -238,8 +239,8 @@ class Client(nats.aio.client.Client):
 def new_token() -> str:
     """Return an unguessable token for a reply subject.
 
-    A reader sees the reply subjects of requests. If they held a counter, an attacker with a
-    reader's password could respond ahead of NATS when a proxy reads the API keys.
+    A reader sees the reply subjects of status requests. If they held a counter, an attacker with
+    a reader's password could respond ahead of NATS when a proxy reads the API keys.
     """
     return secrets.token_hex(11)
 
