@@ -61,7 +61,7 @@ class MissingFileError(CorruptFileError):
 
 
 class NotCachedError(Exception):
-    """A read would have to wait for the disk, which `page_cache_only` forbids."""
+    """A read would wait for the disk or build an index, which `page_cache_only` forbids."""
 
 
 _IS_CACHE_ONLY: Final = ContextVar("is_cache_only", default=False)
@@ -75,6 +75,12 @@ def page_cache_only() -> Iterator[None]:
         yield
     finally:
         _IS_CACHE_ONLY.reset(token)
+
+
+def check_may_block() -> None:
+    """Raise NotCachedError within `page_cache_only`. Call it before work as slow as a disk."""
+    if _IS_CACHE_ONLY.get():
+        raise NotCachedError
 
 
 @contextmanager

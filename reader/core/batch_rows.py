@@ -29,6 +29,7 @@ from contracts.messages.frames import DecidedBatch, ReceivedBatch
 from contracts.postings import PostingColumn, batch_postings, net_changes
 from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED
+from infra.storage.checked_file import check_may_block
 from infra.storage.rows import Rows, Table
 from infra.storage.segments import index_range, newest_in, sequences_of, sorted_index
 from reader.core.fingerprints import (
@@ -104,6 +105,7 @@ class ColumnarRows(ABC):
     @cached_property
     def _index(self) -> memoryview:
         """The index entries as a segment has them, built by the first lookup."""
+        check_may_block()
         return sorted_index(self.index(), self.first_sequence).data
 
     # --- flushing ---
@@ -145,6 +147,7 @@ class ColumnarRows(ABC):
     @cached_property
     def _table(self) -> Table:
         """The rows, as if all transfers had moved money."""
+        check_may_block()
         return Table(self.first_sequence, self._at_ms, self._columns())
 
     def _reference_column(self) -> Texts:

@@ -31,7 +31,6 @@ from contracts.messages.frames import (
 )
 from contracts.messages.queries import (
     Missing,
-    Overloaded,
     Query,
     Response,
     decode_query,
@@ -174,7 +173,7 @@ class QueryScheduler:
             async with asyncio.timeout_at(job.received_s + QUERY_TIMEOUT_MS / 1_000), lock:
                 self._finish(job, await scan.run())
         except TimeoutError:
-            self._finish(job, Overloaded())
+            pass  # its proxy has given up too
         except Exception as error:  # noqa: BLE001  # `_finish` reports it
             self._finish(job, error)
 

@@ -7,10 +7,13 @@ import pytest
 from contracts.limits import ACCOUNT_HOLDS_MAX, TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import LinkedTransfer, Transaction
 from contracts.messages.queries import EntriesQuery
+from infra.storage.checked_file import NotCachedError, page_cache_only
 from reader.core.holds import OpenHolds
+from reader.core.projection import COLUMNS_MIN
 from reader.core.rows import Hold
 from tests.infra.storage.reads import BLOCK, counted_reads
-from tests.reader.histories import opened_writer
+from tests.reader.desk import Desk
+from tests.reader.histories import issuer_and_anna, opened_writer, transfer
 from tests.reader.running import Journals, Running
 
 
@@ -27,6 +30,20 @@ async def test_a_page_reads_only_the_transactions_that_fill_it(
         page = await reader.query(EntriesQuery("anna", limit))
     assert page == writer.books.entries("anna", limit, None, tip=writer.tip.sequence)
     assert 0 < sum(reads) <= 6 * BLOCK, "the index, and two transactions"
+
+
+def test_the_event_loop_reads_a_batch_only_once_a_thread_has_indexed_it(tmp_path: Path) -> None:
+    desk, writer = Desk(tmp_path), issuer_and_anna()
+    writer.write_batch(
+        "p1", 1, [transfer("issuer", "anna", 1, f"t{n}") for n in range(COLUMNS_MIN)]
+    )
+    desk.take_all(writer.frames)
+    page = desk.projection.accounts.numbers["anna"], writer.tip.sequence + 1, 3
+    with page_cache_only(), pytest.raises(NotCachedError):
+        list(desk.history.entries_before(*page))
+    rows = list(desk.history.entries_before(*page))
+    with page_cache_only():
+        assert list(desk.history.entries_before(*page)) == rows != []
 
 
 def test_a_page_of_holds_visits_few_of_the_others() -> None:
