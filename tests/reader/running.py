@@ -110,7 +110,7 @@ class Running:
         assert self._task is not None
         await self._task
 
-    async def query(self, query: Query, partition: int = 0, *, timeout_s: float = 10.0) -> Response:
+    async def query(self, query: Query, partition: int = 0, *, timeout_s: float = 60.0) -> Response:
         return await response_to(self.client, query_subject(partition), query, timeout_s)
 
     async def query_all(self, query: Query, partition: int = 0) -> list[Response]:

@@ -330,11 +330,11 @@ async def test_a_reader_cannot_guess_a_proxys_next_reply_subject(
         subjects.append(query.reply.rpartition(".")[2])
         await query.respond(b"an answer")
 
-    await connections[Role.READER].client.subscribe("wallet.qry.0", cb=respond)
+    await connections[Role.READER].client.subscribe("wallet.status.reader", cb=respond)
     await all_sent(connections[Role.READER].client)
     async with connected(settings, Role.PROXY) as proxy:
         for _ in range(2):
-            await proxy.request("wallet.qry.0", b"", timeout_s=DEADLINE_S)
+            await proxy.request("wallet.status.reader", b"", timeout_s=DEADLINE_S)
     assert subjects[0][:8] != subjects[1][:8], "nats-py counts up"
 
 

@@ -227,14 +227,15 @@ async def test_an_account_shows_its_current_and_historical_state(wallet: Wallet)
         ("/wallet/accounts/bob?sequence=1", 404, "account_not_yet_open"),
         ("/wallet/accounts/bob?at=1970-01-01T00:00:00Z", 404, "account_not_yet_open"),
         ("/wallet/accounts/bob?at=2099-01-01T00:00:00Z", 409, "timestamp_in_future"),
-        ("/wallet/accounts/bob?min_sequence=99", 409, "sequence_not_reached"),
-        ("/wallet/accounts/bob?sequence=99", 409, "sequence_not_reached"),
+        ("/wallet/accounts/bob?min_sequence=99&consistency=stale", 409, "sequence_not_reached"),
+        ("/wallet/accounts/bob?sequence=99&consistency=stale", 409, "sequence_not_reached"),
     ],
 )
 async def test_each_kind_of_missing_resource_has_its_own_code(
     wallet: Wallet, monkeypatch: pytest.MonkeyPatch, path: str, status: int, code: str
 ) -> None:
-    monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
+    if code == "sequence_not_reached":  # these are stale, or the ReadIndex could time out first
+        monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
     response = await wallet.get(path)
     assert (response["status"], response["body"]["code"]) == (status, code)
     assert "Partition 0 is at sequence " in response["body"]["detail"]

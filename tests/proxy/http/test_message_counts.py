@@ -1,4 +1,4 @@
-"""Concurrent requests share broker messages, so that no feature can tax each request unseen.
+"""Concurrent requests share broker messages, and a change that adds some fails here.
 
 The requests go through the HTTP server, a writer and a reader, in virtual time. A message counts
 once for each hop, to the broker and from it; acknowledgements and ReadIndex requests count too.

@@ -94,9 +94,9 @@ async def test_a_slow_client_gets_the_newest_state_and_is_told_so(
     async with slow_socket(wallet) as slow, wallet.socket() as quick:
         await quick.subscribe("ann")
         slow.say(op="subscribe", accounts=["ann"])
+        heard = [await slow.hear_message()]  # a payment during the backfill would repeat the state
         delivered: list[dict[str, Any]] = []
         await pay_until_full(wallet, quick, delivered)
-        heard = [await slow.hear_message()]
         while heard[-1]["sequence"] < delivered[-1]["sequence"]:
             heard.append(await slow.hear_message())
     by_sequence = {each["sequence"]: each for each in delivered}

@@ -47,10 +47,8 @@ async def test_a_query_waits_for_the_sequence_that_it_requires(tmp_path: Path) -
         assert outcome == writer.books.transfer("issuer", "t1", tip=tip)
 
 
-async def test_a_sequence_that_never_arrives_is_reported_as_missing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("reader.queries.dispatcher.QUERY_WAIT_S", 0.01)
+@pytest.mark.virtual_time
+async def test_a_sequence_that_never_arrives_is_reported_as_missing(tmp_path: Path) -> None:
     journals, writer = Journals(), issuer_and_anna()
     await journals.append(writer.frames)
     async with Running(journals, tmp_path) as reader:
