@@ -127,6 +127,9 @@ FRAME_OVERHEAD_BYTES_MAX: Final = 192 * 1_024
 FRAME_BYTES_MAX: Final = 1_024 * 1_024
 """Largest NATS message that a service sends: the server's default `max_payload`."""
 
+RESPONSE_BYTES_MAX: Final = FRAME_BYTES_MAX - 64
+"""Largest response to a query, which then fills a frame. Only a forged query needs more."""
+
 HELD_REQUESTS_MAX: Final = 4_096
 """Requests that one proxy process holds open at a time. Beyond that it sheds load with 503."""
 

@@ -277,7 +277,9 @@ def members_of(body: bytes) -> list[tuple[str, object]]:
     Raise Problem if the body is not a JSON object.
     """
     try:
-        value = _MEMBERS.decode(body.decode("utf-8"))
+        text = body.decode("utf-8")
+        # `json.loads` explains a byte order mark, but would build a decoder for every body.
+        value = json.loads(text) if text.startswith("\ufeff") else _MEMBERS.decode(text)
     except (ValueError, RecursionError) as error:
         raise Problem(INVALID_JSON, f"The body is not JSON: {error}.") from None
     if not isinstance(value, Members):

@@ -124,6 +124,11 @@ class Memtable:
             yield pending
         yield from reversed(self._closed)
 
+    @property
+    def part_count(self) -> int:
+        """The number of parts, including the mutable one."""
+        return len(self._closed) + 1
+
     def add(self, part: ColumnarRows) -> None:
         """Append the rows of a batch."""
         self._close()

@@ -35,7 +35,10 @@ from reader.core.directory import Account
 from reader.core.projection import Projection
 from reader.core.rows import HOLDS
 from reader.queries.history import History
-from reader.queries.lookups import SEARCH_ROWS, Lookup, Scan
+from reader.queries.lookups import LOOKUP_ROWS_MAX, Lookup, Scan
+
+_REWIND_SEARCHES: Final = 2
+"""Searches for an account's past state: its balance and its holds."""
 
 _MISSING_HEADROOM_MINOR: Final = 2**62
 """See `FundsResponse`."""
@@ -79,10 +82,14 @@ class AccountQueryHandler:
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            return Lookup(lambda: self._entries_as_of(account, query, tip), query.limit)
+            rows = query.limit + self._history.search_rows
+            return Lookup(lambda: self._entries_as_of(account, query, tip), rows)
         if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
             return self._account_response(account, tip, at_ms)
-        return Lookup(lambda: self._account_as_of(account, query, tip), SEARCH_ROWS)
+        return Lookup(
+            lambda: self._account_as_of(account, query, tip),
+            _REWIND_SEARCHES * self._history.search_rows,
+        )
 
     def _statement(self, query: StatementQuery) -> Response | Lookup:
         """Return as many of the first entries in a range as fit in a page, in whole events."""
@@ -100,7 +107,7 @@ class AccountQueryHandler:
                 entries += added
             return EntriesResponse(self._partition, until, account.currency, entries, None)
 
-        return Lookup(lookup, PAGE_ENTRIES_MAX)
+        return Lookup(lookup, PAGE_ENTRIES_MAX + self._history.search_rows)
 
     def funds(self, query: FundsQuery) -> FundsResponse:
         """Return the current funds and headroom of many accounts."""
@@ -146,23 +153,31 @@ class AccountQueryHandler:
             ids += (each for each in candidates if numbers[each] < opened_count)
             after = candidates[-1]
             await asyncio.sleep(0)  # noqa: TID251  # yields: it may skip a million newer accounts
-        accounts = {each: self._directory.account(each) for each in ids[:limit]}
-        tip = self._projection.cursor.tip.sequence
+        accounts = [(each, now) for each in ids[:limit] if (now := self._directory.account(each))]
+        tip, rows = (
+            self._projection.cursor.tip.sequence,
+            _REWIND_SEARCHES * self._history.search_rows,
+        )
+        count = max(LOOKUP_ROWS_MAX // rows, 1)
 
-        def rewound() -> AccountsResponse:
-            sequence = at_sequence if at_ms is None else self._history.sequence_at(at_ms, tip)
-            then_ms = self._history.time_of(sequence)
-            return AccountsResponse(
-                {
+        def rewound(page: dict[str, AccountResponse]) -> AccountsResponse | Lookup:
+            """Return the page if it is complete, or else the lookup that extends it."""
+            part = accounts[len(page) : len(page) + count]
+
+            def lookup() -> AccountsResponse | Lookup:
+                sequence = at_sequence if at_ms is None else self._history.sequence_at(at_ms, tip)
+                then_ms = self._history.time_of(sequence)
+                added = {
                     each: self._account_response(
                         self._rewind(now, sequence, tip), sequence, then_ms
                     )
-                    for each, now in accounts.items()
-                    if now
+                    for each, now in part
                 }
-            )
+                return rewound(page | added)
 
-        return Lookup(rewound, SEARCH_ROWS * len(accounts)) if ids else AccountsResponse({})
+            return Lookup(lookup, rows * len(part)) if part else AccountsResponse(page)
+
+        return rewound({})
 
     def _totals(self, at_ms: int, tip: int) -> Lookup:
         currencies = [*self._accounts.currencies]
@@ -171,7 +186,7 @@ class AccountQueryHandler:
             totals = self._history.totals_at(at_ms, tip, len(currencies))
             return TotalsResponse(dict(zip(currencies, map(encode_totals, totals), strict=False)))
 
-        return Lookup(lookup, SEARCH_ROWS * (1 + len(currencies)))
+        return Lookup(lookup, self._history.search_rows * (1 + len(currencies)))
 
     # --- in lookups, which may run in a thread ---
 

@@ -51,7 +51,7 @@ from reader.queries.feed import FeedQueryHandler, empty_page, publisher_of
 from reader.queries.history import History
 from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
-from reader.queries.lookups import SEARCH_ROWS, Lookup, Scan
+from reader.queries.lookups import LOOKUP_ROWS_MAX, Lookup, Scan
 from reader.queries.transfers import TransferQueryHandler
 
 QUERY_WAIT_S: Final = SEQUENCE_WAIT_MS / 1_000
@@ -120,7 +120,7 @@ class QueryDispatcher:
         if query.consistency == "stale":
             return False
         if isinstance(query, CreditStepsQuery) and query.is_paid:
-            with suppress(CorruptFileError):  # serving the query reports it
+            with suppress(Exception):  # serving the query repeats this lookup, and reports it
                 steps = self.transfers.credit_steps(query).steps
                 return not any(step.step in PAYING_STEPS for step in steps)
         return True
@@ -155,6 +155,21 @@ class QueryDispatcher:
 
     # --- responding ---
 
+    def rows_on_loop(self, query: Query) -> int:
+        """Estimate what `respond` costs, in rows of a page. A lookup is charged when it runs."""
+        rows = 0
+        if isinstance(query, _PAGES_IN_MEMORY):
+            rows = query.limit
+        elif isinstance(query, _SEARCHES_BY_KEY):
+            rows = self._history.search_rows
+        elif isinstance(query, OutcomesQuery):
+            rows = self._history.search_rows * len(query.keys)
+        elif isinstance(query, ChangesQuery):
+            rows = len(query.gaps)
+        elif isinstance(query, FundsQuery):
+            rows = len(query.account_ids) // _FUNDS_BYTES_PER_ROW
+        return max(rows, 1)
+
     def respond(self, query: Query) -> Response | Lookup | Scan:
         """Respond to a query that has finished waiting. Raise CorruptFileError."""
         if _required_sequence(query) > self._projected.reached:
@@ -184,14 +199,15 @@ class QueryDispatcher:
         """Return a lookup that responds with a page only if its cursor is in this history."""
         tip = self._tip()
 
-        def lookup() -> Response:
+        def lookup() -> Response | Lookup:
             if self._is_replaced(cursor, tip):
                 return NotFound(self._partition, tip.sequence, Missing.HISTORY)
             if cursor.sequence > tip.sequence:
                 return NotFound(self._partition, tip.sequence, Missing.SEQUENCE)
             return page.run() if isinstance(page, Lookup) else page
 
-        return Lookup(lookup, SEARCH_ROWS + (page.rows if isinstance(page, Lookup) else 0))
+        page_rows = page.rows if isinstance(page, Lookup) else 0
+        return Lookup(lookup, self._history.search_rows + page_rows)
 
     def _tip(self) -> EventCursor:
         return EventCursor(self._projection.cursor.tip.sequence, self._projection.at_ms)
@@ -259,23 +275,9 @@ class QueryDispatcher:
         is_split = any(gap.remaining for gap in query.gaps)
         if not is_split and all(after is None or after >= tip.sequence for after in afters):
             return lookup(None)
-        return Lookup(lambda: lookup(self._history), limit + SEARCH_ROWS * len(gaps))
-
-
-def rows_on_loop(query: Query) -> int:
-    """Estimate what `respond` costs, in rows of a page. A lookup is charged when it runs."""
-    rows = 0
-    if isinstance(query, _PAGES_IN_MEMORY):
-        rows = query.limit
-    elif isinstance(query, _SEARCHES_BY_KEY):
-        rows = SEARCH_ROWS
-    elif isinstance(query, OutcomesQuery):
-        rows = SEARCH_ROWS * len(query.keys)
-    elif isinstance(query, ChangesQuery):
-        rows = len(query.gaps)
-    elif isinstance(query, FundsQuery):
-        rows = len(query.account_ids) // _FUNDS_BYTES_PER_ROW
-    return max(rows, 1)
+        search_rows = self._history.search_rows
+        del gaps[max(LOOKUP_ROWS_MAX // search_rows, 1) :]  # the proxy queries again for the rest
+        return Lookup(lambda: lookup(self._history), limit + search_rows * len(gaps))
 
 
 def _required_sequence(query: Query) -> int:

@@ -6,6 +6,7 @@ direction, so a lookup from any thread misses none.
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Final, TypeVar, cast
 
@@ -45,6 +46,8 @@ from reader.core.rows import (
     row_of,
 )
 
+_SEARCH_ROWS_MIN: Final = 8
+
 _FIRST_STRIDE: Final = 256
 """Events after a debit among which its settlement is looked for first."""
 
@@ -61,6 +64,17 @@ class History:
     def __init__(self, memtable: Memtable, files: PartitionStore) -> None:
         self._memtable = memtable
         self._files = files
+
+    @property
+    def search_rows(self) -> int:
+        """Estimate the cost of one search, by key or by time, as a number of rows read.
+
+        A search may visit every part, and small batches can leave over a thousand in the memtable.
+        """
+        rows = _SEARCH_ROWS_MIN + self._memtable.part_count
+        with suppress(CorruptFileError):  # the search reports it
+            rows += len(self._files.segments)
+        return rows
 
     # --- entries ---
 

@@ -13,7 +13,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import PAGE_ENTRIES_DEFAULT
 from contracts.messages.queries import Overloaded, Response
 from infra.runtime.fair_queue import FairQueue
 from infra.storage.checked_file import NotCachedError, page_cache_only
@@ -24,11 +23,11 @@ LOOKUPS_MAX: Final = 1_024
 LOOKUP_WAIT_S: Final = 1.0
 """Longest time that a lookup waits for its turn. Most take less than a millisecond."""
 
-SEARCH_ROWS: Final = 16
-"""The cost of one search in the history, such as by key or by time, as a number of rows."""
+SMALL_ROWS: Final = 128
+"""The largest lookup that is tried on the event loop. A page of the default size usually fits."""
 
-SMALL_ROWS: Final = PAGE_ENTRIES_DEFAULT + SEARCH_ROWS
-"""The largest lookup that is tried on the event loop: a page of the default size, with a cursor."""
+LOOKUP_ROWS_MAX: Final = 8_192
+"""The cost, about 0.1 s, beyond which a query about many accounts is split into several lookups."""
 
 _TURN_ROWS: Final = 256
 """Rows that are read in one turn, which takes a few milliseconds at most."""
@@ -37,7 +36,8 @@ _TURN_ROWS: Final = 256
 class Lookup(Struct, frozen=True):
     """The part of a query's work that may read files. It has no effects, so it may run twice."""
 
-    run: Callable[[], Response]
+    run: Callable[[], "Response | Lookup"]
+    """Returns the response, or the lookup that continues the work in a later turn."""
     rows: int
     """An estimate of its cost, as a number of rows read."""
 
@@ -48,8 +48,11 @@ class Scan(Struct, frozen=True):
     run: Callable[[], Awaitable[Response | Lookup]]
 
 
-Done = Callable[[Response | Exception], None]
-"""Receives a lookup's response, or what it raised, on the event loop."""
+Outcome = Response | Lookup | Exception
+"""What a lookup returned or raised."""
+
+Done = Callable[[Outcome], None]
+"""Receives a lookup's outcome, on the event loop."""
 
 
 class _Queued(Struct, frozen=True):
@@ -111,7 +114,7 @@ class Lookups:
                 queued.done(outcome)
         return others
 
-    def _from_cache(self, lookup: Lookup) -> Response | Exception | None:
+    def _from_cache(self, lookup: Lookup) -> Outcome | None:
         if lookup.rows > self._small_rows:
             return None
         with page_cache_only():
@@ -119,11 +122,11 @@ class Lookups:
         return None if isinstance(outcome, NotCachedError) else outcome
 
 
-def _run_all(lookups: list[Lookup]) -> list[Response | Exception]:
+def _run_all(lookups: list[Lookup]) -> list[Outcome]:
     return [*map(_outcome_of, lookups)]
 
 
-def _outcome_of(lookup: Lookup) -> Response | Exception:
+def _outcome_of(lookup: Lookup) -> Outcome:
     try:
         return lookup.run()
     except Exception as error:  # noqa: BLE001  # passed on, so that the others still run

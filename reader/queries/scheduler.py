@@ -22,7 +22,7 @@ from weakref import WeakValueDictionary
 
 from msgspec import Raw, Struct
 
-from contracts.limits import QUERY_TIMEOUT_MS
+from contracts.limits import QUERY_TIMEOUT_MS, RESPONSE_BYTES_MAX
 from contracts.messages.frames import (
     DECODE_ERRORS,
     QUERY_FRAME,
@@ -32,7 +32,6 @@ from contracts.messages.frames import (
 from contracts.messages.queries import (
     Missing,
     Query,
-    Response,
     decode_query,
     encode_response,
 )
@@ -40,8 +39,8 @@ from contracts.subjects import is_response_subject
 from infra.broker.port import Broker, DisconnectedError
 from infra.runtime.fair_queue import FairQueue
 from infra.storage.checked_file import CorruptFileError
-from reader.queries.dispatcher import QueryDispatcher, rows_on_loop
-from reader.queries.lookups import Lookup, Lookups, Scan
+from reader.queries.dispatcher import QueryDispatcher
+from reader.queries.lookups import Lookup, Lookups, Outcome, Scan
 
 _log = logging.getLogger(__name__)
 
@@ -130,7 +129,7 @@ class QueryScheduler:
         self._enqueue(job)
 
     def _enqueue(self, job: _Job) -> None:
-        self._ready.put(job.caller, job, rows_on_loop(job.query))
+        self._ready.put(job.caller, job, job.dispatcher.rows_on_loop(job.query))
         self._has_work.set()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -177,16 +176,19 @@ class QueryScheduler:
         except Exception as error:  # noqa: BLE001  # `_finish` reports it
             self._finish(job, error)
 
-    def _finish(self, job: _Job, outcome: Response | Lookup | Exception) -> None:
+    def _finish(self, job: _Job, outcome: Outcome) -> None:
         """Queue a response or a lookup. A failure gets no response, so the proxy resends."""
         if isinstance(outcome, Lookup):
-            self._lookups.submit(job.caller, outcome, partial(self._finish, job))
+            if self._loop.time() <= job.received_s + QUERY_TIMEOUT_MS / 1_000:
+                self._lookups.submit(job.caller, outcome, partial(self._finish, job))
         elif isinstance(outcome, CorruptFileError):
             job.dispatcher.on_damage(outcome)
         elif isinstance(outcome, Exception):
             _log.error("A query failed because of a bug. Report it.", exc_info=outcome)
+        elif len(encoded := encode_response(outcome)) > RESPONSE_BYTES_MAX:
+            _log.error("The response to a %s is too large to send.", type(job.query).__name__)
         else:
-            self._unsent[job.reply_to].append((job.number, encode_response(outcome)))
+            self._unsent[job.reply_to].append((job.number, encoded))
             self._has_work.set()
 
     async def _send(self) -> None:

@@ -184,7 +184,7 @@ class TransferQueryHandler:
             count = sum(size <= PAGE_ENTRIES_MAX for size in accumulate(map(_size, rows)))
             return replace(self._finished(rows[:count], tip), is_truncated=count < len(rows))
 
-        return Lookup(lookup, limit)
+        return Lookup(lookup, limit + self._history.search_rows)
 
     def _until(self, rank: Rank, tip: int, tip_ms: int) -> int:
         """Return the first sequence of this partition that does not come before a rank."""

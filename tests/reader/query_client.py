@@ -50,4 +50,6 @@ async def served(dispatcher: QueryDispatcher, query: Query) -> Response:
     outcome = dispatcher.respond(query)
     if isinstance(outcome, Scan):
         outcome = await outcome.run()
-    return outcome.run() if isinstance(outcome, Lookup) else outcome
+    while isinstance(outcome, Lookup):
+        outcome = outcome.run()
+    return outcome

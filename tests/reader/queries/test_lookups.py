@@ -13,23 +13,21 @@ import pytest
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import ClockResponse, Overloaded, Response
 from infra.storage.checked_file import CheckedFile, write_file
-from reader.queries.lookups import LOOKUP_WAIT_S, Lookup, Lookups
+from reader.queries.lookups import LOOKUP_WAIT_S, Lookup, Lookups, Outcome
 from tests.proxy.world import running
 
 FOUND: Final = ClockResponse(1, 1, 1)
 SMALL: Final = Lookup(lambda: FOUND, 1)
 LARGE: Final = Lookup(lambda: FOUND, PAGE_ENTRIES_MAX)
 
-Outcome = tuple[str, Response | Exception]
-
 
 async def outcomes_of(
     submitted: list[tuple[str, Lookup]], count_max: int = 100, wait_s: float = 600 * LOOKUP_WAIT_S
-) -> list[Outcome]:
+) -> list[tuple[str, Outcome]]:
     """Queue all lookups before any runs. Return callers and outcomes in the order of completion."""
-    done = asyncio.Queue[Outcome]()
+    done = asyncio.Queue[tuple[str, Outcome]]()
 
-    def note(caller: str, outcome: Response | Exception) -> None:
+    def note(caller: str, outcome: Outcome) -> None:
         done.put_nowait((caller, outcome))
 
     with ThreadPoolExecutor(1) as thread:

@@ -8,20 +8,25 @@ import pytest
 from msgspec import Raw
 
 from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX
+from contracts.messages.commands import OpenAccount
 from contracts.messages.feed import FeedQuery, Position
 from contracts.messages.frames import RESPONSE_FRAME, query_frames
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
     AccountsQuery,
+    AccountsResponse,
+    CreditStepsQuery,
     EntriesQuery,
     EntriesResponse,
     FundsQuery,
     FundsResponse,
     Query,
+    TransferQuery,
     encode_query,
 )
 from contracts.subjects import query_subject, response_subject, result_subject
+from reader.core.projection import COLUMNS_MIN
 from tests.reader.histories import issuer_and_anna, transfer
 from tests.reader.query_client import sent
 from tests.reader.running import Journals, Running
@@ -30,6 +35,7 @@ pytestmark = pytest.mark.virtual_time
 
 SUBJECT = query_subject(0)
 BALANCE = AccountQuery("anna")
+IDLE = 400
 
 
 async def journals_with(transfers: int = 0) -> Journals:
@@ -38,6 +44,20 @@ async def journals_with(transfers: int = 0) -> Journals:
         writer.write(
             [("p1", 1, [transfer("issuer", "anna", 1, f"{n:064}") for n in range(transfers)])]
         )
+    await journals.append(writer.frames)
+    return journals
+
+
+async def journals_with_batches() -> Journals:
+    """Return journals with idle accounts, and then batches that are each a part of the memtable."""
+    journals, writer = Journals(), issuer_and_anna()
+    writer.write([("p1", 1, [OpenAccount(f"idle-{n}", "USD", 0) for n in range(IDLE)])])
+    for batch in range(60):
+        rows = [
+            transfer(*(("issuer", "anna"), ("anna", "issuer"))[n % 2], 1, f"t{batch}-{n}")
+            for n in range(COLUMNS_MIN)
+        ]
+        writer.write_batch("p2", 1 + batch * COLUMNS_MIN, rows)
     await journals.append(writer.frames)
     return journals
 
@@ -90,6 +110,33 @@ async def test_a_result_does_not_wait_for_a_backlog_of_queries(tmp_path: Path) -
         assert got.qsize() < 20
 
 
+@pytest.mark.parametrize("query", [EntriesQuery("idle-0", 1), TransferQuery("idle-0", "t1")])
+async def test_a_turn_is_short_if_searches_must_visit_many_batches(
+    tmp_path: Path, query: Query
+) -> None:
+    callers = ["ann"] * 100 + ["bob"]
+    async with (
+        Running(await journals_with_batches(), tmp_path, snapshot_events=10**6) as reader,
+        sent(reader.client, SUBJECT, [query] * len(callers), callers) as got,
+    ):
+        served = [callers[(await got.get())[0]] for _ in callers]
+    assert served.index("bob") <= 4
+
+
+async def test_a_past_listing_of_many_accounts_leaves_turns_to_others(tmp_path: Path) -> None:
+    async with Running(await journals_with_batches(), tmp_path, snapshot_events=10**6) as reader:
+        idle = await reader.query(AccountQuery(f"idle-{IDLE - 1}"))
+        assert isinstance(idle, AccountResponse)
+        listing = AccountsQuery(PAGE_ENTRIES_MAX, at_sequence=idle.settings_sequence)
+        queries = [listing, *[EntriesQuery("anna", PAGE_ENTRIES_MAX)] * 20]
+        async with sent(reader.client, SUBJECT, queries, ["ann"] + ["bob"] * 20) as got:
+            responses = dict([await got.get() for _ in queries])
+    assert [*responses].index(0) >= 4, "its lookups alternate with the other caller's"
+    assert isinstance(page := responses[0], AccountsResponse)
+    assert [*page.accounts] == sorted(["anna", "issuer", *(f"idle-{n}" for n in range(IDLE))])
+    assert not any(account.posted_minor for account in page.accounts.values())
+
+
 async def test_frames_of_large_queries_and_responses_stay_within_the_limit(tmp_path: Path) -> None:
     funds = FundsQuery(" ".join(f"{n:064}" for n in range(10_000)))
     queries: Sequence[Query] = [funds] * 3 + [EntriesQuery("anna", PAGE_ENTRIES_MAX)] * 30
@@ -105,7 +152,12 @@ async def test_frames_of_large_queries_and_responses_stay_within_the_limit(tmp_p
 
 async def test_garbage_costs_no_other_query_its_response(tmp_path: Path) -> None:
     reply_to, frames = response_subject("test"), asyncio.Queue[bytes]()
-    numbered = [(1, None, Raw(b"\x91\x7f")), (2, None, encode_query(BALANCE))]
+    numbered = [
+        (1, None, Raw(b"\x91\x7f")),
+        (2, None, encode_query(BALANCE)),
+        (3, None, encode_query(CreditStepsQuery("anna", "x" * 300, "t1", is_paid=True))),
+        (4, None, encode_query(FundsQuery(" " * 100_000))),
+    ]
     async with Running(await journals_with(), tmp_path) as reader:
         await reader.client.subscribe(reply_to, frames.put_nowait)
         for data in (b"", b"\x01garbage", *query_frames(reply_to, [*numbered])):
