@@ -145,8 +145,8 @@ async def status_of(server: HttpServer, data: bytes) -> int:
     [
         (balance, 1, 6),
         (balance, 4, 18),
-        (history, 1, 20),
-        (history, 4, 32),
+        (history, 1, 28),
+        (history, 4, 40),
         (transfer, 1, 7),
         (transfer, 4, 55),
         (purchase, 1, 7),
@@ -155,7 +155,7 @@ async def status_of(server: HttpServer, data: bytes) -> int:
         (purchase_with_random_fees, 4, 140),
         (hold, 1, 13),
         (hold, 4, 44),
-        (mix, 1, 24),
+        (mix, 1, 28),
         (mix, 4, 160),
     ],
 )

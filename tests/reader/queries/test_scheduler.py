@@ -1,14 +1,16 @@
 """Queries share frames, but neither their waits nor their failures, and callers take turns."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 from msgspec import Raw
 
+from contracts.coordination import Coordination
 from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX
-from contracts.messages.commands import OpenAccount
+from contracts.messages.commands import Transfer
 from contracts.messages.feed import FeedQuery, Position
 from contracts.messages.frames import RESPONSE_FRAME, query_frames
 from contracts.messages.queries import (
@@ -26,9 +28,12 @@ from contracts.messages.queries import (
     encode_query,
 )
 from contracts.subjects import query_subject, response_subject, result_subject
+from infra.broker.port import Broker
+from proxy.requests.columns import columns_of
 from reader.core.projection import COLUMNS_MIN
+from tests.proxy.world import DEADLINE_S, WAIT_MS, World, opening, submit
 from tests.reader.histories import issuer_and_anna, transfer
-from tests.reader.query_client import sent
+from tests.reader.query_client import response_to, sent
 from tests.reader.running import Journals, Running
 
 pytestmark = pytest.mark.virtual_time
@@ -48,18 +53,20 @@ async def journals_with(transfers: int = 0) -> Journals:
     return journals
 
 
-async def journals_with_batches() -> Journals:
-    """Return journals with idle accounts, and then batches that are each a part of the memtable."""
-    journals, writer = Journals(), issuer_and_anna()
-    writer.write([("p1", 1, [OpenAccount(f"idle-{n}", "USD", 0) for n in range(IDLE)])])
-    for batch in range(60):
-        rows = [
-            transfer(*(("issuer", "anna"), ("anna", "issuer"))[n % 2], 1, f"t{batch}-{n}")
-            for n in range(COLUMNS_MIN)
-        ]
-        writer.write_batch("p2", 1 + batch * COLUMNS_MIN, rows)
-    await journals.append(writer.frames)
-    return journals
+@asynccontextmanager
+async def after_batches(folder: Path) -> AsyncIterator[Broker]:
+    """Run a wallet with idle accounts, and then batches that are each a part of the memtable."""
+    world = World(folder)
+    async with world.gateway() as gateway, world.writer(), world.reader():
+        await submit(
+            gateway, opening("a"), opening("b"), *(opening(f"idle-{n}") for n in range(IDLE))
+        )
+        for batch in range(60):
+            pair = ("b", "a") if batch % 2 else ("a", "b")
+            rows = [Transfer(*pair, 1, "USD", f"t{batch}-{n}") for n in range(COLUMNS_MIN)]
+            columns = columns_of(rows, [1] * len(rows), Coordination.CHOREOGRAPHY, None)
+            await gateway.submit_all(columns, wait_ms=WAIT_MS)
+        yield world.proxy_connection
 
 
 async def test_a_query_that_waits_does_not_delay_the_others_in_its_frame(tmp_path: Path) -> None:
@@ -116,24 +123,24 @@ async def test_a_turn_is_short_if_searches_must_visit_many_batches(
 ) -> None:
     callers = ["ann"] * 100 + ["bob"]
     async with (
-        Running(await journals_with_batches(), tmp_path, snapshot_events=10**6) as reader,
-        sent(reader.client, SUBJECT, [query] * len(callers), callers) as got,
+        after_batches(tmp_path) as broker,
+        sent(broker, SUBJECT, [query] * len(callers), callers) as got,
     ):
         served = [callers[(await got.get())[0]] for _ in callers]
     assert served.index("bob") <= 4
 
 
 async def test_a_past_listing_of_many_accounts_leaves_turns_to_others(tmp_path: Path) -> None:
-    async with Running(await journals_with_batches(), tmp_path, snapshot_events=10**6) as reader:
-        idle = await reader.query(AccountQuery(f"idle-{IDLE - 1}"))
+    async with after_batches(tmp_path) as broker:
+        idle = await response_to(broker, SUBJECT, AccountQuery(f"idle-{IDLE - 1}"), DEADLINE_S)
         assert isinstance(idle, AccountResponse)
         listing = AccountsQuery(PAGE_ENTRIES_MAX, at_sequence=idle.settings_sequence)
-        queries = [listing, *[EntriesQuery("anna", PAGE_ENTRIES_MAX)] * 20]
-        async with sent(reader.client, SUBJECT, queries, ["ann"] + ["bob"] * 20) as got:
+        queries: list[Query] = [listing, *[EntriesQuery("a", PAGE_ENTRIES_MAX)] * 20]
+        async with sent(broker, SUBJECT, queries, ["ann"] + ["bob"] * 20) as got:
             responses = dict([await got.get() for _ in queries])
     assert [*responses].index(0) >= 4, "its lookups alternate with the other caller's"
     assert isinstance(page := responses[0], AccountsResponse)
-    assert [*page.accounts] == sorted(["anna", "issuer", *(f"idle-{n}" for n in range(IDLE))])
+    assert [*page.accounts] == sorted(["a", "b", *(f"idle-{n}" for n in range(IDLE))])
     assert not any(account.posted_minor for account in page.accounts.values())
 
 
