@@ -40,11 +40,11 @@ FOUND_BUGS: Final = {
 }
 """Regression seeds, with the bug that each one found. Add every seed that fails."""
 
-REACH_ALL_CASES: Final = (7_116, 7_139, 7_162, 7_177, 7_179, 7_226, 12_757, 14_113, 19_088, 30_080)
+REACH_ALL_CASES: Final = (38_071, 38_113, 38_120, 38_127, 38_180, 38_201)
 """Seeds that together reach every hard case.
 
 A change of behaviour can change what happens in a seed. If a case is then missing, add a seed that
-reaches it: `run_seed(seed).cases` counts the cases of a seed. A few seeds, such as 19,088, take
+reaches it: `run_seed(seed).cases` counts the cases of a seed. A few seeds take
 another course on Python 3.13 than on 3.11, so check both.
 """
 
