@@ -34,14 +34,21 @@ class FairQueue(Generic[T]):
 
         One call is one turn. A caller whose queue runs empty leaves the rest of it to the next.
         The last item may exceed the budget, and the excess is not carried over.
+
+        While others wait, an item that costs more than a whole budget must first save up over
+        several turns, as in deficit round robin (Shreedhar and Varghese, 1995).
         """
         taken: list[T] = []
-        while self._queues and budget > 0:
+        left = budget
+        while self._queues and left > 0:
             caller, queue = self._queues.popitem(last=False)
-            while queue and budget > 0:
+            while queue and left > 0:
                 item, cost = queue.popleft()
+                if cost > budget and self._queues:
+                    queue.appendleft((item, cost - budget))
+                    break
                 taken.append(item)
-                budget -= cost
+                left -= cost
             if queue:
                 self._queues[caller] = queue
         self._count -= len(taken)

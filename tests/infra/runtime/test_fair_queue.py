@@ -11,13 +11,22 @@ CALLERS = (None, "ann", "bob")
 def test_a_turn_ends_when_the_budget_is_spent_and_the_next_caller_goes_first() -> None:
     queue = FairQueue[str]()
     for caller, item, cost in [
-        ("ann", "a1", 9),
-        ("ann", "a2", 9),
+        ("ann", "a1", 5),
+        ("ann", "a2", 5),
         ("bob", "b1", 1),
         (None, "n1", 1),
     ]:
         queue.put(caller, item, cost)
     assert [queue.take(5) for _ in range(3)] == [["a1"], ["b1", "n1", "a2"], []]
+
+
+def test_an_expensive_item_waits_until_another_caller_has_had_as_much() -> None:
+    queue = FairQueue[str]()
+    queue.put("ann", "large", 100)
+    for _ in range(200):
+        queue.put("bob", "small", 1)
+    taken = [item for turn in iter(lambda: queue.take(10), []) for item in turn]
+    assert taken.index("large") == 90
 
 
 def test_shedding_takes_the_newest_item_of_the_longest_queue() -> None:
@@ -41,4 +50,7 @@ def test_every_item_is_taken_once_in_its_callers_order_and_no_caller_is_passed_o
         own = [index for index, (each, _) in enumerate(items) if each == caller]
         assert [index for turn in turns for index in turn if index in own] == own
         served_in = [number for number, turn in enumerate(turns) if set(turn) & set(own)]
-        assert all(b - a <= len(CALLERS) for a, b in zip([-1, *served_in], served_in, strict=False))
+        if all(cost <= budget for _, cost in items):
+            assert all(
+                b - a <= len(CALLERS) for a, b in zip([-1, *served_in], served_in, strict=False)
+            )

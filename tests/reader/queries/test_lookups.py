@@ -38,9 +38,9 @@ async def outcomes_of(
             return [await done.get() for _ in submitted]
 
 
-async def test_a_caller_waits_for_one_turn_of_another_and_not_for_its_backlog() -> None:
+async def test_a_caller_does_not_wait_for_the_large_lookups_of_another() -> None:
     outcomes = await outcomes_of([("ann", LARGE)] * 20 + [("bob", SMALL)] * 5)
-    assert [caller for caller, _ in outcomes] == ["ann"] + ["bob"] * 5 + ["ann"] * 19
+    assert [caller for caller, _ in outcomes] == ["bob"] * 5 + ["ann"] * 20
 
 
 async def test_a_full_queue_sheds_the_lookups_of_the_caller_that_has_the_most() -> None:
