@@ -58,6 +58,8 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     consistency: Consistency = "linearizable"
     remaining: int = 0
     """Begin with this many entries of the event `before_sequence` itself: its oldest ones."""
+    is_future: bool = False
+    """Whether `at_ms` is in the future. Then it need not be closed, and the response may change."""
 
 
 class StatementQuery(Struct, frozen=True, array_like=True, tag=32):

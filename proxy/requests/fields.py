@@ -232,12 +232,12 @@ def _timestamp(text: str) -> int | InvalidValue:
     return invalid("invalid_timestamp") if at_ms is None else at_ms
 
 
-def _date_or_timestamp(time_of_day: str) -> Callable[[str], int | InvalidValue]:
+def _date_or_timestamp(time_of_day: str, code: str) -> Callable[[str], int | InvalidValue]:
     """Return a rule for timestamps that takes a date alone to mean this time of that day in UTC."""
 
     def rule(text: str) -> int | InvalidValue:
         at_ms = parse_timestamp(text if "T" in text.upper() else f"{text}T{time_of_day}Z")
-        return invalid("invalid_date") if at_ms is None else at_ms
+        return InvalidValue(code, FIELD_ERRORS["invalid_date"]) if at_ms is None else at_ms
 
     return rule
 
@@ -326,9 +326,11 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "prefix": _IDENTIFIER,
     "status": _status,
     "at_ms": _timestamp,
-    "from_ms": _timestamp,
-    "first_ms": _date_or_timestamp("00:00:00"),
-    "last_ms": _date_or_timestamp("23:59:59.999"),
+    # Entries and statements take the same ranges, but were released with different error codes.
+    "from_ms": _date_or_timestamp("00:00:00", "invalid_timestamp"),
+    "until_ms": _date_or_timestamp("23:59:59.999", "invalid_timestamp"),
+    "first_ms": _date_or_timestamp("00:00:00", "invalid_date"),
+    "last_ms": _date_or_timestamp("23:59:59.999", "invalid_date"),
     "expires_at_ms": _expiry,
     "at_sequence": _integer(1, SEQUENCE_MAX),
     "min_sequence": _integer(0, SEQUENCE_MAX),

@@ -104,12 +104,17 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
 
     account_id: _Account
     from_ms: (
-        Annotated[Timestamp, Meta(description="Exclude entries before this time.")] | UnsetType
+        Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] | UnsetType
     ) = field(default=UNSET, name="from")
-    at_ms: (
+    until_ms: (
         Annotated[
-            Timestamp,
-            Meta(description="Exclude entries after this time. The result is immutable."),
+            DateOrTimestamp,
+            Meta(
+                description=(
+                    "The last day (UTC) or instant. If it is in the past, the result is immutable."
+                    " A future one means now."
+                )
+            ),
         ]
         | UnsetType
     ) = field(default=UNSET, name="until")
@@ -278,6 +283,7 @@ def split_query(query: str) -> Pairs:
 def entries_query(values: Values, owner: str | None) -> EntriesQuery:
     """Return the query for a page of a statement."""
     fields = dict(values)
+    fields["at_ms"] = fields.pop("until_ms")
     sequence, at_ms, remaining = fields.pop("before_entry") or (None, None, 0)
     return EntriesQuery(
         **fields, owner=owner, before_sequence=sequence, before_ms=at_ms, remaining=remaining

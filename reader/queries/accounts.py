@@ -65,7 +65,8 @@ class AccountQueryHandler:
         if isinstance(query, StatementQuery):
             return self._statement(query)
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
-        if query.at_ms is not None and query.at_ms >= at_ms:
+        is_open = query.at_ms is not None and query.at_ms >= at_ms
+        if is_open and not (isinstance(query, EntriesQuery) and query.is_future):
             return NotFound(self._partition, tip, Missing.LATER_EVENT)
         if isinstance(query, TotalsQuery):
             return self._totals(query.at_ms, tip)
@@ -234,8 +235,6 @@ class AccountQueryHandler:
     def _entries_as_of(self, account: Account, query: EntriesQuery, tip: int) -> Response:
         """Return a page of the statement as of the query's timestamp, or else as of the tip."""
         sequence = tip if query.at_ms is None else self._history.sequence_at(query.at_ms, tip)
-        if sequence < account.opened_sequence:
-            return NotFound(self._partition, sequence, Missing.TIMESTAMP)
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         entries = self._entries(account.number, query, sequence, limit + 1)
         page, rest = entries[:limit], entries[limit:]

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from contracts.messages.queries import AccountQuery, AccountResponse, EntriesResponse
 from proxy import problems
 from proxy.access.authorization import check_change, check_opening, check_reads_all
@@ -52,6 +54,11 @@ from proxy.responses.representations import (
     statement,
     wallet_totals,
 )
+
+_SURELY_FUTURE_MS: Final = 60_000
+"""A time this far ahead of the proxy's clock is in the future for writers too. Only a nearer one is
+worth an attempt to close it, which writes to the journal.
+"""
 
 
 async def open_account(app: App, request: Request) -> WholeResponse:
@@ -136,17 +143,22 @@ async def account(app: App, request: Request) -> WholeResponse:
 
 
 async def entries(app: App, request: Request) -> WholeResponse:
-    """List an account's statement entries, newest first."""
+    """List an account's statement entries, newest first.
+
+    Both ends of the range are included. A range without entries gives an empty page, also if it is
+    in the future or ends before the account was opened.
+    """
     query = entries_query(request.values, request.identity.owner)
-    return json_response(200, statement(query, await query_reader(app, query, EntriesResponse)))
+    if query.at_ms is not None and query.at_ms > app.now_ms() + _SURELY_FUTURE_MS:
+        query = replace(query, is_future=True)
+    try:
+        page = await query_reader(app, query, EntriesResponse)
+    except Problem as problem:
+        if problem.kind is not problems.TIMESTAMP_IN_FUTURE:
+            raise
+        page = await query_reader(app, replace(query, is_future=True), EntriesResponse)
+    return json_response(200, statement(query, page))
 
-
-_POINT_IN_TIME_PROBLEMS: Final = (
-    problems.ACCOUNT_NOT_FOUND,
-    problems.SEQUENCE_NOT_REACHED,
-    problems.ACCOUNT_NOT_YET_OPEN,
-    problems.TIMESTAMP_IN_FUTURE,
-)
 
 ACCOUNTS: Final = EndpointGroup(
     "Accounts",
@@ -219,7 +231,12 @@ ACCOUNTS: Final = EndpointGroup(
             Scope.READ,
             parameters=AccountParameters,
             replies=(Reply(200, "The account.", (AccountState,)),),
-            problems=_POINT_IN_TIME_PROBLEMS,
+            problems=(
+                problems.ACCOUNT_NOT_FOUND,
+                problems.SEQUENCE_NOT_REACHED,
+                problems.ACCOUNT_NOT_YET_OPEN,
+                problems.TIMESTAMP_IN_FUTURE,
+            ),
         ),
         Endpoint(
             "GET",
@@ -229,7 +246,11 @@ ACCOUNTS: Final = EndpointGroup(
             operation_id="list_entries",
             parameters=EntriesParameters,
             replies=(Reply(200, "A page of entries.", (Statement,)),),
-            problems=(*_POINT_IN_TIME_PROBLEMS, problems.HISTORY_REPLACED),
+            problems=(
+                problems.ACCOUNT_NOT_FOUND,
+                problems.SEQUENCE_NOT_REACHED,
+                problems.HISTORY_REPLACED,
+            ),
         ),
         DOWNLOAD_STATEMENT,
         Endpoint(

@@ -184,8 +184,35 @@ async def test_a_statement_between_two_times_has_only_their_entries(wallet: Wall
     span = "from=2023-11-14T22:13:25Z&until=2023-11-14T22:13:27Z"
     found = await pages(wallet, f"/wallet/accounts/ann/entries?{span}&limit=2", "entries")
     assert [[each["transaction_id"] for each in page] for page in found] == [["t3", "t2"], ["t1"]]
-    later = await wallet.get("/wallet/accounts/ann/entries?until=2099-01-01T00:00:00Z")
-    assert (later["status"], later["body"]["code"]) == (409, "timestamp_in_future")
+
+
+async def test_every_range_of_entries_is_a_page(wallet: Wallet) -> None:
+    """It is 14 November 2023, 22:13:25 UTC."""
+    for number in range(2):
+        await wallet.transfer(f"t{number}", "1")
+    for span, expected in {
+        "from=2023-11-01&until=2023-11-30": [["t1"], ["t0"]],
+        "from=2023-11-14&until=2023-11-14": [["t1"], ["t0"]],
+        "from=2023-11-14T22:13:25Z&until=2023-11-14T22:13:55Z": [["t1"]],
+        "from=2023-10-01&until=2023-10-31": [[]],
+        "until=2023-11-14T22:13:21Z": [[]],
+        "until=0001-01-01": [[]],
+        "from=2023-12-01": [[]],
+        "from=2023-12-01&until=9999-12-31": [[]],
+    }.items():
+        found = await pages(wallet, f"/wallet/accounts/ann/entries?{span}&limit=1", "entries")
+        assert [[each["transaction_id"] for each in page] for page in found] == expected, span
+        missing = await wallet.get(f"/wallet/accounts/nobody/entries?{span}")
+        assert missing["body"]["code"] == "account_not_found"
+
+
+async def test_reading_the_current_month_writes_nothing_and_shows_new_entries(
+    wallet: Wallet,
+) -> None:
+    for number in range(2):
+        paid = (await wallet.transfer(f"t{number}", "1"))["body"]
+        page = (await wallet.get("/wallet/accounts/ann/entries?until=2023-11-30"))["body"]
+        assert (page["sequence"], len(page["entries"])) == (paid["sequence"], number + 1)
 
 
 async def test_without_every_account_a_client_finds_and_changes_only_its_own() -> None:
