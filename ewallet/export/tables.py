@@ -324,7 +324,7 @@ def _end_transaction(
 def _transaction_rows(
     state: State, event: OfTransaction, hold_id: str, coordination: int, at: _Context
 ) -> list[TransferRow]:
-    """Return a transaction's rows if it completes. One of a single transfer is a plain capture."""
+    """Return a transaction's rows if it completes. One of a single transfer is a plain transfer."""
     return [
         TransferRow(
             event.transaction_id,

@@ -53,7 +53,12 @@ from proxy.responses.representations import (
     transfer_pending,
 )
 from proxy.responses.timing import Timing
-from proxy.responses.transactions import transaction_completed, transaction_pending
+from proxy.responses.transactions import (
+    capture_completed,
+    capture_pending,
+    transaction_completed,
+    transaction_pending,
+)
 
 _FINAL_AFTER_MS: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
 """How long after a 202 the command may still execute.
@@ -92,11 +97,17 @@ async def query_reader(app: App, query: OneAccountQuery, kind: type[_Response]) 
 
 
 async def submit(
-    app: App, request: Request, command: ClientCommand, *, currency: str = ""
+    app: App,
+    request: Request,
+    command: ClientCommand,
+    *,
+    currency: str = "",
+    is_transfer: bool = False,
 ) -> WholeResponse:
     """Submit a command, and respond with its outcome, or with 202 if the wait times out.
 
     `currency` is that of a new hold's account, which its command does not contain.
+    `is_transfer` says that the client sent a single transfer, even if its command is a transaction.
     """
     preferences = preferences_of(request.http)
     wait_ms = WAIT_MS_DEFAULT
@@ -107,50 +118,37 @@ async def submit(
         timing = Timing(unix_us, unix_us())
     result = await app.gateway.submit(command, wait_ms=wait_ms, timing=timing)
     if result is None:
-        return _pending(app, command)
+        return _pending(app, command, is_transfer=is_transfer)
     body = None
     if result.rejection is None:
         try:
-            body = _body(app, command, result, currency) or await _queried_body(
-                app, command, result
-            )
+            body = _body(app, command, result, currency, is_transfer=is_transfer)
+            body = body or await _queried_body(app, command, result)
         except Problem:  # the command succeeded, so a 503 would be wrong
-            return _pending(app, command)
-    headers = _headers(command, result, timing if preferences.is_timed else None)
+            return _pending(app, command, is_transfer=is_transfer)
+    headers = _headers(result, timing if preferences.is_timed else None, is_transfer=is_transfer)
     if result.rejection is not None:
         kind = BY_REJECTION[result.rejection]
         detail = HOLD_DETAILS.get(kind, "") if isinstance(command, _OF_HOLDS) else ""
-        if (leg := _failed_leg(command, result)) is not None:
+        leg = None
+        if isinstance(command, Transaction) and not is_transfer:
+            leg = result.transfer_index or 0  # none is recorded for a forbidden first payer
             detail = TRANSACTION_DETAILS.get(kind, "")
         return problem_response(Problem(kind, detail, leg=leg, headers=headers))
     headers.append(("Location", _location(command)))
     return json_response(200 if isinstance(command, _UPDATES) else 201, body, headers)
 
 
-def _headers(
-    command: ClientCommand, result: Result, timing: Timing | None
-) -> list[tuple[str, str]]:
+def _headers(result: Result, timing: Timing | None, *, is_transfer: bool) -> list[tuple[str, str]]:
     """Return the headers that a success and a rejection have in common."""
     headers = []
     if timing is not None:
         headers.append(("Server-Timing", timing.header()))
     if result.duplicate:
         headers.append(("Idempotent-Replayed", "true"))
-    if isinstance(command, Transfer) or _is_capture(command):
+    if is_transfer:
         headers.append((COORDINATION_HEADER, COORDINATION_NAMES[result.coordination]))
     return headers
-
-
-def _is_capture(command: ClientCommand) -> bool:
-    """Return whether the client sent a single transfer with a `hold_id`."""
-    return isinstance(command, Transaction) and len(command.transfers) == 1
-
-
-def _failed_leg(command: ClientCommand, result: Result) -> int | None:
-    """Return the index of the transfer that failed, if the client sent a transaction."""
-    if not isinstance(command, Transaction) or _is_capture(command):
-        return None
-    return result.transfer_index or 0  # no index is recorded if the first payer is not the caller's
 
 
 async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord]:
@@ -158,12 +156,14 @@ async def credit_steps(app: App, query: CreditStepsQuery) -> Sequence[StepRecord
     return (await query_reader(app, query, CreditStepsResponse)).steps
 
 
-def _pending(app: App, command: ClientCommand) -> WholeResponse:
+def _pending(app: App, command: ClientCommand, *, is_transfer: bool) -> WholeResponse:
     final_at = format_timestamp(app.now_ms() + _FINAL_AFTER_MS)
     body: Mapping[str, object]
     match command:
         case Transfer():
             body = transfer_pending(command, final_at)
+        case Transaction() if is_transfer:
+            body = capture_pending(command, final_at)
         case Transaction():
             body = transaction_pending(command, final_at)
         case PlaceHold() | VoidHold():
@@ -177,7 +177,7 @@ def _pending(app: App, command: ClientCommand) -> WholeResponse:
 
 
 def _body(
-    app: App, command: ClientCommand, result: Result, currency: str
+    app: App, command: ClientCommand, result: Result, currency: str, *, is_transfer: bool
 ) -> Mapping[str, object] | None:
     """Return the response body for a successful command, or None if that takes a query."""
     partition_of = app.gateway.slots.partition_of
@@ -189,6 +189,8 @@ def _body(
         case Transfer() if result.to_sequence:
             to_partition = partition_of(command.to_account_id)
             body = transfer_completed(command, result, partition, to_partition, result.to_sequence)
+        case Transaction() if is_transfer:
+            body = capture_completed(command, result, partition)
         case Transaction():
             body = transaction_completed(command, result, partition)
         case PlaceHold() if not result.duplicate:

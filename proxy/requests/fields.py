@@ -34,8 +34,6 @@ from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse
 
 SEQUENCE_MAX: Final = 2**63 - 1
 
-TRANSACTION_TRANSFERS_MIN: Final = 2
-
 STATUSES: Final = {status.name.lower(): status for status in AccountStatus}
 """Account statuses by API name."""
 
@@ -184,9 +182,7 @@ FIELD_ERRORS: Final = {
         f"must be up to {REFERENCE_LENGTH_MAX} characters, without control characters, line breaks"
         " or bidirectional overrides"
     ),
-    "invalid_transfers": (
-        f"must be an array of {TRANSACTION_TRANSFERS_MIN} to {TRANSACTION_TRANSFERS_MAX} transfers"
-    ),
+    "invalid_transfers": f"must be an array of 1 to {TRANSACTION_TRANSFERS_MAX} transfers",
     "invalid_transfer": "must be a JSON object with the fields of a transfer",
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
@@ -252,7 +248,7 @@ def _expiry(text: str) -> int | InvalidValue:
 
 def _transfers(value: object) -> list[object] | InvalidValue:
     """Check the length of a transaction's array. Its items are validated later."""
-    if type(value) is list and TRANSACTION_TRANSFERS_MIN <= len(value) <= TRANSACTION_TRANSFERS_MAX:
+    if type(value) is list and 1 <= len(value) <= TRANSACTION_TRANSFERS_MAX:
         return value
     return invalid("invalid_transfers")
 

@@ -10,7 +10,6 @@ from contracts.messages.commands import Caller, LinkedTransfer, PlaceHold, Trans
 from contracts.money import CurrencyLookup, iso_currency
 from proxy.problems import INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
-    TRANSACTION_TRANSFERS_MIN,
     Currency,
     Identifier,
     PositiveAmount,
@@ -56,10 +55,7 @@ class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
         Identifier,
         Meta(description="Your idempotency key. It is consumed for every payer."),
     ]
-    transfers: Annotated[
-        list[LegRequest],
-        Meta(min_length=TRANSACTION_TRANSFERS_MIN, max_length=TRANSACTION_TRANSFERS_MAX),
-    ]
+    transfers: Annotated[list[LegRequest], Meta(min_length=1, max_length=TRANSACTION_TRANSFERS_MAX)]
     hold_id: (
         Annotated[Identifier, Meta(description="The first payer's hold to capture.")] | UnsetType
     ) = UNSET

@@ -4,7 +4,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypedDict, assert
 
 from msgspec import Meta
 
-from contracts.coordination import COORDINATION_NAMES
+from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.messages import events
 from contracts.messages.commands import LinkedTransfer
 from contracts.messages.feed import FeedRecord
@@ -206,14 +206,16 @@ def _transaction(
     event: events.TransactionCompleted | events.TransactionBegun | events.TransactionRejected,
     hold_id: str | None,
 ) -> Fields:
-    """Describe a transaction. The API shows one with a single transfer as a capture."""
+    """Describe a transaction. The API shows one with a single transfer as that transfer."""
     code = leg = None
     if isinstance(event, events.TransactionRejected):
         code, leg = BY_REJECTION[event.reason].code, event.transfer_index
     shared = {"transaction_id": event.transaction_id, "hold_id": hold_id, "code": code}
     if len(event.transfers) == 1:
-        content = _content(event.transfers[0]) | {"coordination": None}
-        return {"type": f"transfer_{status}", "kind": "capture", **shared, **content}
+        kind = "capture" if hold_id else "transfer"
+        coordination = COORDINATION_NAMES[Coordination.TCC] if status == "started" else None
+        content = _content(event.transfers[0]) | {"coordination": coordination}
+        return {"type": f"transfer_{status}", "kind": kind, **shared, **content}
     transfers = {"transfers": [*map(_content, event.transfers)], "leg": leg}
     return {"type": f"transaction_{status}", "kind": "transaction", **shared, **transfers}
 

@@ -68,8 +68,9 @@ Steps = Annotated[
     list[TransferStep],
     Meta(
         description=(
-            "Ordered by time. Empty within one partition, and for a capture. The payee's newest"
-            " steps may be missing briefly. `status` does not depend on them."
+            "Ordered by time. Empty within one partition, for a capture, and for a transaction of"
+            " one transfer. The payee's newest steps may be missing briefly. `status` does not"
+            " depend on them."
         )
     ),
 ]
@@ -173,7 +174,7 @@ def transfer_record(
         return {"status": "pending", **shared, "started_at": at}
     if response.rejection is None:
         to_sequence = response.to_sequence or credited_at(credit_steps)
-        if response.sequences:  # a capture
+        if response.sequences:  # it ran as a transaction
             ((_, to_sequence),) = response.sequences
         is_one_event = response.coordination is Coordination.NONE
         return {

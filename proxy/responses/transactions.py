@@ -1,7 +1,7 @@
 """Responses about transactions: their types, and the functions that build them.
 
 They show the first payer's balance and no other, because the caller may not own the other accounts.
-A transaction of one transfer is the capture of a hold, and is described as a transfer.
+A transfer that captures a hold runs as a transaction, but is described as a transfer.
 """
 
 from collections.abc import Sequence
@@ -145,24 +145,28 @@ def _completed(
 
 def transaction_completed(
     command: Transaction, result: Result, partition: int
-) -> TransactionCompleted | TransferCompleted:
-    """Describe a completed transaction or capture. `partition` is that of its first payer."""
-    if len(command.transfers) == 1:
-        payee = result.sequences[0] if result.sequences else (partition, result.sequence)
-        completed = transfer_completed(_capture(command), result, partition, *payee)
-        return {**completed, "hold_id": command.hold_id}
+) -> TransactionCompleted:
+    """Describe a completed transaction. `partition` is that of its first payer."""
     fields = _fields(command.transaction_id, command.transfers, command.hold_id)
     return _completed(fields, result, command.transfers[0].currency, partition)
 
 
-def transaction_pending(
-    command: Transaction, final_at: str
-) -> TransactionPending | TransferPending:
-    """Describe a transaction or capture whose outcome is not known yet."""
-    if len(command.transfers) == 1:
-        return {**transfer_pending(_capture(command), final_at), "hold_id": command.hold_id}
+def transaction_pending(command: Transaction, final_at: str) -> TransactionPending:
+    """Describe a transaction whose outcome is not known yet."""
     fields = _fields(command.transaction_id, command.transfers, command.hold_id)
     return {"status": "pending", **fields, "final_at": final_at}
+
+
+def capture_completed(command: Transaction, result: Result, partition: int) -> TransferCompleted:
+    """Describe a completed transfer that captured a hold. `partition` is that of its payer."""
+    payee = result.sequences[0] if result.sequences else (partition, result.sequence)
+    completed = transfer_completed(_capture(command), result, partition, *payee)
+    return {**completed, "hold_id": command.hold_id}
+
+
+def capture_pending(command: Transaction, final_at: str) -> TransferPending:
+    """Describe a transfer that names a hold, and whose outcome is not known yet."""
+    return {**transfer_pending(_capture(command), final_at), "hold_id": command.hold_id}
 
 
 def _capture(command: Transaction) -> Transfer:

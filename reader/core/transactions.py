@@ -129,7 +129,7 @@ class Transactions:
     ) -> None:
         if event.sides in _WITH_DEBITS:
             self._note_step(event, Step.TRY_DEBIT)
-        if lines := self._post_held(event, sequence, _TRANSACTION):
+        if lines := self._post_held(event, sequence, _reservation_kind(event)):
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _share_posted(
@@ -143,7 +143,7 @@ class Transactions:
         self, event: ShareReleased, sequence: int, _number: int, context: Context
     ) -> None:
         self._note_step(event, Step.CANCEL_DEBIT)
-        if lines := self._post_held(event, sequence, _TRANSACTION):
+        if lines := self._post_held(event, sequence, _reservation_kind(event)):
             self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines), context)
 
     def _transaction_finished(
@@ -328,6 +328,12 @@ class Transactions:
 
 def _key_of(transaction: TransactionState) -> IdempotencyKey:
     return transaction.transfers[0].from_account_id, transaction.transaction_id
+
+
+def _reservation_kind(event: TransactionBegun | ShareReserved | ShareReleased) -> Kind:
+    """Show a transaction of one transfer as a transfer. Its debit is reserved when it begins."""
+    is_single = not isinstance(event, ShareReserved) and len(event.transfers) == 1
+    return Kind.TRANSFER if is_single else _TRANSACTION
 
 
 def _requested(event: HoldPlaced | HoldRejected, sequence: int, at_ms: int) -> Hold:

@@ -61,6 +61,7 @@ class TransactionBooks(Books):
             case TransactionCompleted() | SharePosted():
                 yield from self._entries_of(fact, event)
             case TransactionBegun() | ShareReserved() | ShareReleased():
+                is_single = len(getattr(event, "transfers", ())) == 1
                 for each in event.reservations:
                     held = -each.held_minor if isinstance(event, ShareReleased) else each.held_minor
                     yield Change(
@@ -71,7 +72,7 @@ class TransactionBooks(Books):
                         "",
                         event.transaction_id,
                         "",
-                        Kind.TRANSACTION,
+                        Kind.TRANSFER if is_single else Kind.TRANSACTION,
                     )
             case HoldPlaced() | HoldVoided() | HoldExpired():
                 kind = {HoldPlaced: Kind.HOLD, HoldVoided: Kind.VOID}.get(type(event), Kind.EXPIRY)

@@ -80,7 +80,7 @@ async def transfer(app: App, request: Request) -> WholeResponse:
     coordination = _coordination(app, request.http)
     caller = request.identity.caller
     command = await app.gateway.assets.parse(parse_transfer_or_capture, body, coordination, caller)
-    return await submit(app, request, command)
+    return await submit(app, request, command, is_transfer=True)
 
 
 async def transaction(app: App, request: Request) -> WholeResponse:
@@ -92,6 +92,8 @@ async def transaction(app: App, request: Request) -> WholeResponse:
 
     Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
     id is consumed for every payer, in the same namespace as the ids of transfers.
+
+    If there is only one transfer, its record and its events are those of a plain transfer.
     """
     body = await read_body(
         request.http, timeout_s=app.body_timeout_s, bytes_max=TRANSACTION_BYTES_MAX

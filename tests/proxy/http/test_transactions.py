@@ -109,6 +109,35 @@ async def test_a_purchase_with_a_fee_is_paid_once_and_can_be_found(wallet: Walle
     }
 
 
+async def test_only_the_response_to_a_transaction_of_one_leg_has_a_transactions_shape(
+    wallet: Wallet,
+) -> None:
+    await call(wallet, "PUT", HOLD, {"amount": "5.00"})
+    cursor = (await call(wallet, "GET", "/wallet/events?cursor=now")).body["cursor"]
+    payment, path = leg(ANN, SHOP, "5.00"), "/wallet/transactions"
+    for name, hold in (("transfer", {}), ("capture", {"hold_id": "h1"})):
+        body = {"transaction_id": name, "transfers": [payment], **hold}
+        paid, again = [await call(wallet, "POST", path, body) for _ in range(2)]
+        assert (paid.status, paid.body["transfers"], again.body) == (201, [payment], paid.body)
+        assert COORDINATION_HEADER not in paid.headers
+        record = (await call(wallet, "GET", paid.headers["Location"])).body
+        assert record.items() >= (payment | hold).items()
+        assert ("transfers" in record, "hold_id" in record) == (False, bool(hold))
+    body = {"transaction_id": "missed", "transfers": [leg(ANN, "nobody", "5.00")]}
+    assert (await call(wallet, "POST", path, body)).error == (404, "to_account_not_found", 0)
+
+    events = (await call(wallet, "GET", f"/wallet/events?cursor={cursor}")).body["events"]
+    started = [each for each in events if each["type"] == "transfer_started"]
+    assert all(each["coordination"] == record["coordination"] for each in started)
+    assert [(each["type"], each["kind"]) for each in events if each not in started] == [
+        ("transfer_completed", "transfer"),
+        ("transfer_completed", "capture"),
+        ("transfer_rejected", "transfer"),
+    ]
+    entries = (await call(wallet, "GET", f"/wallet/accounts/{ANN}/entries?limit=2")).body["entries"]
+    assert all(each["kind"] == each["transaction_id"] for each in entries)
+
+
 async def test_the_sequences_of_a_response_lead_to_the_balances_after_it(wallet: Wallet) -> None:
     paid = await pay(wallet, "order", *PURCHASE)
     sequences = {each["partition"]: each["sequence"] for each in paid.body["sequences"]}
@@ -316,6 +345,12 @@ async def test_a_transaction_that_waits_for_a_partition_gets_a_location_to_poll(
         while (found := await call(wallet, "GET", location)).status == 404:
             pass  # the writer has yet to decide it
         assert (found.body["status"], found.body["transfers"]) == ("pending", list(PURCHASE))
+        only = leg(ANN, FEES, "1.00")
+        await call(wallet, "PUT", HOLD, {"amount": "1.00"})
+        for url, shape in (("transactions", {"transfers": [only]}), ("transfer", only)):
+            sent = {"transaction_id": url, "hold_id": "h1", **shape}
+            pending = await call(wallet, "POST", f"/wallet/{url}", sent, Prefer="wait=0")
+            assert (pending.status, pending.body.items() >= sent.items()) == (202, True)
         path = f"/wallet/accounts/{FEES}/holds/h1"
         void = await call(wallet, "DELETE", path, Prefer="wait=0")
         assert (void.status, void.body["hold_id"], void.headers["Location"]) == (202, "h1", path)

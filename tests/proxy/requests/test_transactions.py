@@ -100,8 +100,8 @@ def test_an_invalid_leg_is_named_with_its_field(leg: object, field: str, code: s
     assert raised.value.leg == 1
 
 
-@pytest.mark.parametrize("transfers", [[], [LEG], [LEG] * 17, LEG, "ab", None])
-def test_a_transaction_has_2_to_16_transfers(transfers: object) -> None:
+@pytest.mark.parametrize("transfers", [[], [LEG] * 17, LEG, "ab", None])
+def test_a_transaction_has_1_to_16_transfers(transfers: object) -> None:
     with pytest.raises(Problem) as raised:
         transaction(transfers=transfers)
     assert (errors(raised), raised.value.leg) == ({"transfers": "invalid_transfers"}, None)
