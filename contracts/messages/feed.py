@@ -69,6 +69,8 @@ class FeedRecord(Struct, frozen=True, array_like=True):
     """RETURN for a rejected transfer whose payer was debited and refunded."""
     currency: str = ""
     """For `AccountChanged`, that of the account."""
+    reference: str = ""
+    """For `HoldVoided` and `HoldExpired`, that of the hold."""
 
 
 class FeedQuery(Struct, frozen=True, array_like=True, tag=45):

@@ -110,7 +110,7 @@ class HoldEvent(_Event):
     amount: Text
     currency: Currency
     expires_at: Annotated[Timestamp | None, Meta(description="Null except in `hold_placed`.")]
-    reference: Annotated[str | None, Meta(description="Null except in `hold_placed`.")]
+    reference: Annotated[Reference, Meta(description="That of the hold.")]
 
 
 EVENT_TYPES: Final = (AccountEvent, AssetEvent, TransferEvent, TransactionEvent, HoldEvent)
@@ -163,7 +163,7 @@ def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
         case events.TransactionRejected():
             return _transaction("rejected", event, event.hold_id or None)
         case events.HoldPlaced() | events.HoldVoided() | events.HoldExpired():
-            return _hold(event)
+            return _hold(event, record.reference)
         case _:
             assert_never(event)
 
@@ -230,9 +230,11 @@ def _content(transfer: _Transfer | LinkedTransfer) -> Fields:
     }
 
 
-def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired) -> Fields:
+def _hold(
+    event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, reference: str
+) -> Fields:
     name = "hold_voided" if isinstance(event, events.HoldVoided) else "hold_expired"
-    expires_at = reference = None
+    expires_at = None
     if isinstance(event, events.HoldPlaced):
         name, reference = "hold_placed", event.reference
         expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None

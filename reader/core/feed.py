@@ -47,6 +47,8 @@ class Publisher(Struct, frozen=True):
     """A transfer that one of its accounts has started."""
     hold_of: Callable[[IdempotencyKey], str]
     """The hold id of a transaction that it drives, or empty."""
+    reference_of: Callable[[str, str], str]
+    """The reference of a hold that was placed, given its account id and its hold id."""
 
     def records(self, frame: JournalFrame, rows: range, frame_hash: bytes) -> Iterator[FeedRecord]:
         """Yield the records for the events at these indexes of a frame."""
@@ -58,9 +60,11 @@ class Publisher(Struct, frozen=True):
         for sequence, at_ms, event, caller in list(facts)[rows.start : rows.stop]:
             if (public := self.public(event)) is None:
                 continue
-            currency = ""
+            currency = reference = ""
             if isinstance(event, events.AccountChanged):
                 currency = self.currency_of(event.account_id)
+            elif isinstance(event, events.HoldVoided | events.HoldExpired):
+                reference = self.reference_of(event.account_id, event.hold_id)
             yield FeedRecord(
                 sequence,
                 frame_hash,
@@ -69,6 +73,7 @@ class Publisher(Struct, frozen=True):
                 public,
                 Kind.RETURN if _is_refund(event) else Kind.TRANSFER,
                 currency,
+                reference,
             )
 
     def public(self, event: events.Event) -> PublicEvent | None:

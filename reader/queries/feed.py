@@ -18,7 +18,13 @@ from contracts.identifiers import IdempotencyKey
 from contracts.limits import FRAME_BYTES_MAX, PAGE_ENTRIES_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.feed import HASH_PREFIX_BYTES, FeedQuery, FeedRecord, FeedResponse, Position
 from contracts.messages.frames import FrameDecodeError, decode_events, frame_hash
-from contracts.messages.queries import Missing, TransferQuery, TransferResponse
+from contracts.messages.queries import (
+    HoldQuery,
+    HoldResponse,
+    Missing,
+    TransferQuery,
+    TransferResponse,
+)
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import ChainVerifier, Link
@@ -26,6 +32,7 @@ from infra.storage.integrity import Fault, count_fault
 from reader.core.directory import Directory
 from reader.core.feed import Publisher
 from reader.core.rows import Cursor
+from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
 from reader.queries.transfers import TransferQueryHandler
 
@@ -40,7 +47,9 @@ SLICES_MAX: Final = 256
 _RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - 1_024
 
 
-def publisher_of(directory: Directory, transfers: TransferQueryHandler) -> Publisher:
+def publisher_of(
+    directory: Directory, transfers: TransferQueryHandler, holds: HoldQueryHandler
+) -> Publisher:
     """Return the publisher for events that a partition has already projected."""
 
     def drives(key: IdempotencyKey) -> bool:
@@ -65,7 +74,12 @@ def publisher_of(directory: Directory, transfers: TransferQueryHandler) -> Publi
         assert transaction is not None, "only a begun transaction is aborted"
         return transaction.hold_id
 
-    return Publisher(drives, currency_of, transfer_of, hold_of)
+    def reference_of(account_id: str, hold_id: str) -> str:
+        found = holds.respond(HoldQuery(account_id, hold_id))
+        assert isinstance(found, HoldResponse), "only a placed hold is released"
+        return found.reference
+
+    return Publisher(drives, currency_of, transfer_of, hold_of, reference_of)
 
 
 def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:

@@ -288,6 +288,10 @@ async def test_the_feed_of_every_recorded_journal_adds_up_to_its_balances(
         if event["type"].endswith(OUTCOMES)
     )
     assert set(outcomes.values()) == {1}
+    holds = [event for event in events if event["type"].startswith("hold_")]
+    assert len({(each["hold_id"], each["reference"]) for each in holds}) == len(
+        {each["hold_id"] for each in holds}
+    ), "all events of a hold have its reference"
     # A recording ends with transfers in flight, whose accounts may differ from the feed's sums.
     in_flight = {
         transfer["from_account_id"]
@@ -365,4 +369,21 @@ async def test_a_hold_is_reported_until_it_is_captured_or_voided(wallet: Wallet)
         ("transfer_completed", "here", "1.00", "capture"): 1,
         ("transfer_completed", "there", "2.00", "capture"): 1,
         ("hold_voided", "unused", "5.00", None): 1,
+    }
+
+
+async def test_a_hold_that_is_voided_or_expires_is_reported_with_its_reference(
+    wallet: Wallet,
+) -> None:
+    holds, expires_at = "/wallet/accounts/issuer/holds", "2023-11-14T22:14:00Z"
+    for hold_id in ("ride", "room"):
+        body = {"amount": "5", "expires_at": expires_at, "reference": f"A {hold_id}"}
+        await wallet.client.put(f"{holds}/{hold_id}", json=body)
+    cursor = await now(wallet)
+    await wallet.client.delete(f"{holds}/ride")
+    wallet.time.passed_ms += 60_000
+    await wallet.client.delete(f"{holds}/room")  # too late
+    assert told(await caught_up(wallet.url, cursor), "reference") == {
+        ("hold_voided", "A ride"): 1,
+        ("hold_expired", "A room"): 1,
     }

@@ -37,7 +37,7 @@ KEY: Final = b"the fingerprint key"
 START: Final = Position()
 
 
-def unused(_: object) -> NoReturn:
+def unused(*_: object) -> NoReturn:
     raise AssertionError("these journals have only self-contained events")
 
 
@@ -57,7 +57,8 @@ class Journal:
                 self.chained.append(data)
         self.broker = self.server.connect()
         cache = JournalCache(self.broker, bytes_max=4_000)
-        self._feed = FeedQueryHandler(0, cache, Publisher(unused, unused, unused, unused))
+        publisher = Publisher(unused, unused, unused, unused, unused)
+        self._feed = FeedQueryHandler(0, cache, publisher)
 
     async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:
         return await self._feed.respond(FeedQuery(after, limit), self.end)

@@ -446,7 +446,7 @@ class HoldEvent(_Event):
     amount: str
     currency: str
     expires_at: str | None
-    reference: str | None
+    reference: str
 
 
 Event = AccountEvent | AssetEvent | TransferEvent | TransactionEvent | HoldEvent
