@@ -7,18 +7,59 @@ lock, or the very same one, which a new leader reads from the queue again.
 A proxy numbers its copies in ascending order and reports such a rejection only for the newest one.
 So it is enough to keep the highest rejected number of each proxy and caller, and to drop commands
 at or below it. The proxy resends a dropped command under a new number if it still needs a result.
-Fences are per caller, so that one caller's rejections don't delay the commands of others.
+Fences are per caller and per kind of rejection, so that they delay few other commands: a rejected
+void says nothing about the caller's batches, which it may have overtaken.
 
 Fencing of stale leaders is a separate mechanism: see `contracts.chain`.
 """
 
+from enum import IntEnum
 from typing import Final
 
 from contracts.limits import COMMAND_AGE_MS_MAX
-from contracts.messages.commands import Caller
-from contracts.messages.events import AccountChangeRejected, HoldVoidRejected, TransferForbidden
+from contracts.messages.commands import (
+    Caller,
+    ChangeAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
+from contracts.messages.events import (
+    AccountChangeRejected,
+    Event,
+    HoldRejected,
+    HoldVoidRejected,
+    TransferForbidden,
+)
+from contracts.rejections import PROVISIONAL
 
-PROVISIONAL_EVENTS: Final = (TransferForbidden, AccountChangeRejected, HoldVoidRejected)
+
+class FenceKind(IntEnum):
+    """The event that raised a fence. Snapshots store these numbers."""
+
+    FORBIDDEN = 1
+    CHANGE = 2
+    HOLD = 3
+    VOID = 4
+
+
+FENCING_EVENTS: Final[dict[type, FenceKind]] = {
+    TransferForbidden: FenceKind.FORBIDDEN,
+    AccountChangeRejected: FenceKind.CHANGE,
+    HoldRejected: FenceKind.HOLD,
+    HoldVoidRejected: FenceKind.VOID,
+}
+"""The events that may be provisional rejections."""
+
+_FENCED_BY: Final[dict[type, tuple[FenceKind, ...]]] = {
+    Transfer: (FenceKind.FORBIDDEN,),
+    Transaction: (FenceKind.FORBIDDEN,),
+    ChangeAccount: (FenceKind.CHANGE,),
+    PlaceHold: (FenceKind.FORBIDDEN, FenceKind.HOLD),
+    VoidHold: (FenceKind.FORBIDDEN, FenceKind.VOID),
+}
+"""For each type of command, the fences that its own rejections can raise."""
 
 FENCE_MS: Final = 2 * COMMAND_AGE_MS_MAX
 """Minimum lifetime of a fence. By then the queue has long deleted the commands behind it."""
@@ -26,27 +67,35 @@ FENCES_MIN: Final = 4_096
 """The newest fences are kept whatever their age, because a clock jump ages them but not the queue.
 """
 
-Fence = tuple[str, str, int, int]
-"""(proxy id, caller's name, highest rejected request number, time of that rejection in Unix ms)."""
+Fence = tuple[str, str, FenceKind, int, int]
+"""(proxy id, caller's name, kind, highest rejected request number, its time in Unix ms)."""
 
 
 class Fences:
     """The fences of one partition. They are derived from the journal, so they survive failover."""
 
     def __init__(self, fences: tuple[Fence, ...] = ()) -> None:
-        self._marks = {(sender, name): (number, at_ms) for sender, name, number, at_ms in fences}
+        self._marks = {fence[:3]: fence[3:] for fence in fences}
         """Ordered by time, the oldest first."""
 
-    def blocks(self, sender_id: str, caller: Caller | None, number: int) -> bool:
-        """Return whether a command must be dropped without a decision."""
-        if not self._marks:
-            return False
-        mark = self._marks.get((sender_id, caller.name if caller else ""))
-        return mark is not None and number <= mark[0]
+    def blocks(self, sender_id: str, caller: Caller | None, number: int, command: type) -> bool:
+        """Return whether a command of this type must be dropped without a decision."""
+        if self._marks:
+            for kind in _FENCED_BY.get(command, ()):
+                mark = self._marks.get((sender_id, caller.name if caller else "", kind))
+                if mark is not None and number <= mark[0]:
+                    return True
+        return False
 
-    def advance(self, sender_id: str, caller: Caller | None, number: int, at_ms: int) -> None:
-        """Record a provisional rejection, and forget expired fences."""
-        marks, key = self._marks, (sender_id, caller.name if caller else "")
+    def advance(
+        self, sender_id: str, caller: Caller | None, number: int, event: Event, at_ms: int
+    ) -> None:
+        """Record one of FENCING_EVENTS unless its reason is final, and forget expired fences."""
+        reason = getattr(event, "reason", None)
+        if reason is not None and reason not in PROVISIONAL:
+            return
+        marks = self._marks
+        key = sender_id, caller.name if caller else "", FENCING_EVENTS[type(event)]
         marks.pop(key, None)
         marks[key] = number, at_ms
         while len(marks) > FENCES_MIN and marks[oldest := next(iter(marks))][1] < at_ms - FENCE_MS:

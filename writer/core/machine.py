@@ -44,7 +44,7 @@ from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from writer.core import batches
 from writer.core.draft import Draft
-from writer.core.fencing import PROVISIONAL_EVENTS, Fences
+from writer.core.fencing import FENCING_EVENTS, Fences
 from writer.core.partition import Partition
 from writer.core.protocols.coordinator import Coordinator
 from writer.core.rules import (
@@ -243,7 +243,9 @@ class Machine:
         events, so let `decide` expire holds first.
         """
         transfers = queued.frame
-        if self.fences.blocks(transfers.sender_id, transfers.caller, transfers.first_number):
+        if self.fences.blocks(
+            transfers.sender_id, transfers.caller, transfers.first_number, Transfer
+        ):
             return None
         self.rules.outcomes.gather()
         self.rules.outcomes.prefetch(batch.records["key"], defaultdict(bytes, stored))
@@ -332,7 +334,7 @@ class Machine:
                 return None  # from an earlier epoch: it would time out this epoch's requests early
             self.waits.expire(draft.now_ms)
         caller = getattr(message, "caller", None)
-        if self.fences.blocks(envelope.sender_id, caller, envelope.number):
+        if self.fences.blocks(envelope.sender_id, caller, envelope.number, type(message)):
             return None
         event = rules.decide(message)
         if isinstance(event, Wait):
@@ -344,8 +346,8 @@ class Machine:
         if event is not None:
             draft.add(event, envelope.sender_id, envelope.number, caller)
             rules.evolve(event, draft.sequence, draft.at_ms)
-            if type(event) in PROVISIONAL_EVENTS:
-                self.fences.advance(envelope.sender_id, caller, envelope.number, draft.at_ms)
+            if type(event) in FENCING_EVENTS:
+                self.fences.advance(envelope.sender_id, caller, envelope.number, event, draft.at_ms)
         draft.outgoing += rules.after(message, event)
         if rules.released:
             self._decide_released(draft)
@@ -404,8 +406,8 @@ class Machine:
                     f"event {sequence} was forbidden to {caller.name}"
                 )
                 rules.evolve(event, sequence, source.at_ms)
-                if type(event) in PROVISIONAL_EVENTS:
-                    self.fences.advance(source.sender_id, caller, number, source.at_ms)
+                if type(event) in FENCING_EVENTS:
+                    self.fences.advance(source.sender_id, caller, number, event, source.at_ms)
                 sequence += 1
         rules.released.clear()
         if isinstance(rules, Partition):

@@ -6,7 +6,18 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
-from contracts.messages.commands import AccountStatus, Caller, Command, OpenAccount, Transfer
+from contracts.messages.commands import (
+    AccountStatus,
+    Caller,
+    ChangeAccount,
+    Command,
+    LinkedTransfer,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
 from contracts.messages.events import (
     AccountChangeRejected,
     TransferCompleted,
@@ -15,6 +26,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import CommandFrame
 from contracts.messages.steps import TakeStep
+from contracts.rejections import Rejection
 from tests.transfer_batches import queued
 from tests.writer.world import World, changed, transfer
 from writer.core import snapshot
@@ -93,21 +105,66 @@ def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: World) -> 
     assert is_decided(world, PAYMENT, 1, "other-proxy")
 
 
+@pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
+@pytest.mark.parametrize(
+    ("command", "reason", "is_fenced"),
+    [
+        (VoidHold("a", "captured"), Rejection.HOLD_CAPTURED, False),
+        (VoidHold("a", "expired"), Rejection.HOLD_EXPIRED, False),
+        (VoidHold("a", "unknown"), Rejection.HOLD_NOT_FOUND, True),
+        (PlaceHold("a", "large", 101), Rejection.INSUFFICIENT_FUNDS, False),
+        (ChangeAccount("a", 0, "eve", None, None), Rejection.ACCOUNT_CHANGED, True),
+        (ChangeAccount("b", 3, None, None, AccountStatus.CLOSED), Rejection.ACCOUNT_IN_USE, True),
+    ],
+)
+def test_a_routine_rejection_fences_no_payment_and_a_final_one_nothing(
+    world: World, recovery: str, command: Command, reason: Rejection, *, is_fenced: bool
+) -> None:
+    world.command(PlaceHold("a", "captured", 1), PlaceHold("a", "expired", 1, world.now_ms + 1_000))
+    world.command(Transaction("capture", (LinkedTransfer("a", "b", 1, "USD"),), "captured"))
+    world.now_ms += 1_000
+    assert getattr(world.command(command)[-1], "reason", None) is reason
+    rejected = world.machines[0].position.first_number
+    recover(world, recovery)
+    assert is_decided(world, command, rejected) is not is_fenced
+    assert is_decided(world, transfer("a", "b", 1), rejected - 1)
+    machine, batch = world.machines[0], queued([replace(PAYMENT, caller=None)], rejected - 2)
+    assert machine.decide_batch(batch, machine.batch(batch, world.now_ms), {}) is not None
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Transaction("t1", (LinkedTransfer("a", "b", 1, "USD"),), caller=BEN),
+        PlaceHold("a", "h", 1, caller=BEN),
+        VoidHold("a", "h", BEN),
+        ChangeAccount("a", 2, BEN.name, None, None, BEN),
+    ],
+)
+def test_every_forbidden_command_fences_its_copies_but_no_opening(
+    world: World, command: Command
+) -> None:
+    world.command(command)
+    rejected = world.machines[0].position.first_number
+    assert not is_decided(world, command, rejected)
+    assert is_decided(world, OpenAccount("c", "USD", 0, caller=BEN), rejected - 1)
+
+
 def test_fences_are_forgotten_after_the_queue_has_deleted_their_commands() -> None:
     fences = Fences()
-    fences.advance("proxy", ANN, 1, 0)
+    fences.advance("proxy", ANN, 1, TransferForbidden(), 0)
     for number in range(FENCES_MIN):
-        fences.advance(f"proxy-{number}", BEN, 2, FENCE_MS)
-    assert fences.blocks("proxy", ANN, 1)
-    fences.advance("proxy", BEN, 3, FENCE_MS + 1)
-    assert not fences.blocks("proxy", ANN, 1)
+        fences.advance(f"proxy-{number}", BEN, 2, TransferForbidden(), FENCE_MS)
+    assert fences.blocks("proxy", ANN, 1, Transfer)
+    fences.advance("proxy", BEN, 3, TransferForbidden(), FENCE_MS + 1)
+    assert not fences.blocks("proxy", ANN, 1, Transfer)
 
 
 def test_a_clock_jump_does_not_expire_a_fence() -> None:
     fences = Fences()
-    fences.advance("proxy", ANN, 1, 0)
-    fences.advance("proxy", BEN, 2, 100 * FENCE_MS)
-    assert fences.blocks("proxy", ANN, 1)
+    fences.advance("proxy", ANN, 1, TransferForbidden(), 0)
+    fences.advance("proxy", BEN, 2, TransferForbidden(), 100 * FENCE_MS)
+    assert fences.blocks("proxy", ANN, 1, Transfer)
 
 
 @pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])
