@@ -78,6 +78,9 @@ KEY_NOT_CONSUMED: Final = frozenset(
 A transaction's events name the keys that they consume, whatever the rejection.
 """
 
+HOLD_ID_NOT_CONSUMED: Final = KEY_NOT_CONSUMED | {Rejection.CURRENCY_MISMATCH}
+"""The same for holds, whose records have no currency but their account's."""
+
 PROVISIONAL: Final = frozenset(
     {
         Rejection.ACCOUNT_NOT_OWNED,

@@ -494,8 +494,11 @@ HOLD_DETAILS: Final = {
         "The account has already used this hold id with another amount, expiry or reference, so"
         " nothing was reserved. Use a new id for each hold."
     ),
-    FROM_ACCOUNT_NOT_FOUND: "The account did not exist." + _HOLD_ID_IS_USED,
     FROM_ACCOUNT_NOT_OPEN: "The account was frozen or closed." + _HOLD_ID_IS_USED,
+    CURRENCY_MISMATCH: (
+        "The account is in another currency, so nothing was reserved. Check the account's id and"
+        " the currency. The hold id was not consumed."
+    ),
     INSUFFICIENT_FUNDS: "The account's available balance was too low." + _HOLD_ID_IS_USED,
     BALANCE_LIMIT_EXCEEDED: (
         "The account's holds would have exceeded the maximum amount." + _HOLD_ID_IS_USED

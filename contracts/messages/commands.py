@@ -207,6 +207,8 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
     reference: Reference = ""
     caller: Caller | None = None
     """None if the wallet runs without authentication."""
+    currency: Currency | None = None
+    """The currency that the account must have; None for any."""
 
 
 class VoidHold(_OfAccount, frozen=True, tag=12):

@@ -439,7 +439,7 @@ class HoldPlaced(_OfHold, frozen=True, tag=40):
 
 
 class HoldRejected(_OfHold, frozen=True, tag=41):
-    """A hold was not placed. Its id is consumed, unless the reason is in KEY_NOT_CONSUMED."""
+    """A hold was not placed. Its id is consumed, unless the reason is in HOLD_ID_NOT_CONSUMED."""
 
     amount_minor: int
     expires_at_ms: int

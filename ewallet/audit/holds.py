@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from contracts.messages.events import Capture, HoldExpired, HoldPlaced, HoldRejected, HoldVoided
-from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
 
@@ -37,7 +37,7 @@ class Holds:
         """Check a rejected hold."""
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
             at.check_shortfall(event.account_id, event.amount_minor)
-        if event.reason not in KEY_NOT_CONSUMED:
+        if event.reason not in HOLD_ID_NOT_CONSUMED:
             _consume(at, event)
 
     def void(self, at: Context, event: HoldVoided) -> None:

@@ -55,6 +55,7 @@ from contracts.subjects import status_subject
 from contracts.totals import Totals, decode_totals, sum_totals
 from infra.broker.port import Broker
 from infra.runtime.monitor import Monitor
+from proxy.gateway.account_currencies import AccountCurrencies
 from proxy.gateway.admission import Admission
 from proxy.gateway.assets import AssetCache
 from proxy.gateway.batch_delivery import Delivery
@@ -114,6 +115,7 @@ class Gateway:
         self._readers = Readers(broker, proxy_id)
         self.assets: Final = AssetCache(self.query_partition, slots.partition_count)
         """Parses requests whose currency may be a custom asset."""
+        self.currencies: Final = AccountCurrencies()
         self.openings: Final = OpeningSender(self._commands, slots)
         """Opens batches of accounts."""
         self.feed: Final = EventFeed(self._readers, slots.partition_count)

@@ -33,6 +33,7 @@ from contracts.messages.queries import (
     TransferResponse,
 )
 from contracts.messages.results import Result
+from contracts.rejections import Rejection
 from infra.runtime.wall_clock import unix_us
 from proxy.gateway.gateway import PAYMENTS, OneAccountQuery
 from proxy.http.app import App, Request
@@ -71,6 +72,7 @@ _WAIT_MS_MIN: Final = 100
 """Long enough for a command to be sent, unless the broker is unreachable."""
 
 _OF_HOLDS: Final = (PlaceHold, VoidHold)
+_WRONG_ACCOUNT: Final = (Rejection.ACCOUNT_NOT_OWNED, Rejection.CURRENCY_MISMATCH)
 _UPDATES: Final = (ChangeAccount, VoidHold)
 """The commands that create nothing, and so succeed with 200."""
 
@@ -101,13 +103,12 @@ async def submit(
     request: Request,
     command: ClientCommand,
     *,
-    currency: str = "",
     is_transfer: bool = False,
 ) -> WholeResponse:
     """Submit a command, and respond with its outcome, or with 202 if the wait times out.
 
-    `currency` is that of a new hold's account, which its command does not contain.
     `is_transfer` says that the client sent a single transfer, even if its command is a transaction.
+    Raise Problem if nothing was sent, or if a hold does not match its account.
     """
     preferences = preferences_of(request.http)
     wait_ms = WAIT_MS_DEFAULT
@@ -122,7 +123,7 @@ async def submit(
     body = None
     if result.rejection is None:
         try:
-            body = _body(app, command, result, currency, is_transfer=is_transfer)
+            body = _body(app, command, result, is_transfer=is_transfer)
             body = body or await _queried_body(app, command, result)
         except Problem:  # the command succeeded, so a 503 would be wrong
             return _pending(app, command, is_transfer=is_transfer)
@@ -134,7 +135,10 @@ async def submit(
         if isinstance(command, Transaction) and not is_transfer:
             leg = result.transfer_index or 0  # none is recorded for a forbidden first payer
             detail = TRANSACTION_DETAILS.get(kind, "")
-        return problem_response(Problem(kind, detail, leg=leg, headers=headers))
+        problem = Problem(kind, detail, leg=leg, headers=headers)
+        if isinstance(command, PlaceHold) and result.rejection in _WRONG_ACCOUNT:
+            raise problem
+        return problem_response(problem)
     headers.append(("Location", _location(command)))
     return json_response(200 if isinstance(command, _UPDATES) else 201, body, headers)
 
@@ -177,7 +181,7 @@ def _pending(app: App, command: ClientCommand, *, is_transfer: bool) -> WholeRes
 
 
 def _body(
-    app: App, command: ClientCommand, result: Result, currency: str, *, is_transfer: bool
+    app: App, command: ClientCommand, result: Result, *, is_transfer: bool
 ) -> Mapping[str, object] | None:
     """Return the response body for a successful command, or None if that takes a query."""
     partition_of = app.gateway.slots.partition_of
@@ -194,7 +198,7 @@ def _body(
         case Transaction():
             body = transaction_completed(command, result, partition)
         case PlaceHold() if not result.duplicate:
-            body = hold_placed(command, result, partition, currency)
+            body = hold_placed(command, result, partition)
         case OpenAccount():
             body = account_opened(command, result, partition)
         case DefineAsset():

@@ -238,7 +238,7 @@ def valid_values(
 ) -> dict[str, Any]:
     """Return validated values, with amounts in minor units. Raise Problem listing all errors.
 
-    `currency` applies if the schema has no currency field.
+    `currency` applies unless the members state one.
     """
     values, problems = validate_body(schema, members, currency, lookup=lookup)
     if problems:
@@ -255,7 +255,7 @@ def validate_body(
 ) -> tuple[dict[str, Any], list[FieldProblem]]:
     """Like `valid_values`, but return the errors with the values."""
     values, problems = validate(schema, members)
-    if "currency" in values:
+    if values.get("currency") is not None:
         currency = values["currency"] = lookup(values["currency"])
         if currency is None:
             problems.append(invalid("unknown_currency").of("currency"))

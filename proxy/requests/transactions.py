@@ -65,6 +65,13 @@ class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """Funds to reserve, in the account's currency."""
 
     amount: PositiveAmount
+    currency: (
+        Annotated[
+            Currency,
+            Meta(description="If given, the hold is rejected unless the account is in it."),
+        ]
+        | UnsetType
+    ) = UNSET
     expires_at_ms: (
         Annotated[Timestamp, Meta(description="When to release the funds; never if omitted.")]
         | UnsetType
@@ -122,11 +129,19 @@ def _validate_leg(
 
 
 def parse_hold(
-    account_id: str, hold_id: str, body: bytes, currency: str, caller: Caller | None
-) -> PlaceHold:
-    """Parse a hold on an account in `currency`. Raise Problem listing all validation errors."""
-    values = valid_values(HoldRequest, members_of(body), currency)
-    expires_at_ms = values["expires_at_ms"] or 0
-    return PlaceHold(
-        account_id, hold_id, values["amount"], expires_at_ms, values["reference"], caller
-    )
+    key: tuple[str, str],
+    body: bytes,
+    currency: str | None,
+    caller: Caller | None,
+    lookup: CurrencyLookup = iso_currency,
+) -> PlaceHold | None:
+    """Parse a hold, given (account id, hold id). Raise Problem listing all validation errors.
+
+    `currency` applies unless the body states one. Return None if there is neither.
+    """
+    members = members_of(body)
+    if currency is None and "currency" not in dict(members):
+        return None
+    values = valid_values(HoldRequest, members, currency, lookup)
+    expires_at_ms, currency = values["expires_at_ms"] or 0, values["currency"] or currency
+    return PlaceHold(*key, values["amount"], expires_at_ms, values["reference"], caller, currency)

@@ -95,8 +95,9 @@ def hold_state(found: HoldResponse) -> Hold:
     return hold
 
 
-def hold_placed(command: PlaceHold, result: Result, partition: int, currency: str) -> Hold:
+def hold_placed(command: PlaceHold, result: Result, partition: int) -> Hold:
     """Describe a hold that its command has just placed."""
+    assert command.currency is not None, "a proxy states the currency in which it parsed the amount"
     return hold_state(
         HoldResponse(
             partition=partition,
@@ -105,7 +106,7 @@ def hold_placed(command: PlaceHold, result: Result, partition: int, currency: st
             account_id=command.account_id,
             hold_id=command.hold_id,
             amount_minor=command.amount_minor,
-            currency=currency,
+            currency=command.currency,
             expires_at_ms=command.expires_at_ms or None,
             reference=command.reference,
             status=HoldStatus.OPEN,

@@ -36,7 +36,7 @@ from contracts.messages.events import (
 from contracts.messages.queries import HoldStatus
 from contracts.messages.results import Result
 from contracts.postings import entry_kind, transaction_entries, transaction_postings
-from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from reader.core.changes import line_changes
 from reader.core.context import Applier, Context, WaitingRequests
 from reader.core.holds import OpenHolds
@@ -199,7 +199,7 @@ class Transactions:
     def _hold_rejected(
         self, event: HoldRejected, sequence: int, request_number: int, context: Context
     ) -> Result:
-        if event.reason not in KEY_NOT_CONSUMED:
+        if event.reason not in HOLD_ID_NOT_CONSUMED:
             hold = _requested(event, sequence, context.at_ms)
             hold = replace(hold, status=HoldStatus.REJECTED, rejection=event.reason)
             self._add(PostingsRow(sequence, context.at_ms, "", hold=hold), context)

@@ -39,6 +39,11 @@ class Holds:
         if self._is_forbidden(command, known):
             compare(event, TransferForbidden())
             return
+        account = self._books.accounts.get(account_id)
+        if account is None or command.currency not in {None, account.opened.currency}:
+            reason = Rejection.ACCOUNT_NOT_OWNED if account is None else Rejection.CURRENCY_MISMATCH
+            compare(event, HoldRejected(*key, *terms, reason, command.reference))
+            return
         if known is not None:
             first = known.command
             if (*terms, command.reference) == (
@@ -64,7 +69,7 @@ class Holds:
             return
         check(not reasons, f"expected a rejection for {reasons}")
         self._books.check_no_debit_vote(account_id)
-        currency = self._books.accounts[account_id].opened.currency
+        currency = account.opened.currency
         compare(event, HoldPlaced(*key, terms[0], currency, terms[1], command.reference))
         self._books.set_aside(account_id, position.sequence, held_minor=command.amount_minor)
 
@@ -77,18 +82,13 @@ class Holds:
 
     def _reasons(self, command: PlaceHold, position: Position) -> set[Rejection]:
         """Return every reason to reject a new hold."""
-        reasons = {Rejection.EXPIRY_IN_PAST: 0 < command.expires_at_ms <= position.at_ms}
-        account, amount_minor = self._books.accounts.get(command.account_id), command.amount_minor
-        if account is None:
-            reasons[Rejection.FROM_ACCOUNT_NOT_FOUND] = True
-        else:
-            reasons |= {
-                Rejection.FROM_ACCOUNT_NOT_OPEN: account.settings.status != AccountStatus.OPEN,
-                Rejection.INSUFFICIENT_FUNDS: amount_minor > account.available_minor,
-                Rejection.BALANCE_LIMIT_EXCEEDED: (
-                    account.held_minor + amount_minor > AMOUNT_MINOR_MAX
-                ),
-            }
+        account, amount_minor = self._books.accounts[command.account_id], command.amount_minor
+        reasons = {
+            Rejection.EXPIRY_IN_PAST: 0 < command.expires_at_ms <= position.at_ms,
+            Rejection.FROM_ACCOUNT_NOT_OPEN: account.settings.status != AccountStatus.OPEN,
+            Rejection.INSUFFICIENT_FUNDS: amount_minor > account.available_minor,
+            Rejection.BALANCE_LIMIT_EXCEEDED: account.held_minor + amount_minor > AMOUNT_MINOR_MAX,
+        }
         return {reason for reason, applies in reasons.items() if applies}
 
     def void(self, command: VoidHold, event: Event, position: Position) -> None:

@@ -112,6 +112,7 @@ class Marketplace:
             rng.choice(_AMOUNTS),
             0 if lifetime_ms is None else self._now_ms() + lifetime_ms,
             rng.choice(_REFERENCES),
+            currency=POINTS if rng.random() < 0.05 else "USD",
         )
 
     def _capture(self, hold: PlaceHold) -> Transaction:

@@ -30,19 +30,42 @@ from proxy.requests.parameters import HoldIdParameters, HoldParameters, HoldsPar
 from proxy.requests.transactions import HoldRequest, parse_hold
 from proxy.responses.holds import Hold, HoldPage, HoldPending, hold_list, hold_state
 
+_NEEDS_QUERY: Final = (
+    problems.INVALID_JSON,
+    problems.INVALID_REQUEST,
+    problems.ACCOUNT_NOT_OWNED,
+    problems.CURRENCY_MISMATCH,
+)
+"""Failures of a hold that are reported only after a query for its account: the client may be owed a
+404, or the cached currency may be wrong. None of them consumes the hold's id.
+"""
+
 
 async def place_hold(app: App, request: Request) -> WholeResponse:
     """Reserve funds on an account.
 
     The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
     ids are permanent: a retry reserves nothing, and returns the hold in its present state with
-    `Idempotent-Replayed: true`. A rejected hold consumes its id too.
+    `Idempotent-Replayed: true`. A rejected hold consumes its id too, unless the account is not
+    found or is in another currency.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
-    account_id, hold_id = request.values["account_id"], request.values["hold_id"]
-    currency = await _currency(app, account_id, hold_id, request.identity.owner)
-    command = parse_hold(account_id, hold_id, body, currency, request.identity.caller)
-    return await submit(app, request, command, currency=currency)
+    key = account_id, _ = request.values["account_id"], request.values["hold_id"]
+    owner, caller = request.identity.owner, request.identity.caller
+    parse, cache = app.gateway.assets.parse, app.gateway.currencies
+    try:
+        if command := await parse(parse_hold, key, body, cache.get((owner, account_id)), caller):
+            return await submit(app, request, command)
+    except Problem as problem:
+        if problem.kind not in _NEEDS_QUERY:
+            raise
+        cache.discard((owner, account_id))
+    currency = await _currency(app, *key, owner)
+    command = await parse(parse_hold, key, body, currency, caller)
+    assert command is not None
+    if command.currency != currency:
+        raise Problem(problems.CURRENCY_MISMATCH, problems.HOLD_DETAILS[problems.CURRENCY_MISMATCH])
+    return await submit(app, request, command)
 
 
 async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) -> str:
@@ -58,6 +81,7 @@ async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) 
             return (await query_reader(app, query, HoldResponse)).currency
         except Problem as second:  # if only the hold is missing, the account was opened meanwhile
             raise (problem if second.kind is problems.HOLD_NOT_FOUND else second) from None
+    app.gateway.currencies.put((owner, account_id), account.currency)
     return account.currency
 
 
@@ -105,6 +129,7 @@ HOLDS: Final = EndpointGroup(
                 problems.ACCOUNT_NOT_OWNED,
                 problems.IDEMPOTENCY_CONFLICT,
                 problems.FROM_ACCOUNT_NOT_OPEN,
+                problems.CURRENCY_MISMATCH,
                 problems.INSUFFICIENT_FUNDS,
                 problems.BALANCE_LIMIT_EXCEEDED,
                 problems.EXPIRY_IN_PAST,

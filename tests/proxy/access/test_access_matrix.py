@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -233,14 +234,28 @@ async def test_a_former_owner_gets_its_201_again_and_reads_the_transfer(stage: S
         assert (await response.json())["code"] == "transfer_not_visible"
 
 
+async def test_a_hold_reveals_nothing_about_the_currency_of_anothers_account(stage: Stage) -> None:
+    async def place(account_id: str, key: str, **body: str) -> tuple[int, str | None]:
+        url, headers = f"/wallet/accounts/{account_id}/holds/new", with_key("ann", key).headers
+        async with stage.wallet.client.put(url, json=body, headers=headers) as response:
+            return response.status, (await response.json()).get("code")
+
+    assert await place("ann", ANN, amount="1.001") == (400, "invalid_request")  # caches USD
+    currencies: list[dict[str, str]] = [{}, {"currency": "USD"}, {"currency": "JPY"}]
+    for account_id, amount, currency in product(("ann", NEAR), ("1", "1.00", "1.001"), currencies):
+        assert await place(account_id, BOB, amount=amount, **currency) == (404, "account_not_found")
+    assert await place("ann", ANN, amount="1.00") == (201, None)
+
+
+@pytest.mark.parametrize("currency", [{}, {"currency": "USD"}])
 async def test_a_former_owner_can_retry_and_read_only_the_holds_that_it_placed(
-    stage: Stage,
+    stage: Stage, currency: dict[str, str]
 ) -> None:
     client = stage.wallet.client
     ann, bob = with_key("ann", ANN).headers, with_key("stranger", BOB).headers
 
     async def call(method: str, hold_id: str, headers: Mapping[str, str]) -> tuple[int, str]:
-        url, body = f"/wallet/accounts/ann/holds/{hold_id}", {"amount": "1.00"}
+        url, body = f"/wallet/accounts/ann/holds/{hold_id}", {"amount": "1.00", **currency}
         async with client.request(
             method, url, json=body if method == "PUT" else None, headers=headers
         ) as response:

@@ -112,6 +112,11 @@ def hold(key: str, accounts: Sequence[str]) -> bytes:
     return request("PUT", f"accounts/{accounts[0]}/holds/{key}", {"amount": "0.01"})
 
 
+def hold_with_currency(key: str, accounts: Sequence[str]) -> bytes:
+    body = {"amount": "0.01", "currency": "USD"}
+    return request("PUT", f"accounts/{accounts[0]}/holds/{key}", body)
+
+
 def mix(key: str, accounts: Sequence[str]) -> bytes:
     kinds = [balance] * 5 + [history] * 2 + [transfer, purchase, hold]
     return kinds[int(key) % len(kinds)](key, accounts)
@@ -155,6 +160,8 @@ async def status_of(server: HttpServer, data: bytes) -> int:
         (purchase_with_random_fees, 4, 140),
         (hold, 1, 13),
         (hold, 4, 44),
+        (hold_with_currency, 1, 7),
+        (hold_with_currency, 4, 26),
         (mix, 1, 28),
         (mix, 4, 160),
     ],
@@ -170,3 +177,15 @@ async def test_a_hundred_concurrent_requests_cause_few_messages(
         hops = network.hops - before
     assert set(statuses) <= {200, 201}
     assert 0 < hops <= hops_max
+
+
+async def test_further_holds_on_an_account_need_no_query(tmp_path: Path) -> None:
+    network = CountingNetwork()
+    async with serving(tmp_path, 1, network) as server:
+        for key in ("first", "second"):
+            before = network.hops
+            requests = [hold(key, [each]) for each in ACCOUNTS[:REQUESTS]]
+            statuses = await asyncio.gather(*(status_of(server, each) for each in requests))
+            hops = network.hops - before
+    assert set(statuses) == {201}
+    assert 0 < hops <= 7

@@ -322,6 +322,32 @@ async def test_a_rejected_hold_consumes_its_id(wallet: Wallet) -> None:
     assert (found.body["status"], found.body["code"]) == ("rejected", "insufficient_funds")
 
 
+async def test_a_hold_in_the_wrong_currency_or_on_a_missing_account_leaves_its_id_free(
+    wallet: Wallet,
+) -> None:
+    await call(wallet, "PUT", "/wallet/assets/PTS", {"decimals": 1})
+    path, body = "/wallet/accounts/points/holds/h1", {"amount": "2", "currency": "PTS"}
+    for sent in (body, {"amount": "2"}, body | {"amount": "2.001"}):
+        assert (await call(wallet, "PUT", path, sent)).error == (404, "account_not_found", None)
+    await wallet.open("points", "PTS", overdraft="2")
+    for currency in ("USD", "JPY"):
+        wrong = await call(wallet, "PUT", path, body | {"currency": currency})
+        assert wrong.error == (422, "currency_mismatch", None)
+    assert (await call(wallet, "GET", path)).error == (404, "hold_not_found", None)
+    placed = await call(wallet, "PUT", path, body)
+    assert (placed.status, placed.body["amount"], placed.body["currency"]) == (201, "2.0", "PTS")
+    assert (await call(wallet, "PUT", path, {"amount": "2"})).body == placed.body
+    assert (await call(wallet, "PUT", path, body | {"currency": "USD"})).error == wrong.error
+
+
+async def test_a_cached_currency_that_a_restore_has_made_wrong_does_no_harm(wallet: Wallet) -> None:
+    for hold_id, amount in (("whole", "7"), ("cents", "7.00")):
+        wallet.gateway.currencies.put((None, ANN), "JPY")
+        placed = await call(wallet, "PUT", f"{HOLD}-{hold_id}", {"amount": amount})
+        assert (placed.status, placed.body["amount"]) == (201, "7.00")
+    assert (await books(wallet, "held"))[0] == "14.00"
+
+
 async def test_open_holds_are_listed_in_pages(wallet: Wallet) -> None:
     path = f"/wallet/accounts/{ANN}/holds"
     for hold_id in "dbca":

@@ -39,7 +39,9 @@ def transfer(**other: Any) -> Transfer | Transaction:
 
 
 def hold(**body: Any) -> PlaceHold:
-    return parse_hold("a", "h", orjson.dumps(body), "USD", None)
+    command = parse_hold(("a", "h"), orjson.dumps(body), "USD", None)
+    assert command is not None
+    return command
 
 
 def errors(raised: pytest.ExceptionInfo[Problem]) -> dict[str, str]:
@@ -131,7 +133,8 @@ def test_the_largest_transaction_fits_the_body_limit() -> None:
 
 
 def test_a_hold_is_in_the_accounts_currency_and_need_not_expire() -> None:
-    assert hold(amount="2.5") == PlaceHold("a", "h", 250)
+    assert hold(amount="2.5") == PlaceHold("a", "h", 250, currency="USD")
+    assert hold(amount="25", currency="JPY") == PlaceHold("a", "h", 25, currency="JPY")
     assert hold(amount="1", expires_at="1970-01-01T01:00:01+01:00").expires_at_ms == 1_000
 
 
@@ -140,7 +143,8 @@ def test_a_hold_is_in_the_accounts_currency_and_need_not_expire() -> None:
     [
         ("amount", "0.00", "amount_not_positive"),
         ("amount", "0.001", "too_many_decimals"),
-        ("currency", "USD", "unknown_field"),
+        ("currency", "usd", "unknown_currency"),
+        ("currency", "PTS", "unknown_currency"),
         ("expires_at", "tomorrow", "invalid_timestamp"),
         ("expires_at", "1970-01-01T00:00:00Z", "invalid_timestamp"),  # 0 would mean never
         ("expires_at", "9999-12-31T23:59:59Z", "invalid_timestamp"),

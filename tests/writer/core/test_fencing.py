@@ -113,6 +113,8 @@ def test_a_rejection_fences_no_other_caller_and_no_other_proxy(world: World) -> 
         (VoidHold("a", "expired"), Rejection.HOLD_EXPIRED, False),
         (VoidHold("a", "unknown"), Rejection.HOLD_NOT_FOUND, True),
         (PlaceHold("a", "large", 101), Rejection.INSUFFICIENT_FUNDS, False),
+        (PlaceHold("a", "yen", 1, currency="JPY"), Rejection.CURRENCY_MISMATCH, False),
+        (PlaceHold("unopened", "h", 1), Rejection.ACCOUNT_NOT_OWNED, True),
         (ChangeAccount("a", 0, "eve", None, None), Rejection.ACCOUNT_CHANGED, True),
         (ChangeAccount("b", 3, None, None, AccountStatus.CLOSED), Rejection.ACCOUNT_IN_USE, True),
     ],

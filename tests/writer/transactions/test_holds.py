@@ -1,10 +1,11 @@
 """What holds do, in one partition and across four."""
 
 import pytest
+from msgspec.structs import replace
 
 from contracts.limits import ACCOUNT_HOLDS_MAX, DUE_EVENTS_MAX
 from contracts.limits import AMOUNT_MINOR_MAX as MAX
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, OpenAccount
 from contracts.messages.events import (
     Capture,
     HoldDeduplicated,
@@ -58,7 +59,6 @@ def test_a_batch_cannot_spend_held_funds(market: Market) -> None:
     ("name", "amount", "expires_at_ms", "reason"),
     [
         ("ann", 101, 0, R.INSUFFICIENT_FUNDS),
-        ("nobody", 1, 0, R.FROM_ACCOUNT_NOT_FOUND),
         ("ann", 1, 1_000, R.EXPIRY_IN_PAST),
     ],
 )
@@ -73,6 +73,17 @@ def test_a_rejected_hold_consumes_its_id(
     assert event.reason is reason
     assert market.run(market.hold(2, name=name)) is R.IDEMPOTENCY_CONFLICT
     assert market.run(market.void(name=name)) is R.HOLD_NOT_FOUND
+
+
+def test_a_hold_on_a_missing_account_or_in_another_currency_leaves_its_id_free(
+    market: Market,
+) -> None:
+    command = replace(market.hold(1, name="nobody"), currency="USD")
+    assert market.run(command) is R.ACCOUNT_NOT_OWNED
+    market.command(OpenAccount(command.account_id, "USD", 1))
+    assert market.run(replace(command, currency="EUR")) is R.CURRENCY_MISMATCH
+    assert isinstance(market.last_event(command), HoldPlaced)
+    assert market.run(replace(command, currency="EUR")) is R.CURRENCY_MISMATCH, "not a duplicate"
 
 
 def test_the_sum_of_holds_fits_in_64_bits(market: Market) -> None:

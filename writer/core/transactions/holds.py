@@ -32,7 +32,7 @@ from contracts.messages.events import (
     TransferForbidden,
 )
 from contracts.postings import transaction_postings
-from contracts.rejections import KEY_NOT_CONSUMED, Rejection
+from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from writer.core.funds import Funds
 from writer.core.idempotency import IdempotencyRecord, IdempotencyStore
 from writer.core.ownership import Owners
@@ -107,6 +107,8 @@ class Holds:
             record and self._owners.owned_at(command.caller, key[0], record.first_sequence)
         ):
             return TransferForbidden()
+        if reason := self._check_account(command):
+            return _rejected(command, reason)
         if record is None:
             return self._decide_new(command)
         if record.content != self._content(command):
@@ -146,11 +148,17 @@ class Holds:
             return AwaitsHold(*key)
         return hold.placed
 
+    def _check_account(self, command: PlaceHold) -> Rejection | None:
+        """Check that the account exists in the hold's currency. A failure leaves the id free."""
+        number = self._accounts.numbers.get(command.account_id)
+        if number is None:
+            return Rejection.ACCOUNT_NOT_OWNED
+        is_same = command.currency in {None, self._accounts.currency(number)}
+        return None if is_same else Rejection.CURRENCY_MISMATCH
+
     def _decide_new(self, command: PlaceHold) -> Event | Blocked | Awaits:
         accounts, amount_minor = self._accounts, command.amount_minor
-        number = accounts.numbers.get(command.account_id)
-        if number is None:
-            return _rejected(command, Rejection.FROM_ACCOUNT_NOT_FOUND)
+        number = accounts.numbers[command.account_id]
         if accounts.status(number) is not AccountStatus.OPEN:
             return _rejected(command, Rejection.FROM_ACCOUNT_NOT_OPEN)
         # No transaction id has a space, so a waiting hold is never mistaken for a transfer.
@@ -196,7 +204,7 @@ class Holds:
                 self.close(key, Rejection.HOLD_VOIDED)
             case HoldExpired():
                 self.close(key, Rejection.HOLD_EXPIRED)
-            case HoldRejected() if event.reason not in KEY_NOT_CONSUMED:
+            case HoldRejected() if event.reason not in HOLD_ID_NOT_CONSUMED:
                 fingerprint = self._outcomes.hold_fingerprint(*key)
                 self._outcomes.put(fingerprint, sequence, self._content(event), event.reason)
             case _:
