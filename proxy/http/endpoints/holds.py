@@ -88,7 +88,8 @@ async def _currency(app: App, account_id: str, hold_id: str, owner: str | None) 
 async def void_hold(app: App, request: Request) -> WholeResponse:
     """Void a hold, which releases its funds.
 
-    Idempotent: voiding a voided hold succeeds. While a capture is in flight, this waits for it.
+    Idempotent: voiding a voided hold succeeds. A void waits for a capture that has claimed the
+    hold, but can overtake one that is still on its way.
     """
     return await submit(app, request, VoidHold(**request.values, caller=request.identity.caller))
 
