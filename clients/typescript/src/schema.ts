@@ -69,7 +69,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List an account's statement entries, newest first */
+        /**
+         * List an account's statement entries, newest first
+         * @description Both ends of the range are included. A range without entries gives an empty page, also if it is
+         *     in the future or ends before the account was opened.
+         */
         get: operations["list_entries"];
         put?: never;
         post?: never;
@@ -165,6 +169,8 @@ export interface paths {
          *
          *     Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
          *     id is consumed for every payer, in the same namespace as the ids of transfers.
+         *
+         *     If there is only one transfer, its record and its events are those of a plain transfer.
          */
         post: operations["create_transaction"];
         delete?: never;
@@ -241,13 +247,15 @@ export interface paths {
          * Reserve funds on an account
          * @description The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
          *     ids are permanent: a retry reserves nothing, and returns the hold in its present state with
-         *     `Idempotent-Replayed: true`. A rejected hold consumes its id too.
+         *     `Idempotent-Replayed: true`. A rejected hold consumes its id too, unless the account is not
+         *     found or is in another currency.
          */
         put: operations["place_hold"];
         post?: never;
         /**
          * Void a hold, which releases its funds
-         * @description Idempotent: voiding a voided hold succeeds. While a capture is in flight, this waits for it.
+         * @description Idempotent: voiding a voided hold succeeds. A void waits for a capture that has claimed the
+         *     hold, but can overtake one that is still on its way.
          */
         delete: operations["void_hold"];
         options?: never;
@@ -1183,7 +1191,7 @@ export interface components {
              * @enum {string}
              */
             status: "completed";
-            /** @description Ordered by time. Empty within one partition, and for a capture. The payee's newest steps may be missing briefly. `status` does not depend on them. */
+            /** @description Ordered by time. Empty within one partition, for a capture, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
@@ -1263,7 +1271,7 @@ export interface components {
              * @enum {string}
              */
             status: "rejected";
-            /** @description Ordered by time. Empty within one partition, and for a capture. The payee's newest steps may be missing briefly. `status` does not depend on them. */
+            /** @description Ordered by time. Empty within one partition, for a capture, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
@@ -1316,7 +1324,7 @@ export interface components {
              * @enum {string}
              */
             status: "pending";
-            /** @description Ordered by time. Empty within one partition, and for a capture. The payee's newest steps may be missing briefly. `status` does not depend on them. */
+            /** @description Ordered by time. Empty within one partition, for a capture, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
@@ -1455,6 +1463,11 @@ export interface components {
              * @example 10.50
              */
             amount: string & (unknown & unknown);
+            /**
+             * @description If given, the hold is rejected unless the account is in it.
+             * @example USD
+             */
+            currency?: string;
             /**
              * Format: date-time
              * @description When to release the funds; never if omitted.
@@ -2033,8 +2046,11 @@ export interface components {
             id: string;
             /** @description Partition that recorded the event. */
             partition: number;
-            /** @description Null except in `hold_placed`. */
-            reference: string | null;
+            /**
+             * @description That of the hold.
+             * @example Order 4711
+             */
+            reference: string;
             /** @description Orders the events of that partition. */
             sequence: number;
             /**
@@ -2623,10 +2639,10 @@ export interface operations {
     list_entries: {
         parameters: {
             query?: {
-                /** @description Exclude entries before this time. */
-                from?: string;
-                /** @description Exclude entries after this time. The result is immutable. */
-                until?: string;
+                /** @description The first day (UTC) or instant. */
+                from?: string | unknown | unknown;
+                /** @description The last day (UTC) or instant. If it is in the past, the result is immutable. A future one means now. */
+                until?: string | unknown | unknown;
                 /** @description Entries per page. */
                 limit?: number;
                 /** @description `next_page_token` of the previous page. */
@@ -2654,22 +2670,19 @@ export interface operations {
                     "application/json": components["schemas"]["Statement"];
                 };
             };
-            /** @description `account_not_found`: The account does not exist, or you may not read it. Check the id, or open the account first. `account_not_yet_open`: The account had not been opened at that time. Query a later time. */
+            /** @description `account_not_found`: The account does not exist, or you may not read it. Check the id, or open the account first. */
             404: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /**
-                         * @example account_not_found
-                         * @example account_not_yet_open
-                         */
+                        /** @example account_not_found */
                         code?: string;
                     };
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `timestamp_in_future`: The timestamp is in the future according to the wallet's clock. Retry later. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -2678,7 +2691,6 @@ export interface operations {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
                         /**
                          * @example sequence_not_reached
-                         * @example timestamp_in_future
                          * @example history_replaced
                          */
                         code?: string;
@@ -3354,7 +3366,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
+            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3364,6 +3376,7 @@ export interface operations {
                         /**
                          * @example idempotency_conflict
                          * @example from_account_not_open
+                         * @example currency_mismatch
                          * @example insufficient_funds
                          * @example balance_limit_exceeded
                          * @example expiry_in_past
