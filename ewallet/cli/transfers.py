@@ -130,7 +130,7 @@ def transfer(
     multiple=True,
     required=True,
     metavar="FROM TO AMOUNT CURRENCY",
-    help="One transfer of the transaction. Give 2 to 16.",
+    help="One transfer of the transaction. Give 1 to 16.",
 )
 @_TRANSACTION_ID
 @_REFERENCE

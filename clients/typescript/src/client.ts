@@ -94,7 +94,7 @@ export class WalletClient {
   }
 
   /**
-   * Make 2 to 16 transfers atomically and exactly once: all of them happen, or none does.
+   * Make 1 to 16 transfers atomically and exactly once: all of them happen, or none does.
    *
    * The `leg` of a RejectedError is the index of the transfer that failed.
    */

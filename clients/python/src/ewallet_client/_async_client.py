@@ -179,7 +179,7 @@ class AsyncWalletClient:
     async def transaction(
         self, transfers: Sequence[LegRequest], transaction_id: str, *, hold_id: str | None = None
     ) -> TransactionCompleted:
-        """Make 2 to 16 transfers atomically and exactly once: all of them happen, or none does.
+        """Make 1 to 16 transfers atomically and exactly once: all of them happen, or none does.
 
         A transfer is a dict with `from_account_id`, `to_account_id`, `amount`, `currency` and
         optionally `reference`. `transaction_id` is the idempotency key of every payer: calling
