@@ -19,7 +19,7 @@ from typing import BinaryIO
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX
 from infra.runtime.process import FatalError
-from infra.storage.checked_file import new_file
+from infra.storage.checked_file import make_folder, new_file
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
 PREDECESSOR_GRACE_S = 5.0
@@ -52,7 +52,7 @@ def open_data_folder(path: Path) -> DataFolder:
     """Return the data folder at `path`, creating it if needed. Raise FatalError on failure."""
     root = path.expanduser().absolute()
     try:
-        (root / "logs").mkdir(mode=PRIVATE_FOLDER, parents=True, exist_ok=True)
+        make_folder(root / "logs", PRIVATE_FOLDER)
         root.chmod(PRIVATE_FOLDER)
     except OSError as error:
         raise FatalError(

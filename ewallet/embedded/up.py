@@ -27,6 +27,7 @@ from ewallet.nats.binary import check_version, find_nats_server
 from ewallet.nats.configuration import NatsSettings
 from ewallet.nats.permissions import Role
 from ewallet.nats.server import nats_program
+from infra.broker.archive import Archive, in_archive_thread
 from infra.runtime.logs import report_fatal, set_up_logs
 from infra.runtime.process import FatalError
 from proxy.config import ProxySettings, read_proxy_settings
@@ -104,7 +105,17 @@ async def _run(settings: UpSettings) -> bool:
             f"The data folder {settings.data_dir.absolute()} can't be used: {error}. Free up disk "
             "space, or make sure that it and its files belong to the user who runs this."
         ) from error
-    return await supervise(children, stop, lambda: _announce(plan, children))
+    probe = asyncio.create_task(_probe_archive(plan.proxy.archive))
+    try:
+        return await supervise(children, stop, lambda: _announce(plan, children))
+    finally:
+        probe.cancel()
+
+
+async def _probe_archive(archive: Archive | None) -> None:
+    """Show on the terminal what the writers only log. A slow bucket must not delay the start."""
+    if archive and archive.has_bucket and (fault := await in_archive_thread(archive.probe)):
+        _LOG.warning("%s", fault)
 
 
 async def _preflight(settings: UpSettings) -> Plan:

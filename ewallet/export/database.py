@@ -27,6 +27,7 @@ from ewallet.export.state import Snapshot, State
 from infra.broker.port import Broker
 from infra.broker.verifier import Link
 from infra.runtime.process import FatalError
+from infra.storage.checked_file import make_folder
 
 LOADED_ROWS_MAX: Final = 50_000
 """Files with more rows are queried in place."""
@@ -147,7 +148,7 @@ class _Store:
         self, history: WalletHistory, progress: Progress, loaded_rows_max: int
     ) -> None:
         """Export a history that begins at the stored positions, and commit it."""
-        self._folder.mkdir(exist_ok=True)
+        make_folder(self._folder)
         run = secrets.token_hex(8)
         with (
             parquet_files(self._folder, f"_{_FINAL}-{run}") as final,

@@ -30,12 +30,13 @@ from contracts.legacy_formats import name_archived_part
 from contracts.messages.frames import FrameDecodeError
 from contracts.partitions import parse_partition_name, partition_title
 from contracts.subjects import JOURNAL_STREAM_PREFIX
-from infra.broker.archive_locations import Location
+from infra.broker.archive_locations import Bucket, Location
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError, StoredMessage
 from infra.broker.verifier import BrokenChainError, ChainVerifier
 from infra.storage.checked_file import CheckedContent, CorruptFileError, MissingFileError
 from infra.storage.daemon_threads import DaemonThreads
 from infra.storage.integrity import Fault, count_fault
+from infra.storage.s3 import S3Error
 
 _log = logging.getLogger(__name__)
 
@@ -125,6 +126,22 @@ class Archive(Struct, frozen=True):
                 f"{location}/{journal}/{first} has other messages than NATS, whose store seems to"
                 " be an older copy. Take a backup, and restore it"
             )
+        location.sync(journal)  # another writer may have died right after renaming the part
+
+    def probe(self) -> str:
+        """Return why a bucket would not accept a new part, or "" if all would."""
+        try:
+            for location in self.locations:
+                if isinstance(location, Bucket):
+                    location.probe()
+        except S3Error as error:
+            return f"Journals can't be archived: {error}."
+        return ""
+
+    @property
+    def has_bucket(self) -> bool:
+        """Whether any location is in object storage."""
+        return any(isinstance(location, Bucket) for location in self.locations)
 
     def check(self, journal: str, minute: int) -> StoredMessage | None:
         """Scrub the parts due in this minute: read all copies, repair them, verify the chain.

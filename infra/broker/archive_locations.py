@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from infra.broker.port import ArchiveUnavailableError, FatalBrokerError
 from infra.storage.checked_file import (
@@ -25,6 +25,9 @@ from infra.storage.checked_file import (
 from infra.storage.s3 import S3Error, S3Path
 
 _log = logging.getLogger(__name__)
+
+_PROBE: Final = "write-probe"
+_PROBE_CONTENT: Final = b"Writers store this at startup, to test the bucket. It may be deleted.\n"
 
 _T = TypeVar("_T")
 
@@ -55,6 +58,9 @@ class Location(Protocol):
 
     def drop_cache(self, journal: str, first: int) -> None:
         """Make the next read of a part come from the storage itself. Raise OSError."""
+
+    def sync(self, journal: str) -> None:
+        """Make the names of all parts durable, whoever stored them. Raise OSError."""
 
 
 @dataclass(frozen=True)
@@ -102,6 +108,10 @@ class Folder:
         if hasattr(os, "posix_fadvise"):
             with (self.path / journal / str(first)).open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def sync(self, journal: str) -> None:
+        """See Location."""
+        sync_folder(self.path / journal)
 
 
 @dataclass
@@ -163,6 +173,14 @@ class Bucket:
 
     def drop_cache(self, journal: str, first: int) -> None:
         """See Location. Every read is a request."""
+
+    def sync(self, journal: str) -> None:
+        """See Location. An object is durable once it is visible."""
+
+    def probe(self) -> None:
+        """Write conditionally, as for a new part. Raise S3Error."""
+        with suppress(FileExistsError):
+            (self.prefix / _PROBE).write_bytes(_PROBE_CONTENT, replace=False)
 
     @contextmanager
     def _available(self) -> Iterator[None]:

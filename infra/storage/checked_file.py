@@ -12,12 +12,14 @@ with the file's salt, derived from its first block, so a block of another file c
 
 import logging
 import os
+import stat
 import zlib
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from errno import EACCES, EROFS
+from io import UnsupportedOperation
 from itertools import starmap
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -50,6 +52,22 @@ def sync_folder(folder: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def make_folder(folder: Path, mode: int = 0o777) -> None:
+    """Create a folder and its parents if they are missing, so that they survive a power cut."""
+    missing = [each for each in (folder, *folder.parents) if not each.exists()]
+    folder.mkdir(mode, parents=True, exist_ok=True)
+    for each in missing:
+        sync_folder(each.parent)
+
+
+def sync_output(output: BinaryIO) -> None:
+    """Flush a stream such as stdout, and fsync it if it is a regular file."""
+    output.flush()
+    with suppress(UnsupportedOperation):  # it has no descriptor
+        if stat.S_ISREG(os.fstat(output.fileno()).st_mode):
+            os.fsync(output.fileno())
 
 
 class CorruptFileError(Exception):

@@ -46,6 +46,10 @@ _CHUNK_BYTES: Final = 1_024 * 1_024
 
 _ENDPOINT: Final = "Check AWS_ENDPOINT_URL, AWS_REGION and the service's health"
 _CREDENTIALS: Final = "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the process's IAM role"
+_NO_CONDITIONAL_WRITES: Final = (
+    "it responds to a conditional write (If-None-Match) with 501 Not Implemented. Upgrade the"
+    " store, or use one that supports conditional writes"
+)
 _ADVICE: Final = {
     "NoSuchBucket": "Create the bucket, or correct its name",
     "AccessDenied": "Allow s3:ListBucket and s3:GetObject, and s3:PutObject for writing",
@@ -242,6 +246,8 @@ def _request(
             raise FileExistsError(f"{path} exists already") from None
         if may_be_missing and "<Code>NoSuchKey</Code>" in str(error):
             raise FileNotFoundError(f"{path} does not exist") from None
+        if may_exist and re.search("status code: 501|<Code>NotImplemented<", str(error)):
+            raise _unusable(path, _NO_CONDITIONAL_WRITES) from None
         raise _unusable(path, _explain(str(error))) from None
 
 

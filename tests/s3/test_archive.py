@@ -17,7 +17,7 @@ from infra.storage.s3 import S3Path
 from tests.infra.broker.implementations import IMPLEMENTATIONS, Connect
 from tests.infra.broker.sample_journal import read
 from tests.s3.relay import Reply, error, relay
-from tests.s3.seaweed import SECRET, WAIT_S_MAX, Seaweed, delete, new_prefix
+from tests.s3.seaweed import SECRET, WAIT_S_MAX, Seaweed, delete, new_prefix, wait_until
 from tests.writer.test_archiver import JOURNAL, MESSAGES, changed, fill, wallet
 from writer.service.archiver import Archiver
 
@@ -269,6 +269,25 @@ async def test_a_faulty_response_is_an_outage_and_not_a_loss(
         with pytest.raises(ArchiveUnavailableError):
             await read(await wallet(connect, in_another_process(archive)), 1)
     assert (await broker.extent(JOURNAL)).first == first
+
+
+@pytest.mark.parametrize("reply", [Reply(501), error(501, "NotImplemented")], ids=["bare", "XML"])
+async def test_a_bucket_without_conditional_writes_is_named_before_any_part_is_due(
+    connect: Connect, archive: Archive, s3: Seaweed, set_aws: SetAws, reply: Reply
+) -> None:
+    faults = dict[str, str]()
+    archiver = Archiver(await wallet(connect, archive), archive, faults)
+    with relay(s3, lambda request: reply if request == "put" else None) as endpoint:
+        set_aws(AWS_ENDPOINT_URL=endpoint)
+        running = asyncio.create_task(archiver.run(list))
+        await asyncio.to_thread(wait_until, lambda: bool(faults), lambda: "no fault")
+        running.cancel()
+    (fault,) = faults.values()
+    assert "s3://one can't be used: it responds to a conditional write" in fault
+    set_aws()
+    for _ in range(2):  # the second one finds the first one's object
+        await archiver.probe()
+        assert not faults
 
 
 def test_a_listing_from_just_before_the_end_of_an_outage_is_not_believed(

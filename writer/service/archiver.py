@@ -30,6 +30,9 @@ disk must not cause a tight retry loop.
 _PART_BYTES_MAX: Final = 5 * PART_BYTES
 """Only unchained messages can make a part this large, and deposed leaders leave few of them."""
 
+_PROBE: Final = "probe"
+"""The key of its fault. Other keys are streams and messages."""
+
 _DAY_NS: Final = 86_400 * 10**9
 
 _MINUTE_S: Final = 60
@@ -48,10 +51,25 @@ class Archiver:
 
     async def run(self, led: Callable[[], Iterable[int]]) -> None:
         """Archive the journals of the led partitions, one at a time, until cancelled."""
+        if self._archive.has_bucket:
+            await asyncio.gather(self.probe(), self._archive_forever(led))
+        else:
+            await self._archive_forever(led)
+
+    async def _archive_forever(self, led: Callable[[], Iterable[int]]) -> None:
         while True:
             await self._broker.connected()
             if not any([await self.truncate_if_due(partition) for partition in led()]):
                 await asyncio.sleep(_PAUSE_S)  # noqa: TID251  # journal size has to be polled
+
+    async def probe(self) -> None:
+        """Report a bucket that accepts no parts, until it does. The first may be due in months."""
+        while fault := await in_archive_thread(self._archive.probe):
+            if self._faults.get(_PROBE) != fault:
+                _log.error("%s", fault)
+            self._faults[_PROBE] = fault
+            await asyncio.sleep(_PAUSE_S)  # noqa: TID251  # the bucket has to be polled
+        self._faults.pop(_PROBE, None)
 
     async def check(self, now_ms: Callable[[], int]) -> None:
         """Scrub a few archived parts every minute, until cancelled. See `Archive.check`."""

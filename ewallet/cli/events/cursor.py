@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from ewallet_client import RejectedError
-from infra.storage.checked_file import sync_folder
+from infra.storage.checked_file import new_file
 
 FROM_START: Final = click.option(
     "--from-start",
@@ -37,14 +37,9 @@ class StoredCursor:
     def advance(self, cursor: str) -> None:
         """Store a cursor. After a crash, the file has either this one or the one before."""
         if self._path is not None and cursor != self.cursor:
-            draft = self._path.with_name(f"{self._path.name}.new")
             try:
-                with draft.open("w") as file:
-                    file.write(f"{cursor}\n")
-                    file.flush()
-                    os.fsync(file.fileno())
-                draft.replace(self._path)
-                sync_folder(self._path.parent)
+                with new_file(self._path) as file:
+                    file.write(f"{cursor}\n".encode())
             except OSError as error:
                 raise click.ClickException(f"The cursor can't be stored: {error}") from error
         self.cursor = cursor

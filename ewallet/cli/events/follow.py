@@ -1,7 +1,5 @@
 """`ewallet follow`: the event feed as JSON Lines."""
 
-import os
-import stat
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -13,6 +11,7 @@ from ewallet.cli.events.cursor import CURSOR_FILE_TYPE, FROM_START, open_cursor
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError
 from ewallet_client.types import Event
+from infra.storage.checked_file import sync_output
 
 
 @click.command()
@@ -56,5 +55,5 @@ def _print(events: list[Event], *, is_durable: bool) -> None:
     output = sys.stdout.buffer
     output.write(b"".join(json_line(event) + b"\n" for event in events))
     output.flush()
-    if events and is_durable and stat.S_ISREG(os.fstat(output.fileno()).st_mode):
-        os.fsync(output.fileno())
+    if events and is_durable:
+        sync_output(output)

@@ -29,6 +29,7 @@ from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
 from ewallet.embedded.data_folder import new_private_file
 from infra.runtime.process import FatalError
+from infra.storage.checked_file import sync_folder, sync_output
 from infra.storage.s3 import S3Path
 from proxy.requests.timestamps import format_timestamp
 from writer.config import REPLICAS_MAX
@@ -105,7 +106,8 @@ async def _back_up(target: Path | S3Path, servers: Mapping[str, Any]) -> None:
         with opened as file, shown_progress("backing up") as progress:
             sink = BackupWriter(file, Header(begun_at, history.partition_count))
             end = await take_backup(history, sink, progress)
-            file.flush()
+            if is_stdout:
+                sync_output(file)
     elapsed_s = time.monotonic() - started_s
     _print_summary("stdout" if is_stdout else str(path), end, sink.byte_count, elapsed_s)
 
@@ -132,6 +134,7 @@ def new_backup(path: Path) -> Iterator[BinaryIO]:
     with new_private_file(draft) as file:
         yield file
     draft.rename(path)
+    sync_folder(path.parent)
 
 
 def _print_summary(where: str, end: End, byte_count: int, elapsed_s: float) -> None:

@@ -21,6 +21,7 @@ from ewallet.cli.options import ARCHIVE, setting
 from ewallet.embedded.data_folder import PRIVATE_FOLDER, write_private
 from ewallet.nats.configuration import render_cluster
 from ewallet.nats.permissions import Role, permissions_of_roles
+from infra.storage.checked_file import make_folder
 
 _PASSWORD_BYTES = 24
 
@@ -116,7 +117,7 @@ def write_files(
 
 def _password(path: Path) -> str:
     """Return the password in a file, which is created if needed."""
-    path.parent.mkdir(mode=PRIVATE_FOLDER, parents=True, exist_ok=True)
+    make_folder(path.parent, PRIVATE_FOLDER)
     if not path.exists():
         write_private(path, secrets.token_hex(_PASSWORD_BYTES))
     return path.read_text(encoding="utf-8").removesuffix("\n")  # as the services read it

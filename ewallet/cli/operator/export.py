@@ -16,6 +16,7 @@ from ewallet.cli.operator.history import (
 )
 from ewallet.cli.tables import render_table
 from ewallet.embedded.data_folder import PRIVATE_FOLDER
+from infra.storage.checked_file import make_folder
 from proxy.requests.timestamps import format_timestamp
 
 
@@ -43,7 +44,7 @@ async def _export(folder: Path, until_ms: int | None, source: Mapping[str, Any])
         ) from missing
     started_s = time.monotonic()
     async with opened_history("export", source) as history:
-        folder.mkdir(PRIVATE_FOLDER, parents=True, exist_ok=True)  # noqa: ASYNC240  # nothing waits
+        make_folder(folder, PRIVATE_FOLDER)
         with shown_progress("exporting") as progress:
             counts = await parquet.export(history, folder, until_ms, progress)
     rows = [(str(folder / f"{name}.parquet"), count) for name, count in counts.items()]
