@@ -5,7 +5,9 @@ it again.
 """
 
 import asyncio
+import logging
 from collections import Counter, deque
+from collections.abc import AsyncIterator, Mapping
 from typing import Final
 
 from contracts.chain import Tip
@@ -25,15 +27,20 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT, journal_stream, journal_subject
 from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup
-from ewallet.backup.history import Progress, no_progress
-from infra.broker.port import Broker
+from ewallet.backup.history import Frame, Progress, no_progress
+from infra.broker.port import AppendRejectedError, AppendTimeoutError, Broker, DisconnectedError
 from infra.broker.slot_map import RESTORING
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
 
+_log = logging.getLogger(__name__)
+
 APPEND_TIMEOUT_S: Final = 30.0
 """Enough for _IN_FLIGHT_MAX appends in a row on a slow disk."""
 _IN_FLIGHT_MAX: Final = 16
+_RETRY_S: Final = 0.5
+_STALL_S_MAX: Final = 30.0
+"""How long appends may keep failing without any progress. It outlasts an election."""
 
 _STEP_EVENTS: Final = (
     TransferStarted,
@@ -117,25 +124,48 @@ async def _mark_restoring(broker: Broker, backup: Backup, until_ms: int | None) 
 async def _append_all(
     broker: Broker, backup: Backup, until_ms: int | None, progress: Progress
 ) -> tuple[dict[int, Tip], Counter[int]]:
-    """Append the frames, pipelined, skipping those that an interrupted restore already stored.
+    """Append the frames that are not stored yet, and resume after an election.
 
-    Return each journal's tip and its number of frames.
+    Each frame is accepted only at its own stream sequence, so a late append does no harm. Return
+    each journal's tip and its number of frames.
     """
-    stored = {
-        partition: await broker.last_sequence(journal_stream(partition))
-        for partition in all_partitions(backup.partition_count)
-    }
+    clock = asyncio.get_running_loop().time
+    before, deadline = None, 0.0
+    while True:
+        stored = {
+            partition: await broker.last_sequence(journal_stream(partition))
+            for partition in all_partitions(backup.partition_count)
+        }
+        try:
+            return await _append_missing(broker, backup.frames(until_ms, progress), stored)
+        except (AppendRejectedError, AppendTimeoutError, DisconnectedError) as error:
+            if stored != before:
+                before, deadline = stored, clock() + _STALL_S_MAX
+                _log.warning("Resuming the restore after a failed append: %s", error)
+            elif clock() >= deadline:
+                raise
+        await asyncio.sleep(_RETRY_S)
+
+
+async def _append_missing(
+    broker: Broker, frames: AsyncIterator[Frame], stored: Mapping[int, int]
+) -> tuple[dict[int, Tip], Counter[int]]:
+    """Append, pipelined, the frames after the `stored` number of each journal."""
     tips, lengths = dict[int, Tip](), Counter[int]()
     in_flight = deque[asyncio.Future[int]]()
-    async for partition, tip, _, data in backup.frames(until_ms, progress):
-        before = lengths[partition]
-        tips[partition], lengths[partition] = tip, before + 1
-        if before >= stored[partition]:
-            subject = journal_subject(partition)
-            in_flight.append(await broker.append(subject, data, expected_last_sequence=before))
-        if len(in_flight) > _IN_FLIGHT_MAX:
-            await in_flight.popleft()
-    await asyncio.gather(*in_flight)
+    try:
+        async for partition, tip, _, data in frames:
+            before = lengths[partition]
+            tips[partition], lengths[partition] = tip, before + 1
+            if before >= stored[partition]:
+                subject = journal_subject(partition)
+                in_flight.append(await broker.append(subject, data, expected_last_sequence=before))
+            if len(in_flight) > _IN_FLIGHT_MAX:
+                await in_flight.popleft()
+        await asyncio.gather(*in_flight)
+    finally:
+        for each in in_flight:
+            each.cancel()  # or asyncio would log the error of each
     return tips, lengths
 
 

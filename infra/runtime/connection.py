@@ -14,9 +14,10 @@ async def connect(
     append_timeout_s: float = APPEND_S_MAX,
     reconnect_timeout_s: float = 0,
     inbox: str | None = None,
+    kind: type[NatsBroker] = NatsBroker,
 ) -> NatsBroker:
     """See NatsBroker.connect."""
-    return await NatsBroker.connect(
+    return await kind.connect(
         settings.nats_url,
         name=name,
         role=role,

@@ -25,6 +25,7 @@ from ewallet.embedded.data_folder import DataFolder
 from ewallet.nats.configuration import read_urls
 from ewallet.nats.permissions import Role
 from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.retrying_broker import RetryingBroker
 from infra.broker.port import (
     Broker,
     BrokerError,
@@ -39,9 +40,9 @@ from infra.runtime.settings import JournalSettings, ServerSettings, read_setting
 _DATA_DIR: Final = Path(".ewallet")
 _STDOUT: Final = 1
 _CHECK_S: Final = 0.5
-_RECONNECT_TIMEOUT_S: Final = 30.0
-"""How long a request waits for a reconnect. NATS drops a client that stalls for 6 s, and a command,
-unlike a service, does not retry.
+_OUTAGE_S_MAX: Final = 30.0
+"""How long a request waits for a reconnect or an election. NATS drops a client that stalls for 6 s,
+and takes up to 9 s to replace a lost leader.
 """
 _NICENESS: Final = 10
 """Leaves nine tenths of a busy core to the wallet, should it run on the same machine."""
@@ -111,7 +112,12 @@ async def connected(
     """
     settings = read_settings(ServerSettings, environment_of(role, servers))
     broker = await connect_to(
-        settings, name=name, role=role.value, reconnect_timeout_s=_RECONNECT_TIMEOUT_S, **options
+        settings,
+        name=name,
+        role=role.value,
+        reconnect_timeout_s=_OUTAGE_S_MAX,
+        kind=RetryingBroker,
+        **options,
     )
     try:
         yield broker

@@ -92,6 +92,8 @@ def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **option
     )
 
     def add(known: list[ApiKey]) -> list[ApiKey]:
+        if stored in known:  # by an attempt whose acknowledgement was lost
+            return known
         if len(known) >= KEYS_MAX:
             raise click.ClickException(f"There are {KEYS_MAX} keys already. Revoke old ones first.")
         return [*known, stored]

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -20,7 +21,13 @@ from ewallet.backup.restore import check_restorable, restore_into
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.memory.broker import MemoryBroker
 from infra.broker.nats.broker import NatsBroker
-from infra.broker.port import Broker, BrokerError, DisconnectedError, FatalBrokerError
+from infra.broker.port import (
+    AppendTimeoutError,
+    Broker,
+    BrokerError,
+    DisconnectedError,
+    FatalBrokerError,
+)
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import FatalError
 from tests.connections import connected
@@ -239,6 +246,30 @@ async def test_a_wallet_recovers_from_a_restore_to_any_time(seed: int, tmp_path:
             kept = await frames_of(WalletHistory(broker, PARTITIONS, close_timeout_s=None))
         assert by_partition(kept) == by_partition(until(world.written, at_ms))
         check_recovers(restored(by_partition(kept)), world.transfers)
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_a_restore_continues_after_an_append_that_a_lost_leader_never_acknowledged(
+    memory: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_stored: bool
+) -> None:
+    path, broker, written = tmp_path / "a.backup", await memory(), history(1).written
+    path.write_bytes(sealed(written))
+    append, lost = broker.append, [written[40][1]]
+
+    async def lossy_append(subject: str, data: bytes, **options: Any) -> asyncio.Future[int]:
+        if data not in lost:
+            return await append(subject, data, **options)
+        lost.clear()
+        if is_stored:
+            await (await append(subject, data, **options))
+        unacknowledged = asyncio.Future[int]()
+        unacknowledged.set_exception(AppendTimeoutError("the stream has a new leader"))
+        return unacknowledged
+
+    monkeypatch.setattr(broker, "append", lossy_append)
+    await restore_into(broker, Backup(path))
+    found = await frames_of(WalletHistory(broker, PARTITIONS, close_timeout_s=None))
+    assert (lost, by_partition(found)) == ([], by_partition(written))
 
 
 async def test_an_interrupted_restore_resumes_only_with_the_same_time(

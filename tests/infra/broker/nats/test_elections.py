@@ -6,14 +6,25 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
 import nats.errors
 import pytest
 from nats.aio.client import Client
 
-from contracts.subjects import command_subject, inbox_prefix, journal_stream, journal_subject
+from contracts.subjects import (
+    API_KEYS_SUBJECT,
+    WALLET_STREAM,
+    command_subject,
+    inbox_prefix,
+    journal_stream,
+    journal_subject,
+)
+from ewallet.cli.operator import connection as command
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.nats.streams import NO_MESSAGE
-from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError
+from infra.broker.port import APPEND_S_MAX, AppendTimeoutError, BrokerError, NoResponseError
+from infra.broker.slot_map import read_slot_map
+from proxy.access.keys import make_key, read_keys
 from tests.connections import connected
 from tests.nats_cluster import RETRY_S, SERVERS, NatsCluster, clustered, leader_of
 from writer.bootstrap import provide
@@ -110,6 +121,35 @@ async def test_an_append_to_a_lost_leader_times_out_and_the_new_leader_accepts_t
             if last in read:
                 break
     assert (read[first], read[last]) == (b"first", b"last")
+
+
+async def test_a_command_reads_and_writes_through_an_election(
+    cluster: NatsCluster, broker: NatsBroker
+) -> None:
+    key = make_key("a", [], key_id="a", secret="", now_s=1, expires_at=None)[1]
+    last, lost = await broker.last_sequence(STREAM), await leader_of(WALLET_STREAM, broker)
+    urls = [url for number, url in enumerate(cluster.nats_urls("writer")) if number != lost]
+    async with command.connected("test", {"nats_url": ",".join(urls)}) as retrying:
+        cluster.kill(lost)
+        end, *_ = await asyncio.gather(
+            retrying.last_sequence(STREAM),
+            retrying.consume(STREAM, after=None),
+            retrying.stored_message(STREAM, 1),
+            retrying.put(API_KEYS_SUBJECT, msgspec.json.encode([key]), expected_revision=0),
+            read_slot_map(retrying),
+        )
+        assert (end, await read_keys(retrying)) == (last, [key])
+
+        async def unacknowledged(*arguments: Any, **options: Any) -> bytes:
+            del retrying.request
+            await retrying.request(*arguments, **options)
+            raise NoResponseError("the leader stored it, and was lost")
+
+        found = await retrying.value(API_KEYS_SUBJECT)
+        assert found is not None
+        vars(retrying)["request"] = unacknowledged
+        revision = await retrying.put(API_KEYS_SUBJECT, b"[]", expected_revision=found.sequence)
+        assert (revision, await read_keys(retrying)) == (found.sequence + 1, [])
 
 
 async def test_a_server_hands_over_its_journal_during_a_graceful_shutdown(

@@ -1,0 +1,105 @@
+"""A connection for commands, which waits for the end of a NATS election.
+
+A service handles a failed request by starting over from its snapshot. A command has nothing to
+start from, so its requests are retried.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, TypeVar
+
+from infra.broker.nats.broker import NatsBroker
+from infra.broker.nats.ordered_consumer import NatsConsumer
+from infra.broker.port import (
+    AppendRejectedError,
+    BrokerError,
+    Extent,
+    FatalBrokerError,
+    StoredMessage,
+)
+
+_log = logging.getLogger(__name__)
+
+_RETRY_S: Final = 0.2
+
+_T = TypeVar("_T")
+
+
+class RetryingBroker(NatsBroker):
+    """Retries each read, `ensure_streams` and `put` for `reconnect_timeout_s`.
+
+    Appends are pipelined, so only their caller can resume them.
+    """
+
+    _is_forbidden = False
+    """Whether the server has reported a permissions violation, which no retry would fix."""
+
+    async def put(
+        self,
+        subject: str,
+        data: bytes,
+        *,
+        expected_revision: int | None = None,
+        ttl_s: int | None = None,
+    ) -> int:
+        """See the port. A retry may be rejected because an earlier attempt was stored."""
+        put = partial(super().put, subject, data, expected_revision=expected_revision, ttl_s=ttl_s)
+        attempts = 0
+
+        async def attempt() -> int:
+            nonlocal attempts
+            attempts += 1
+            return await put()
+
+        try:
+            return await self._retried(attempt)
+        except AppendRejectedError:
+            if attempts > 1 and (found := await self.value(subject)) and found.data == data:
+                return found.sequence
+            raise
+
+    async def value(self, subject: str) -> StoredMessage | None:
+        """See the port."""
+        return await self._retried(partial(super().value, subject))
+
+    async def ensure_streams(self, partition_count: int) -> None:
+        """See the port."""
+        await self._retried(partial(super().ensure_streams, partition_count))
+
+    async def last_sequence(self, stream: str) -> int:
+        """See the port."""
+        return await self._retried(partial(super().last_sequence, stream))
+
+    async def extent(self, stream: str) -> Extent:
+        """See the port."""
+        return await self._retried(partial(super().extent, stream))
+
+    async def _consume(
+        self, stream: str, *, after: StoredMessage | None, may_rewind: bool = False
+    ) -> NatsConsumer:
+        consume = partial(super()._consume, stream, after=after, may_rewind=may_rewind)
+        return await self._retried(consume)
+
+    async def _stored_message(self, stream: str, sequence: int) -> StoredMessage | None:
+        return await self._retried(partial(super()._stored_message, stream, sequence))
+
+    async def _retried(self, request: Callable[[], Awaitable[_T]]) -> _T:
+        deadline, is_logged = self._loop.time() + self._reconnect_timeout_s, False
+        while True:
+            try:
+                return await request()
+            except (FatalBrokerError, AppendRejectedError):
+                raise
+            except BrokerError as error:
+                if self._is_forbidden or self._loop.time() >= deadline:
+                    raise
+                if not is_logged:
+                    is_logged = True
+                    _log.warning("Waiting for NATS, which may be electing a leader: %s", error)
+            await asyncio.sleep(_RETRY_S)
+
+    async def _on_error(self, error: Exception) -> None:
+        self._is_forbidden |= "permissions violation" in str(error).lower()
+        await super()._on_error(error)
