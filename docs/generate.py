@@ -11,6 +11,7 @@ import click
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from docs.journal_format import journal_format_page
+from ewallet.cli.events.lag import LAG_METRIC, LAG_SUMMARY
 from ewallet.cli.main import COMMANDS, main
 from infra.runtime.settings import JournalSettings, settings_of
 from proxy.config import ProxySettings, TokenSettings, TraceSettings
@@ -63,7 +64,15 @@ sum by (outcome) (max without (instance, pod) (rate(ewallet_transfers_total[1m])
 - Buckets double from 0.25 ms to 65 s.
 
 """
-METRICS_NOTES: Final = """\
+METRICS_NOTES: Final = f"""\
+## Webhooks
+
+`ewallet webhooks --metrics-port PORT` serves one gauge of its own, which no proxy has.
+
+| metric | description |
+| --- | --- |
+| `{LAG_METRIC}` | {LAG_SUMMARY} While the feed can't be read, it is the time since its last page. |
+
 ## What counts as a transfer
 
 `ewallet_transfers_total` counts responses, not movements of money.

@@ -7,20 +7,30 @@ import sys
 from asyncio.subprocess import PIPE, Process
 from base64 import b64encode
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientSession, web
 from aiohttp.test_utils import RawTestServer
 from click.testing import CliRunner
+from prometheus_client.parser import text_string_to_metric_families
 from standardwebhooks import Webhook
 
 from contracts.messages.feed import Position
-from ewallet.cli.events.delivery import BACKOFF_S_FIRST, BACKOFF_S_MAX, retry_delay_s
+from ewallet.cli.events.delivery import (
+    BACKOFF_S_FIRST,
+    BACKOFF_S_MAX,
+    EndpointGoneError,
+    Receiver,
+    new_session,
+    retry_delay_s,
+)
+from ewallet.cli.events.lag import LAG_METRIC, Lag
 from ewallet.cli.events.webhooks import PAGE_EVENTS, SECRET_VARIABLE
 from ewallet.cli.main import main
+from infra.runtime.forward_proxy import forward_proxy
 from proxy.requests.feed_cursor import FeedCursor
 from tests.proxy.conftest import Wallet, run_wallet
 from tests.system.commands import COMMAND_S_MAX, environment
@@ -38,6 +48,10 @@ class Scene:
         self.wallet = wallet
         self.cursor_file = cursor_file
         self.server = RawTestServer(self._handle)
+        self.url = ""
+        """The receiver's URL, if the server is a forward proxy."""
+        self.headers: Any = None
+        """Those of the last webhook."""
         self._requests = asyncio.Queue[tuple[Any, bytes, asyncio.Future[int]]]()
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
@@ -51,6 +65,7 @@ class Scene:
     async def receive(self, status: int | None = 204) -> dict[str, Any]:
         """Verify the next webhook. Respond with a status, hang up for 0, or stall for None."""
         headers, body, response = await self._requests.get()
+        self.headers = headers
         for secret in SECRETS:
             event: dict[str, Any] = Webhook(secret).verify(body, dict(headers))
         assert headers["webhook-id"] == event["id"]
@@ -59,12 +74,12 @@ class Scene:
         return event
 
     @asynccontextmanager
-    async def command(self, *options: str) -> AsyncIterator[Process]:
-        words = ("webhooks", str(self.server.make_url(f"/{TOKEN}")), *options)
+    async def command(self, *options: str, **variables: str) -> AsyncIterator[Process]:
+        words = ("webhooks", self.url or str(self.server.make_url(f"/{TOKEN}")), *options)
         settings = {"EWALLET_URL": self.wallet.url, SECRET_VARIABLE: " ".join(SECRETS)}
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-m", "ewallet", *words, "--cursor-file", str(self.cursor_file)),
-            env=environment(**settings),
+            env=environment(**settings | variables),
             stderr=PIPE,
         )
         try:
@@ -114,6 +129,131 @@ async def test_an_event_is_retried_until_the_receiver_accepts_it(scene: Scene) -
     assert (code, "410 Gone" in log) == (os.EX_CONFIG, True)
 
 
+async def test_a_stalled_relay_shows_its_lag_and_an_operator_can_skip_the_event(
+    scene: Scene, unused_tcp_port: int
+) -> None:
+    """The receiver is on loopback, so the forward proxy is not used."""
+
+    async def lag_s() -> float:
+        async with ClientSession() as session:
+            response = await session.get(f"http://127.0.0.1:{unused_tcp_port}/metrics")
+            (family,) = text_string_to_metric_families(await response.text())
+        assert family.name == LAG_METRIC
+        return family.samples[0].value
+
+    await scene.wallet.transfer("t1", "1.00")
+    first, second, third = (await scene.wallet.get("/wallet/events"))["body"]["events"]
+    options = ("--from-start", "--metrics-port", str(unused_tcp_port), "--skip", first["id"])
+    async with scene.command(*options, http_proxy="proxy.invalid", no_proxy="") as process:
+        assert await scene.receive(400) == second
+        assert 0 < await lag_s() < await lag_s()
+        assert [await scene.receive(), await scene.receive()] == [second, third]
+        while await lag_s():  # noqa: ASYNC110  # it is another process
+            await asyncio.sleep(0.02)
+        process.send_signal(signal.SIGTERM)
+        code, log = await ending(process)
+    assert (code, f"{first['id']} (account_opened) is skipped" in log) == (0, True)
+
+
+def test_the_lag_grows_while_the_feed_is_unavailable_but_not_while_it_is_idle() -> None:
+    lag = Lag(0)
+    lag.note_event("1970-01-01T00:01:40.000Z")
+    lag.note_page(110, has_more=True)
+    assert lag.seconds(120) == 20
+    lag.note_page(130, has_more=False)
+    assert lag.seconds(900) == 0
+    lag.note_outage()
+    assert lag.seconds(900) == 770
+
+
+async def test_webhooks_take_the_forward_proxy_and_nothing_from_netrc(
+    scene: Scene, tmp_path: Path
+) -> None:
+    (tmp_path / "netrc").write_text("default login me password secret")
+    variables = {
+        "http_proxy": f"{scene.server.host}:{scene.server.port}",
+        "no_proxy": "127.0.0.1",
+        "NETRC": str(tmp_path / "netrc"),
+    }
+    scene.url = "http://receiver.invalid/hooks"
+    async with scene.command("--from-start", **variables):
+        await scene.receive()
+    assert scene.headers["Host"] == "receiver.invalid"
+    assert not [name for name in scene.headers if "authorization" in name.lower()]
+
+
+@pytest.mark.parametrize(
+    ("url", "no_proxy", "proxy"),
+    [
+        ("https://app.example/hooks", "other.example", "http://proxy:3128"),
+        ("http://app.example/hooks", "", None),
+        ("https://me:password@app.example:8443/hooks", "app.example:8443", None),
+        ("https://hooks.app.example:8443", ".app.example", None),
+        ("https://[::1]:8443", "::1", None),
+    ],
+)
+def test_https_proxy_applies_unless_no_proxy_names_the_host(
+    url: str, no_proxy: str, proxy: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in {
+        "https_proxy": "proxy:3128",
+        "http_proxy": "",
+        "no_proxy": no_proxy,
+    }.items():
+        monkeypatch.setenv(name, value)
+    assert forward_proxy(url) == proxy
+
+
+@pytest.mark.parametrize(
+    ("rest", "closes"),
+    [
+        pytest.param(b"Content-Length: 5\r\n\r\n", False, id="a late body"),
+        pytest.param(b"Content-Length: 5\r\n\r\n", True, id="a close before the body"),
+        pytest.param(b"Content-Le", True, id="a close within the headers"),
+        pytest.param(b"Content-Encoding: gzip\r\nContent-Length: 2\r\n\r\nok", False, id="gzip"),
+        pytest.param(b"Content-Encoding: br\r\nContent-Length: 2\r\n\r\nok", False, id="brotli"),
+        pytest.param(b"A: " + 9_000 * b"a" + b"\r\n\r\n", True, id="a long header"),
+        pytest.param(500 * b"A: a\r\n" + b"\r\n", True, id="many headers"),
+        pytest.param(b"no colon\r\n\r\n", False, id="an invalid header"),
+        pytest.param(b"Transfer-Encoding: chunked\r\n\r\nok\r\n", False, id="an invalid chunk"),
+        pytest.param(b"Content-Length: 1\r\n\r\nlonger", False, id="a false length"),
+        pytest.param(b"Set-Cookie: a=b\r\nContent-Length: 0\r\n\r\n", True, id="a cookie"),
+    ],
+)
+async def test_the_status_alone_decides_whether_an_event_is_delivered(
+    rest: bytes,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    closes: bool,
+) -> None:
+    statuses = [b"500 No", b"103 Early Hints\r\n\r\nHTTP/1.1 200 OK", b"410 Gone"]
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(asyncio.IncompleteReadError, ConnectionError):
+            while request := await reader.readuntil(b"}"):
+                if b"Cookie" in request or not statuses:  # fail the test instead of hanging
+                    statuses.append(b"unexpected request")
+                    writer.write(b"HTTP/1.1 410 Gone\r\nContent-Length: 0\r\n\r\n")
+                    return
+                writer.write(b"HTTP/1.1 " + statuses.pop(0) + b"\r\n" + rest)
+                if closes:
+                    return
+
+    monkeypatch.setattr("ewallet.cli.events.delivery.uniform", lambda *_: 0)  # no backoff
+    event: Any = {"id": "evt_0_1_a", "type": "account_opened"}
+    async with (
+        asyncio.timeout(COMMAND_S_MAX),
+        await asyncio.start_server(respond, "127.0.0.1") as server,
+        new_session(COMMAND_S_MAX, None) as session,
+    ):
+        receiver = Receiver(session, f"http://localhost:{server.sockets[0].getsockname()[1]}", [])
+        await receiver.deliver(event)
+        assert statuses == [b"410 Gone"]
+        with pytest.raises(EndpointGoneError):
+            await receiver.deliver(event)
+        assert not statuses
+
+
 async def test_after_kill_9_the_unfinished_page_is_delivered_again(scene: Scene) -> None:
     content = {
         "from_account_id": "issuer",
@@ -160,6 +300,7 @@ async def test_an_unusable_cursor_stops_the_command_and_is_kept(
         (["https://app.example"], SECRETS[0] + " not-base64", "24 to 64 bytes"),
         (["app.example"], SECRETS[0], "starts with https://"),
         (["https://app.example:port"], SECRETS[0], "valid URL"),
+        (["https://app.example", "--skip", "refund-4711"], SECRETS[0], "an event's id"),
         (["https://app.example", "--type", "paid"], SECRETS[0], "transfer_completed"),
     ],
 )

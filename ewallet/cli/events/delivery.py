@@ -3,15 +3,19 @@
 import asyncio
 import hmac
 import logging
+import re
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from random import uniform
 from typing import Final
 
 import aiohttp
 import msgspec
+from aiohttp.connector import Connection
+from aiohttp.http import HttpProcessingError
 
 from ewallet_client.types import Event
 
@@ -23,6 +27,14 @@ SECRET_BYTES: Final = range(24, 65)
 BACKOFF_S_FIRST: Final = 0.5
 BACKOFF_S_MAX: Final = 300.0
 _RETRY_AFTER_S_MAX: Final = 3_600.0
+
+_BODY_WAIT_S: Final = 0.05
+"""How long a response's body may take. It is read only so that the connection can be reused."""
+_HEAD_BYTES_MAX: Final = 64 * 1_024
+_FINAL_STATUS: Final = re.compile(
+    rb"(?>HTTP/1\.\d 1\d\d.*?\n\r?\n)*HTTP/1\.\d ([2-5]\d\d)\s", re.DOTALL
+)
+"""A response's status line, after any interim (1xx) responses."""
 
 
 class EndpointGoneError(Exception):
@@ -61,6 +73,47 @@ def retry_delay_s(failures: int, retry_after: str = "") -> float:
     return max(uniform(0.5, 1.0) * backoff_s, requested_s)  # noqa: S311  # not a secret
 
 
+class _MalformedResponseError(Exception):
+    """A response has a status, but what follows it is invalid, too large or missing."""
+
+    def __init__(self, status: int) -> None:
+        self.status = status
+
+
+class _Response(aiohttp.ClientResponse):
+    """Keeps the status of a response that aiohttp's parser rejects, by tapping its first bytes."""
+
+    async def start(self, connection: Connection) -> aiohttp.ClientResponse:
+        protocol, head = connection.protocol, bytearray()
+        assert protocol is not None  # noqa: S101  # it has just sent the request
+        parse = protocol.data_received
+
+        def tap(data: bytes) -> None:
+            head.extend(data[: _HEAD_BYTES_MAX - len(head)])
+            parse(data)
+
+        vars(protocol)["data_received"] = tap
+        try:
+            return await super().start(connection)
+        except (aiohttp.ClientError, TimeoutError) as error:
+            if found := _FINAL_STATUS.match(head):
+                raise _MalformedResponseError(int(found[1])) from error
+            raise
+        finally:
+            del vars(protocol)["data_received"]
+
+
+def new_session(timeout_s: float, proxy: str | None) -> aiohttp.ClientSession:
+    """Return a session for a `Receiver`, in which no response affects a later request."""
+    return aiohttp.ClientSession(
+        timeout=aiohttp.ClientTimeout(total=timeout_s),
+        proxy=proxy,
+        response_class=_Response,
+        auto_decompress=False,
+        cookie_jar=aiohttp.DummyCookieJar(),
+    )
+
+
 class Receiver:
     """The endpoint that gets the webhooks. Its URL may contain a token, so it is never logged."""
 
@@ -91,11 +144,17 @@ class Receiver:
                 self._url, data=body, headers=headers, allow_redirects=False
             ) as response:
                 status, retry_after = response.status, response.headers.get("Retry-After", "")
-                await response.content.readany()  # a short body, so the connection can be reused
+                with suppress(TimeoutError, aiohttp.ClientError, HttpProcessingError):
+                    async with asyncio.timeout(_BODY_WAIT_S):
+                        await response.content.readany()
+        except _MalformedResponseError as error:
+            status, retry_after = error.status, ""
         except TimeoutError:
             return "the receiver did not respond in time", ""
         except aiohttp.ClientConnectorError as error:
             return str(error), ""
+        except aiohttp.ClientHttpProxyError as error:
+            return f"the forward proxy responded with {error.status}", ""
         except aiohttp.ClientError as error:  # its text may include the URL
             return f"the connection failed ({type(error).__name__})", ""
         if status == HTTPStatus.GONE:

@@ -3,14 +3,16 @@
 import asyncio
 import logging
 import os
+import re
 import signal
+import time
 from collections.abc import Collection, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, TextIO, get_args, get_type_hints
 from urllib.parse import urlsplit
 
-import aiohttp
 import click
 
 from ewallet.cli.events.cursor import (
@@ -20,10 +22,12 @@ from ewallet.cli.events.cursor import (
     UnrecoverableExit,
     open_cursor,
 )
-from ewallet.cli.events.delivery import EndpointGoneError, Receiver, parse_secrets
+from ewallet.cli.events.delivery import EndpointGoneError, Receiver, new_session, parse_secrets
+from ewallet.cli.events.lag import Lag, serve_lag
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
 from ewallet_client.types import Event
+from infra.runtime.forward_proxy import forward_proxy
 from infra.runtime.waits import first_of
 
 _log = logging.getLogger(__name__)
@@ -35,6 +39,8 @@ PAGE_EVENTS: Final = 100
 
 _SHUTDOWN_S: Final = 5.0
 """How long a shutdown waits for the rest of a page to be delivered."""
+
+_EVENT_ID: Final = re.compile(r"evt_\w+")
 
 _TYPES: Final = [
     name for kind in get_args(Event) for name in get_args(get_type_hints(kind)["type"])
@@ -60,6 +66,21 @@ _TYPES: Final = [
     help=f"Deliver only events of this type; may be repeated. One of {', '.join(_TYPES)}.",
 )
 @click.option(
+    "--skip",
+    "skipped",
+    metavar="EVENT_ID",
+    multiple=True,
+    help="Never deliver this event, which the receiver keeps rejecting; may be repeated.",
+)
+@click.option(
+    "--metrics-port",
+    type=click.IntRange(1, 65_535),
+    help="Serve the lag to Prometheus on this port, at /metrics.",
+)
+@click.option(
+    "--metrics-host", default="127.0.0.1", show_default=True, help="Address for --metrics-port."
+)
+@click.option(
     "--secret-file",
     type=click.File(errors="replace"),
     help=f"File with the signing secret, instead of the variable {SECRET_VARIABLE}.",
@@ -72,6 +93,9 @@ def webhooks(
     cursor_file: Path,
     from_start: bool,
     types: Sequence[str],
+    skipped: Sequence[str],
+    metrics_port: int | None,
+    metrics_host: str,
     secret_file: TextIO | None,
 ) -> None:
     """POST every event to URL, signed according to Standard Webhooks.
@@ -79,7 +103,12 @@ def webhooks(
     Events are sent one at a time, and each is retried with backoff until the receiver responds with
     2xx. With authentication, the command needs the scopes `read` and `every-account`.
     """
-    host = _host_of(receiver_url)
+    route = host = _host_of(receiver_url, "URL")
+    proxy = None if _is_loopback(host) else forward_proxy(receiver_url)
+    if proxy is not None:
+        route += f" through {_host_of(proxy, 'The proxy in https_proxy or http_proxy')}"
+    if not all(map(_EVENT_ID.fullmatch, skipped)):
+        raise click.UsageError("--skip takes an event's id from the log, such as evt_0_7_9c1185a5.")
     keys = parse_secrets(secret_file.read() if secret_file else os.environ.get(SECRET_VARIABLE, ""))
     if keys is None:
         raise click.UsageError(
@@ -89,12 +118,16 @@ def webhooks(
     logging.basicConfig(level=logging.INFO, format="%(asctime)s webhooks %(levelname)s %(message)s")
 
     async def run(client: AsyncWalletClient) -> None:
-        timeout = aiohttp.ClientTimeout(total=wallet.options["timeout_s"])
-        async with aiohttp.ClientSession(timeout=timeout) as session:
-            _log.info("Delivering events to %s, with the cursor in %s", host, cursor_file)
-            await _Relay(client, Receiver(session, receiver_url, keys), stored, types).run()
+        async with new_session(wallet.options["timeout_s"], proxy) as session:
+            _log.info("Delivering events to %s, with the cursor in %s", route, cursor_file)
+            receiver = Receiver(session, receiver_url, keys)
+            await _Relay(client, receiver, stored, lag, types=types, skipped=skipped).run()
 
-    with open_cursor(cursor_file, from_start=from_start) as stored:
+    lag = Lag(time.time())
+    with (
+        open_cursor(cursor_file, from_start=from_start) as stored,
+        serve_lag(lag, metrics_host, metrics_port) if metrics_port else nullcontext(),
+    ):
         try:
             wallet.request(run)
         except EndpointGoneError as error:
@@ -104,12 +137,19 @@ def webhooks(
             ) from error
 
 
-def _host_of(url: str) -> str:
+def _host_of(url: str, name: str) -> str:
     with suppress(ValueError):
         parts = urlsplit(url)
         if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
             return parts.hostname
-    raise click.UsageError("URL must be a valid URL that starts with https:// or http://.")
+    raise click.UsageError(f"{name} must be a valid URL that starts with https:// or http://.")
+
+
+def _is_loopback(host: str) -> bool:
+    """Return whether a host is this machine, which a forward proxy would take for its own."""
+    with suppress(ValueError):
+        return ip_address(host).is_loopback
+    return host == "localhost"
 
 
 class _Relay:
@@ -120,12 +160,17 @@ class _Relay:
         client: AsyncWalletClient,
         receiver: Receiver,
         stored: StoredCursor,
+        lag: Lag,
+        *,
         types: Collection[str],
+        skipped: Collection[str],
     ) -> None:
         self._client = client
         self._receiver = receiver
         self._stored = stored
+        self._lag = lag
         self._types = types
+        self._skipped = skipped
         self._page = asyncio.Lock()
         """Held while a page is delivered."""
         self._delivered = 0
@@ -153,7 +198,9 @@ class _Relay:
                     async with self._page:
                         await self._deliver(page["events"])
                         self._stored.advance(page["cursor"])
+                    self._lag.note_page(time.time(), has_more=page["has_more"])
             except UnavailableError as error:
+                self._lag.note_outage()
                 _log.warning("The feed can't be read, still trying: %s", error)
             except RejectedError as error:
                 self._stored.check(error)
@@ -161,6 +208,9 @@ class _Relay:
 
     async def _deliver(self, events: list[Event]) -> None:
         for event in events:
-            if not self._types or event["type"] in self._types:
+            self._lag.note_event(event["at"])
+            if event["id"] in self._skipped:
+                _log.warning("%s (%s) is skipped, as --skip asks", event["id"], event["type"])
+            elif not self._types or event["type"] in self._types:
                 await self._receiver.deliver(event)
                 self._delivered += 1
