@@ -260,3 +260,38 @@ groups:
         annotations:
           summary: A proxy's TLS certificate expires in {{ $value | humanizeDuration }}.
           runbook_url: docs/operate/runbook.md#ewalletcertificateexpiring
+
+      # --- jobs beside the wallet, which the proxies know nothing about ---
+
+      - alert: EwalletBackupOverdue
+        # The chart's CronJob `<name>-backup`, as kube-state-metrics reports it, belongs to the job
+        # `ewallet-<name>`. The last series is for any other scheduler. The chart replaces the limit.
+        expr: |
+          time() - max by (job, namespace) (
+            label_replace(
+              kube_cronjob_status_last_successful_time or kube_cronjob_created,
+              "job", "ewallet-$1", "cronjob", "(.+)-backup"
+            )
+            and on (job, namespace) ewallet_nats_connected
+            or ewallet_last_backup_timestamp_seconds
+          ) > 36 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: No backup has succeeded for {{ $value | humanizeDuration }}.
+          runbook_url: docs/operate/runbook.md#ewalletbackupoverdue
+
+      - alert: EwalletWebhooksStalled
+        # A relay that has exited reports no lag, so the second half finds it by its earlier samples.
+        expr: |
+          max by (job, namespace, instance) (
+            ewallet_webhook_lag_seconds > 300
+            or up == 0 and on (job, namespace, instance) last_over_time(ewallet_webhook_lag_seconds[1d])
+          )
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The webhook relay at {{ $labels.instance }} is
+            {{ if $value }}{{ $value | humanizeDuration }} behind{{ else }}down{{ end }}.
+          runbook_url: docs/operate/runbook.md#ewalletwebhooksstalled

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from functools import cache
@@ -34,7 +35,13 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
             "networkPolicy": {"extraClients": [{"namespaceSelector": {}}]},
         },
         "spread": {"zones": "required"},
-        "s3": {"existingSecret": "s3", "endpoint": "https://s3.example", "region": "eu"},
+        "serviceAccount": {"annotations": {"role": "write"}, "readerAnnotations": {"role": "read"}},
+        "s3": {
+            "existingSecret": "s3",
+            "readerSecret": "s3-read",
+            "endpoint": "https://s3.example",
+            "region": "eu",
+        },
         "archive": {"url": "s3://bucket/archive", "keep": "90d"},
         "backup": {"url": "s3://bucket/backups"},
         "traces": {"endpoint": "http://collector:4318"},
@@ -46,6 +53,7 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
         "extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}],
         "extraVolumeMounts": [{"name": "ca", "mountPath": "/ca"}],
         "podAnnotations": {"a": "b"},
+        "podLabels": {"team": "payments"},
         "priorityClassName": "high",
     },
     "external NATS": {
@@ -57,7 +65,16 @@ VALUES: Final[dict[str, dict[str, Any]]] = {
         "passwords": {"existingSecret": "mine"},
     },
     "trial": {"auth": {"enabled": False}, "spread": {"nodes": "preferred"}},
-    "restore": {"run": "nats", "restoreFrom": "s3://bucket/backups/one"},
+    "restore": {
+        "run": "nats",
+        "restoreFrom": "s3://bucket/backups/one",
+        "podLabels": {"team": "payments"},
+    },
+    "one S3 secret": {
+        "s3": {"existingSecret": "s3"},
+        "backup": {"overdueHours": 180},
+        "monitoring": {"prometheusRule": {"enabled": True}},
+    },
 }
 
 Object = dict[str, Any]
@@ -77,14 +94,22 @@ def rendered(case: str) -> list[Object]:
     return [each for each in yaml.safe_load_all(done.stdout) if each]
 
 
-def pods(case: str) -> dict[str, Object]:
-    """Return the pod spec of each workload, by its name."""
+def templates(case: str) -> dict[str, Object]:
+    """Return the pod template of each workload, by its name."""
     workloads = [
         (each["metadata"]["name"], each["spec"].get("jobTemplate", each)["spec"])
         for each in rendered(case)
         if each["kind"] in ("Deployment", "StatefulSet", "Job", "CronJob")
     ]
-    return {name: spec["template"]["spec"] for name, spec in workloads}
+    return {name: spec["template"] for name, spec in workloads}
+
+
+def pods(case: str) -> dict[str, Object]:
+    return {name: template["spec"] for name, template in templates(case).items()}
+
+
+def of_kind(case: str, kind: str) -> list[Object]:
+    return [each for each in rendered(case) if each["kind"] == kind]
 
 
 def environment(pod: Object) -> dict[str, str]:
@@ -135,6 +160,7 @@ def test_every_object_matches_the_schema_of_kubernetes(tmp_path: Path) -> None:
         ({"restoreFrom": "s3://bucket/one"}, "needs run=nats"),
         ({"monitoring": {"serviceMonitor": {"enabled": True}}}, "needs keySecret"),
         ({"extraEnv": [{"name": "EWALLET_AUTH", "value": "0"}]}, "which the chart sets itself"),
+        ({"podLabels": {"app.kubernetes.io/component": "x"}}, "selects its pods"),
         ({"fullnameOverride": "a" * 33}, "at most 32"),
     ],
 )
@@ -189,6 +215,63 @@ def test_no_container_is_root_or_can_change_its_image() -> None:
 
 
 def test_the_chart_ships_the_alerts_of_the_repository() -> None:
-    (rule,) = (each for each in rendered("everything") if each["kind"] == "PrometheusRule")
+    (rule,) = of_kind("everything", "PrometheusRule")
     assert rule["spec"] == yaml.safe_load((REPOSITORY / "deploy" / "alerts.yml").read_text())
     assert rule["metadata"]["labels"]["release"] == "prometheus"
+
+
+def test_the_alert_for_overdue_backups_can_follow_their_schedule() -> None:
+    assert "> 180 * 3600" in json.dumps(of_kind("one S3 secret", "PrometheusRule"))
+
+
+def test_a_backup_that_hangs_does_not_block_the_next_one() -> None:
+    (job,) = of_kind("everything", "CronJob")
+    assert job["spec"]["jobTemplate"]["spec"]["activeDeadlineSeconds"] < 24 * 3_600
+
+
+def test_every_pod_gets_the_pod_labels_and_no_selector_does() -> None:
+    for template in (templates("everything") | templates("restore")).values():
+        assert template["metadata"]["labels"]["team"] == "payments"
+    assert "payments" not in str(
+        [each.get("spec", {}).get("selector") for each in rendered("everything")]
+    )
+
+
+@pytest.mark.parametrize(
+    ("case", "name", "secret", "annotations"),
+    [
+        ("everything", "reader-a", "s3-read", {"role": "read"}),
+        ("everything", "writer-a", "s3", {"role": "write"}),
+        ("everything", "backup", "s3", {"role": "write"}),
+        ("one S3 secret", "reader-a", "s3", {}),
+    ],
+)
+def test_readers_can_have_their_own_access_to_s3(
+    case: str, name: str, secret: str, annotations: Object
+) -> None:
+    pod = pods(case)[f"wallet-{name}"]
+    accounts = {
+        each["metadata"]["name"]: each["metadata"] for each in of_kind(case, "ServiceAccount")
+    }
+    assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": secret}}]
+    assert accounts[pod["serviceAccountName"]]["annotations"] == annotations
+
+
+@pytest.mark.parametrize("secret", ["", "certificate"])
+def test_an_ingress_without_tls_gets_a_warning(secret: str) -> None:
+    values = {"ingress": {"enabled": True, "host": "wallet.example", "tlsSecret": secret}}
+    done = helm("install", "wallet", CHART, "--dry-run=client", values=values)
+    assert done.returncode == 0, done.stderr
+    assert ("WARNING: the Ingress has no TLS" in done.stdout) == (not secret)
+
+
+def test_the_chart_works_as_a_dependency(tmp_path: Path) -> None:
+    dependency = {"name": "ewallet", "version": "*", "condition": "ewallet.enabled"}
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    shutil.copytree(CHART, tmp_path / "charts" / "ewallet")
+    for is_enabled, count in ((True, len(rendered("everything"))), (False, 0)):
+        values = {"global": {"a": 1}, "ewallet": VALUES["everything"] | {"enabled": is_enabled}}
+        done = helm("template", "wallet", tmp_path, values=values)
+        assert done.returncode == 0, done.stderr
+        assert len([each for each in yaml.safe_load_all(done.stdout) if each]) == count

@@ -6,7 +6,7 @@ fires in the end. Values are in promtool's expanding notation, one sample every 
 """
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -91,6 +91,10 @@ class Case:
     fires: Alert | None = None
     of_b: dict[str, str] = field(default_factory=dict)
     """What differs for the second proxy only."""
+    others: dict[str, str] = field(default_factory=dict)
+    """The series of other targets than the proxies, with all their labels."""
+    wallet: dict[str, str] = field(default_factory=lambda: {"job": "ewallet"})
+    """The labels that identify the wallet."""
 
 
 P0: Final = {"partition": "0"}
@@ -116,7 +120,33 @@ CLOCK: Final = Alert(
     "EwalletClockSkew", "A clock of the wallet has jumped or differs from Prometheus's."
 )
 
+IN_CHART: Final = {"job": "ewallet-shop", "namespace": "prod"}
+CRON_JOB: Final = '{job="kube-state-metrics",namespace="prod",cronjob="shop-backup"}'
+CREATED: Final = f"kube_cronjob_created{CRON_JOB}"
+SUCCEEDED: Final = f"kube_cronjob_status_last_successful_time{CRON_JOB}"
+DAY_AGO, TWO_DAYS_AGO, LONG_AGO = (f"{720 - days * 86_400}x24" for days in (1, 2, 90))
+OVERDUE: Final = Alert("EwalletBackupOverdue", "No backup has succeeded for 2d 0h 0m 0s.")
+RELAY: Final = {"job": "webhooks", "instance": "r"}
+RELAY_UP: Final = 'up{job="webhooks",instance="r"}'
+RELAY_LAG: Final = 'ewallet_webhook_lag_seconds{job="webhooks",instance="r"}'
+
 QUIET: Final = [
+    Case(
+        "a nightly backup, beside other jobs that fail",
+        {},
+        wallet=IN_CHART,
+        others={
+            CREATED: LONG_AGO,
+            SUCCEEDED: DAY_AGO,
+            CREATED.replace("shop", "postgres"): LONG_AGO,
+            CREATED.replace("prod", "test"): LONG_AGO,
+        },
+    ),
+    Case(
+        "a webhook receiver restarts, and an unrelated target is down",
+        {},
+        others={RELAY_UP: "1x24", RELAY_LAG: "0x16 30+30x7", 'up{job="x",instance="r"}': "0x24"},
+    ),
     Case("a loaded wallet", {}),
     Case("an idle wallet", IDLE),
     Case("a wallet with one writer and one reader", ALONE),
@@ -137,6 +167,31 @@ QUIET: Final = [
 ]
 
 FIRING: Final = [
+    Case(
+        "the backup job keeps failing",
+        {},
+        OVERDUE,
+        wallet=IN_CHART,
+        others={CREATED: LONG_AGO, SUCCEEDED: TWO_DAYS_AGO},
+    ),
+    Case(
+        "no backup job has succeeded", {}, OVERDUE, wallet=IN_CHART, others={CREATED: TWO_DAYS_AGO}
+    ),
+    Case(
+        "a backup by cron is overdue",
+        {},
+        replace(OVERDUE, labels={"job": "node"}),
+        others={'ewallet_last_backup_timestamp_seconds{job="node"}': TWO_DAYS_AGO},
+    ),
+    *(
+        Case(
+            f"a webhook relay is {state}",
+            {},
+            Alert("EwalletWebhooksStalled", f"The webhook relay at r is {state}.", RELAY),
+            others={RELAY_UP: up, RELAY_LAG: lag},
+        )
+        for state, up, lag in [("12m 0s behind", "1x24", "0+30x24"), ("down", LOST, "0x9 stale")]
+    ),
     Case("all proxies are down", UNSCRAPED | {UP: "0x24"}, DOWN),
     Case("there is no target", UNSCRAPED, Alert(DOWN.name, DOWN.summary, {"job": ""})),
     Case("one proxy is down", {}, PROXY_LOST, of_b=UNSCRAPED | {UP: "0x24"}),
@@ -301,14 +356,15 @@ def _selector(name: str, labels: dict[str, str]) -> str:
 def _unit_test(case: Case, end: str = END) -> dict[str, object]:
     """Return a case in the format of promtool."""
     series = [
-        {"series": _selector(name, {"job": "ewallet", "instance": proxy}), "values": values}
+        {"series": _selector(name, case.wallet | {"instance": proxy}), "values": values}
         for proxy, own in zip(PROXIES, [{}, case.of_b], strict=True)
         for name, values in (HEALTHY | case.series | own).items()
     ]
+    series += [{"series": name, "values": values} for name, values in case.others.items()]
     expected: dict[str, list[object]] = {name: [] for name in ALERTS}
     if alert := case.fires:
         rule = ALERTS[alert.name]
-        labels = {"job": "ewallet"} | rule["labels"] | alert.labels
+        labels = case.wallet | rule["labels"] | alert.labels
         expected[alert.name].append(
             {
                 "exp_labels": {label: value for label, value in labels.items() if value},

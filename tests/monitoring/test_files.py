@@ -4,11 +4,14 @@ import re
 
 import pytest
 
+from ewallet.cli.events.lag import LAG_METRIC
 from infra.storage.integrity import Fault
 from proxy.metrics.families import FAMILIES
 from tests.monitoring.files import ALERTS, QUERIES, ROOT
 
 RUNBOOK = "docs/operate/runbook.md"
+BACKUP_METRIC = "ewallet_last_backup_timestamp_seconds"
+"""Written by the operator's own backup job."""
 RULES = " ".join(rule["expr"] for rule in ALERTS.values())
 
 
@@ -36,7 +39,8 @@ def test_alerts_and_panels_use_only_metrics_that_exist() -> None:
         for suffix in (("_bucket", "_sum", "_count") if each.kind == "histogram" else ("",))
     }
     assert used
-    assert used - exported == set()
+    assert used - exported == {LAG_METRIC, BACKUP_METRIC}
+    assert BACKUP_METRIC in (ROOT / "docs/operate/monitoring.md").read_text()
 
 
 def test_every_kind_of_integrity_fault_has_an_alert() -> None:

@@ -1,5 +1,8 @@
 # docs/operate/kubernetes.md explains installation, upgrades, backups and restores.
 
+# For a parent chart's `condition: ewallet.enabled`. This chart itself ignores it.
+enabled: true
+
 # Prefix of all object names. The release's name by default.
 fullnameOverride: ""
 
@@ -118,6 +121,7 @@ spread:
 # Access to object storage, for the archive and backups. Proxies don't get it.
 s3:
   existingSecret: "" # with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; or see `serviceAccount`
+  readerSecret: "" # the same for readers, which only read the archive; `existingSecret` by default
   endpoint: "" # for providers other than AWS
   region: ""
 
@@ -130,6 +134,8 @@ archive:
 backup:
   url: "" # s3://bucket/prefix/ enables a CronJob that adds a backup there
   schedule: "0 3 * * *"
+  deadlineSeconds: 21600 # a job that takes longer is ended, or it would block all later backups
+  overdueHours: 36 # EwalletBackupOverdue fires this long after the last successful backup
   resources: # also of the restore job
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
@@ -154,11 +160,15 @@ monitoring:
 # The account of writers, readers and jobs, for access to object storage by workload identity.
 serviceAccount:
   annotations: {}
+  # With these or `s3.readerSecret`, readers get the account <release>-reader, and neither
+  # `annotations` nor `s3.existingSecret`.
+  readerAnnotations: {}
 
 extraEnv: [] # for proxies, writers, readers and jobs; see docs/reference/settings.md
 extraVolumes: [] # for the same pods, such as the private CA that SSL_CERT_FILE names
 extraVolumeMounts: []
 podAnnotations: {}
+podLabels: {}
 priorityClassName: ""
 podSecurityContext:
   runAsNonRoot: true

@@ -26,6 +26,13 @@ app.kubernetes.io/managed-by: {{ .root.Release.Service }}
 helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version | replace "+" "_" }}
 {{- end }}
 
+{{- define "ewallet.podLabels" -}}
+{{ include "ewallet.selector" . }}
+{{- with .root.Values.podLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
 {{- define "ewallet.metadata" -}}
 name: {{ .name | default (include "ewallet.partName" .) }}
 namespace: {{ .root.Release.Namespace | quote }}
@@ -51,6 +58,15 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 
 {{- define "ewallet.natsCaSecret" -}}
 {{ if .Values.externalNats.url }}{{ .Values.externalNats.caSecret }}{{ else }}{{ .Values.nats.tls.existingSecret }}{{ end }}
+{{- end }}
+
+{{/* Not empty if the part is a reader with its own access to object storage. */}}
+{{- define "ewallet.hasReaderAccess" -}}
+{{ if and (eq .component "reader") (or .root.Values.s3.readerSecret .root.Values.serviceAccount.readerAnnotations) }}true{{ end }}
+{{- end }}
+
+{{- define "ewallet.s3Secret" -}}
+{{ if include "ewallet.hasReaderAccess" . }}{{ .root.Values.s3.readerSecret | default "" }}{{ else }}{{ .root.Values.s3.existingSecret }}{{ end }}
 {{- end }}
 
 {{- define "ewallet.passwordSecret" -}}

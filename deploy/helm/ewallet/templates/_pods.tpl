@@ -8,11 +8,11 @@ it after they have changed. */}}
 {{- with and (ne .component "nats") (include "ewallet.natsCaSecret" $root) }}
   {{- $read = append $read (dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .)) }}
 {{- end }}
-{{- with and (has .component (list "writer" "reader")) $root.Values.s3.existingSecret }}
+{{- with and (has .component (list "writer" "reader")) (include "ewallet.s3Secret" .) }}
   {{- $read = append $read (lookup "v1" "Secret" $root.Release.Namespace .).data }}
 {{- end -}}
 labels:
-  {{- include "ewallet.selector" . | nindent 2 }}
+  {{- include "ewallet.podLabels" . | nindent 2 }}
 annotations:
   checksum/secrets: {{ toJson $read | sha256sum | quote }}
   {{- with $root.Values.podAnnotations }}
@@ -25,7 +25,7 @@ annotations:
 automountServiceAccountToken: false
 enableServiceLinks: false # their variables, such as EWALLET_PORT, would look like settings
 {{- if not (has .component (list "proxy" "nats")) }}
-serviceAccountName: {{ include "ewallet.name" .root }}
+serviceAccountName: {{ include "ewallet.name" .root }}{{ if include "ewallet.hasReaderAccess" . }}-reader{{ end }}
 {{- end }}
 securityContext:
   {{- toYaml $values.podSecurityContext | nindent 2 }}
@@ -117,7 +117,7 @@ volumeClaimTemplates:
     "AWS_ENDPOINT_URL" $values.s3.endpoint
     "AWS_REGION" $values.s3.region
   ) }}
-  {{- with $values.s3.existingSecret -}}
+  {{- with include "ewallet.s3Secret" . -}}
 envFrom:
   - secretRef: {name: {{ . | quote }}}
   {{- end }}
@@ -176,7 +176,7 @@ backoffLimit: 3
 template:
   metadata:
     labels:
-      {{- include "ewallet.selector" $part | nindent 6 }}
+      {{- include "ewallet.podLabels" $part | nindent 6 }}
     annotations: {{ toJson .root.Values.podAnnotations }}
   spec:
     {{- include "ewallet.pod" $part | nindent 4 }}

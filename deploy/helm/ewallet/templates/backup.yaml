@@ -11,6 +11,9 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
+      {{- with $.Values.backup.deadlineSeconds }}
+      activeDeadlineSeconds: {{ int . }}
+      {{- end }}
       {{- include "ewallet.job" $part | nindent 6 }}
 {{- end }}
 {{- with .Values.restoreFrom }}

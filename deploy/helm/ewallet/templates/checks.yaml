@@ -29,6 +29,12 @@
   {{- fail (printf "No group serves the partitions %s. Add them to `serves` of a group." (join "," $unserved)) }}
 {{- end }}
 
+{{- range $key, $_ := include "ewallet.selector" (dict "root" . "component" "writer" "group" (first $values.groups)) | fromYaml }}
+  {{- if hasKey ($values.podLabels | default dict) $key }}
+    {{- fail (printf "podLabels sets %s, by which the chart selects its pods. Use another label." $key) }}
+  {{- end }}
+{{- end }}
+
 {{- $external := $values.externalNats }}
 {{- if $external.url }}
   {{- if not $values.passwords.existingSecret }}

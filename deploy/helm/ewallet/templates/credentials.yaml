@@ -3,6 +3,15 @@ kind: ServiceAccount
 metadata:
   {{- include "ewallet.metadata" (dict "root" . "name" (include "ewallet.name" .)) | nindent 2 }}
   annotations: {{ toJson .Values.serviceAccount.annotations }}
+{{- $reader := dict "root" . "component" "reader" }}
+{{- if include "ewallet.hasReaderAccess" $reader }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "ewallet.metadata" $reader | nindent 2 }}
+  annotations: {{ toJson (.Values.serviceAccount.readerAnnotations | default dict) }}
+{{- end }}
 {{- if not .Values.passwords.existingSecret }}
 ---
 apiVersion: v1

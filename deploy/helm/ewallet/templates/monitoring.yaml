@@ -32,5 +32,6 @@ kind: PrometheusRule
 metadata:
   {{- toYaml $metadata | nindent 2 }}
 spec:
-  {{- .Files.Get "alerts.yml" | nindent 2 }}
+  {{- $overdue := printf "> %d * 3600" (.Values.backup.overdueHours | default 36 | int) }}
+  {{- .Files.Get "alerts.yml" | replace "> 36 * 3600" $overdue | nindent 2 }}
 {{- end }}
