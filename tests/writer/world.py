@@ -54,6 +54,8 @@ class World:
     stored: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
     """Flushed idempotency records, by partition."""
     machines: dict[int, Machine] = field(default_factory=dict)
+    decided_count: int = 0
+    """Messages given to the machines, including those that resumed after a wait."""
     _numbers: int = 0
 
     def __post_init__(self) -> None:
@@ -255,6 +257,7 @@ class World:
     def decide(self, partition: int, *group: QueuedFrame) -> list[Event]:
         """Decide frames as one group, and then the messages that it resumes."""
         machine = self.machines[partition]
+        self.decided_count += sum(len(queued.messages) for queued in group)
         stored = {name: self.stored[partition].get(name, b"") for name in machine.keys(group)}
         return self._written(partition, machine.decide(group, self.now_ms, stored))
 
@@ -264,8 +267,8 @@ class World:
             self.journals[partition].append(decision.data)
             events = decode_event_frame(decision.data).events
         self.bag += decision.outgoing
-        for resumed in decision.resumed:
-            events += self.decide(partition, resumed)
+        if decision.resumed:
+            events += self.decide(partition, *decision.resumed)
         return events
 
 

@@ -47,8 +47,7 @@ class Funds:
         if reason is not _INSUFFICIENT_FUNDS and (reason or not self.shortfalls.payers):
             return None
         payer = self._accounts.numbers[transfer.from_account_id]
-        must_wait = self._must_wait(payer, (transfer.transaction_id, transfer.amount_minor))
-        return AwaitsFunds(payer) if must_wait else None
+        return self._admit(payer, (transfer.transaction_id, transfer.amount_minor))
 
     def check(self, payer: int, debit: Debit) -> Rejection | Blocked | AwaitsFunds | None:
         """Check whether a debit can be reserved now; return None if it can.
@@ -60,8 +59,8 @@ class Funds:
         if payer in self._legs.locked and payer not in self._legs.voted_minor:
             return Blocked(payer)
         is_short = amount_minor > accounts.available_minor(payer)
-        if (is_short or self.shortfalls.payers) and self._must_wait(payer, debit):
-            return AwaitsFunds(payer)
+        if (is_short or self.shortfalls.payers) and (awaits := self._admit(payer, debit)):
+            return awaits
         if is_short:
             return _INSUFFICIENT_FUNDS
         fits = accounts.fits_columns(payer, amount_minor, held=1, incoming=0)
@@ -90,10 +89,10 @@ class Funds:
             del self._returnable[payer]
         self.shortfalls.resolved(payer, returned_minor)
 
-    def _must_wait(self, payer: int, debit: Debit) -> bool:
+    def _admit(self, payer: int, debit: Debit) -> AwaitsFunds | None:
         accounts = self._accounts
         set_aside_minor = accounts.incoming_minor[payer] + accounts.held_minor[payer]
-        return self.shortfalls.must_wait(
+        return self.shortfalls.admit(
             payer,
             debit,
             debit[1] - accounts.available_minor(payer),

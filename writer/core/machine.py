@@ -11,7 +11,7 @@ every timestamp is a consistent cut across partitions.
 
 from collections import defaultdict
 from collections.abc import Sequence
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 
 from msgspec import Struct
 
@@ -70,6 +70,8 @@ class QueuedFrame(Struct, frozen=True):
     """Whether it is part of a batch that could not be decided whole."""
     arrived_ms: int | None = None
     """For a message that resumes after a wait, when it last arrived by the writer's clock."""
+    awaited: Awaits | None = None
+    """For such a message, the settlement that woke it."""
     queued_ns: int = 0
     """When the queue stored it, Unix ns, or 0. Only metrics use it."""
 
@@ -215,8 +217,11 @@ class Machine:
                 envelope = Envelope(message, sender_id, number, arrived_ms)
                 if queued.is_part:
                     self._decide_in_order(draft, envelope, queued.sequence)
-                else:
+                elif queued.awaited is None:
                     self._decide(draft, envelope)
+                elif self._decide(draft, envelope) != queued.awaited:
+                    self.waits.leave(queued.awaited, envelope)
+                    self.partition.woken.append(queued.awaited)
         if isinstance(self.rules, Partition):
             draft.outgoing += self.rules.inboxes.acknowledgements(draft.sequence)
         if not draft.events:
@@ -389,7 +394,7 @@ class Machine:
         """Return the messages whose settlements have happened, each as a frame."""
         if not isinstance(self.rules, Partition) or not self.rules.woken:
             return []
-        resumed = [*map(_frame_of, self.waits.settled(self.rules.woken, now_ms))]
+        resumed = [*starmap(_frame_of, self.waits.wake(self.rules.woken, now_ms))]
         self.rules.woken.clear()
         return resumed
 
@@ -437,11 +442,14 @@ class Machine:
         return Decision(data, self.tip, outgoing, self._resume(now_ms))
 
 
-def _frame_of(envelope: Envelope) -> QueuedFrame:
+def _frame_of(awaited: Awaits, envelope: Envelope) -> QueuedFrame:
     message, origin = envelope.message, (envelope.sender_id, envelope.number)
-    if isinstance(message, Command):
-        return QueuedFrame(0, CommandFrame(*origin, [message]), arrived_ms=envelope.at_ms)
-    return QueuedFrame(0, StepFrame(*origin, [message]), arrived_ms=envelope.at_ms)
+    frame = (
+        CommandFrame(*origin, [message])
+        if isinstance(message, Command)
+        else StepFrame(*origin, [message])
+    )
+    return QueuedFrame(0, frame, arrived_ms=envelope.at_ms, awaited=awaited)
 
 
 def _position_after(frame: JournalFrame, before: Position) -> Position:

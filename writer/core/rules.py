@@ -37,6 +37,8 @@ class AwaitsFunds(Wait, frozen=True):
 
     account: int
     """The payer's number."""
+    is_overtaken: bool = False
+    """Whether the payer's other debits queue behind this one, so that it must be woken first."""
 
 
 class AwaitsCapacity(Wait, frozen=True):

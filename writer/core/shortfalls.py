@@ -64,10 +64,10 @@ class Shortfalls:
         """The accounts whose funds are reserved for an overtaken debit."""
         return [number for number, payer in self.payers.items() if payer.overtaken]
 
-    def must_wait(
+    def admit(
         self, account: int, debit: Debit, lacking_minor: int, unsettled_minor: int, sequence: int
-    ) -> bool:
-        """Return whether a debit must wait; if not, the funds check stands.
+    ) -> AwaitsFunds | None:
+        """Return the wait of a debit, or None if the funds check stands.
 
         `lacking_minor` is its amount minus the available funds, `unsettled_minor` what may come
         back to the account, and `sequence` that of the partition's latest event.
@@ -75,29 +75,31 @@ class Shortfalls:
         payer = self.payers.get(account) or _Payer()
         wait = payer.waits.get(debit)
         if lacking_minor <= 0 and payer.overtaken not in {None, debit}:
-            return True
+            return AwaitsFunds(account)
         if not 0 < lacking_minor <= unsettled_minor:
             self._forget(account, debit)
-            return False
+            return None
         if wait is not None:
             wait.idle_ticks = 0
             if self._has_debit(account, wait.sequence):
-                return True
+                return AwaitsFunds(account, payer.overtaken == debit)
             if payer.returned_minor < wait.needed_minor:
                 self._forget(account, debit)
-                return False
+                return None
             payer.overtaken = payer.overtaken or debit
         if wait is not None or self._count < _DEBITS_MAX:
             self._count += wait is None
             payer.waits[debit] = _Wait(sequence, payer.returned_minor + lacking_minor)
             self.payers[account] = payer
-        return True
+        return AwaitsFunds(account, payer.overtaken == debit)
 
     def resolved(self, account: int, returned_minor: int = 0) -> None:
         """Note that unsettled money of an account came back or is gone for good."""
         payer = self.payers.get(account)
         if payer is not None:
             payer.returned_minor += returned_minor
+            if payer.overtaken:
+                self._wake(AwaitsFunds(account, is_overtaken=True))
             self._wake(AwaitsFunds(account))
 
     def tick(self) -> None:

@@ -1,13 +1,16 @@
 """Messages that wait for a locked account or for a settlement.
 
 They are kept only in memory: they are not decided yet, and their senders resend them. An unlock
-decides its messages at once, so that a new vote can't overtake them. A settlement may release
-thousands, so they resume in the next groups.
+decides its messages at once, so that a new vote can't overtake them. Thousands may wait for one
+settlement, so they resume in the next groups. To avoid a thundering herd, a settlement wakes only
+the first few, and each one that gets through wakes as many more (passing the baton). One that must
+wait again keeps its place. Any message behind it is still decided whenever it is resent.
 
 A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because its client may soon
 learn that it will never execute.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -17,13 +20,15 @@ from contracts.limits import WAIT_MS_DEFAULT, WAITING_COMMANDS_MAX
 from contracts.messages.commands import Command
 from writer.core.rules import Awaits, Message, weight_of
 
-_AWAITING_MAX: Final = 1_024
+_WAKE_COUNT: Final = 4
+"""Messages that one settlement wakes."""
+_AWAITING_MAX: Final = 4_096
 """Messages that may wait for the same settlement. Any more are dropped, and are resent."""
 _AWAITED_MAX: Final = 4_096
 """Settlements that messages may wait for."""
 
 
-class Envelope(Struct, frozen=True):
+class Envelope(Struct):
     """A message and its sender, to be decided now or after a wait."""
 
     message: Message
@@ -31,6 +36,8 @@ class Envelope(Struct, frozen=True):
     number: int
     at_ms: int
     """When it last arrived, by the writer's clock, Unix ms."""
+    is_woken: bool = False
+    """Whether it has resumed, and only keeps its place in case it must wait again."""
 
 
 _Queue = dict[tuple[str, Message], Envelope]
@@ -80,22 +87,28 @@ class Waits:
             queue[key] = envelope
             self.awaiting[awaited] = queue
 
-    def settled(self, settlements: Iterable[Awaits], now_ms: int) -> list[Envelope]:
-        """Take the messages that waited for these settlements."""
-        return [
-            envelope
-            for awaited in settlements
-            for envelope in self.awaiting.pop(awaited, {}).values()
-            if _is_recent(envelope, now_ms)
-        ]
+    def wake(self, settlements: Iterable[Awaits], now_ms: int) -> Iterator[tuple[Awaits, Envelope]]:
+        """Yield the messages that these settlements wake. Call `leave` if one stops waiting."""
+        for awaited, count in Counter(filter(self.awaiting.__contains__, settlements)).items():
+            left = count * _WAKE_COUNT
+            for envelope in self.awaiting[awaited].values():
+                if not envelope.is_woken and _is_recent(envelope, now_ms):
+                    envelope.is_woken = True
+                    yield awaited, envelope
+                    if not (left := left - 1):
+                        break
+
+    def leave(self, awaited: Awaits, envelope: Envelope) -> None:
+        """Remove a message that no longer waits for a settlement."""
+        queue = self.awaiting.get(awaited, {})
+        if queue.pop((envelope.sender_id, envelope.message), None) and not queue:
+            del self.awaiting[awaited]
 
     def expire(self, now_ms: int) -> None:
         """Drop the messages that await a settlement, but that their senders no longer resend."""
-        self.awaiting = {
-            awaited: recent
-            for awaited, queue in self.awaiting.items()
-            if (recent := {key: each for key, each in queue.items() if _is_recent(each, now_ms)})
-        }
+        for awaited, queue in [*self.awaiting.items()]:
+            for envelope in [each for each in queue.values() if not _is_recent(each, now_ms)]:
+                self.leave(awaited, envelope)
 
 
 def _is_recent(envelope: Envelope, now_ms: int) -> bool:

@@ -27,6 +27,7 @@ from contracts.messages.events import (
     TransactionBegun,
     TransactionFinished,
     TransferAwaited,
+    TransferCompleted,
     TransferDeferred,
 )
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
@@ -36,7 +37,7 @@ from tests.writer.core.test_snapshot import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
 from tests.writer.world import World, changed
 from writer.core.machine import Machine
-from writer.core.protocols.legs import LANE_TRANSFERS_MAX
+from writer.core.protocols.legs import LANE_TRANSFERS_MAX, key_of
 from writer.core.rules import Message, weight_of
 
 CONFLICT = Rejection.IDEMPOTENCY_CONFLICT
@@ -282,3 +283,30 @@ def test_a_replay_stops_at_a_debit_that_its_caller_was_not_allowed(
         machine.replay(data)
     with pytest.raises(AssertionError, match="forbidden to bob"):
         machine.replay(EVENT_FRAME.encode(forged))
+
+
+# --- costs ---
+
+
+def decisions(market: Market, count: int) -> int:
+    """Count the messages decided while failing transactions take turns at Amy's one minor unit."""
+    market.run(market.transfer("bank amy 1"))
+    text = "cat amy 1, amy cat 1, amy nobody 1"
+    market.command(*(market.transaction(text, f"t{at}") for at in range(count)))
+    before = market.decided_count
+    market.deliver_all()
+    assert market.is_settled(), "no resend is needed"
+    assert market.posted("amy") == [1]
+    return market.decided_count - before
+
+
+def test_transactions_that_wait_for_the_same_funds_cost_no_more_each_when_they_are_many() -> None:
+    assert decisions(Market(4), 120) <= 1.1 * 4 * decisions(Market(4), 30)
+
+
+def test_one_settlement_ends_the_wait_of_any_number_of_debits_in_order(market: Market) -> None:
+    market.command(market.transaction("ann nobody 100"))
+    waiting = [market.transfer("ann amy 1", f"w{at}") for at in range(100)]
+    assert market.command(*waiting) == []
+    paid = [each for each in market.deliver_all() if isinstance(each, TransferCompleted)]
+    assert [*map(key_of, paid)] == [*map(key_of, waiting)]
