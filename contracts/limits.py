@@ -162,6 +162,8 @@ RESEND_TICKS: Final = 2
 """Ticks before a step without a response is first resent."""
 RESEND_TICKS_MAX: Final = 4
 """Ticks between all later resends. Queues retain steps, so few are lost."""
+SHARE_RESEND_TICKS_MAX: Final = 16
+"""The same for a transaction's requests, which are large, and may wait for funds for long."""
 
 STEP_RESPONSE_TICKS_MAX: Final = 40
 """Ticks that the coordinator waits for a try or a vote before it aborts both legs. There are no
@@ -222,6 +224,7 @@ assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FR
 assert ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
 assert TRANSACTION_TRANSFERS_MAX < WAITING_COMMANDS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
+assert SHARE_RESEND_TICKS_MAX * TICK_MS < WAIT_MS_DEFAULT, "a waiting request is resent in time"
 assert min(WAIT_MS_DEFAULT, QUEUE_OUTAGE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX
 assert ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS < STEP_RESPONSE_TICKS_MAX * TICK_MS < HOLD_MS
 assert COMMAND_FRAME_COMMANDS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX

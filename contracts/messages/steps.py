@@ -59,6 +59,18 @@ class Tick(StrictStruct, frozen=True, tag=4):
     """Epoch in which the tick was sent. Later epochs ignore it."""
 
 
+class Ping(StrictStruct, frozen=True, tag=14):
+    """Asks whether a partition is deciding messages, before overdue requests are resent to it."""
+
+    sender: int
+
+
+class Pong(StrictStruct, frozen=True, tag=15):
+    """The response to a `Ping`."""
+
+    sender: int
+
+
 # --- between an outbox and an inbox ---
 
 _Partition = Annotated[int, Meta(ge=0, lt=PARTITION_COUNT_MAX)]
@@ -161,7 +173,15 @@ class ShareResponse(StrictStruct, frozen=True, tag=13):
 ShareRequest = ReserveShare | PostShare | ReleaseShare
 
 StepMessage = (
-    Coordinate | TakeStep | StepResponse | Tick | OutboxMessage | ShareRequest | ShareResponse
+    Coordinate
+    | TakeStep
+    | StepResponse
+    | Tick
+    | Ping
+    | Pong
+    | OutboxMessage
+    | ShareRequest
+    | ShareResponse
 )
 
 

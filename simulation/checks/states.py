@@ -17,6 +17,7 @@ from contracts.slot_map import SlotMap
 
 _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
     {
+        "_resends",
         "waits",  # commands that wait for a lock or a settlement count as still queued
         "released",
         "_uncertain",

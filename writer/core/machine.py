@@ -12,6 +12,7 @@ every timestamp is a consistent cut across partitions.
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import chain, islice, starmap
+from typing import Final
 
 from msgspec import Struct
 
@@ -38,6 +39,8 @@ from contracts.messages.frames import (
 from contracts.messages.steps import (
     Acknowledgement,
     CreditRange,
+    Ping,
+    Pong,
     Tick,
 )
 from contracts.partitions import COORDINATOR
@@ -47,6 +50,7 @@ from writer.core.draft import Draft
 from writer.core.fencing import FENCING_EVENTS, Fences
 from writer.core.partition import Partition
 from writer.core.protocols.coordinator import Coordinator
+from writer.core.resends import Resends
 from writer.core.rules import (
     Awaits,
     AwaitsCapacity,
@@ -57,6 +61,8 @@ from writer.core.rules import (
     Wait,
 )
 from writer.core.waits import Envelope, Waits
+
+_CONTROL_MESSAGES: Final = frozenset({Acknowledgement, Tick, Ping, Pong})
 
 
 class QueuedFrame(Struct, frozen=True):
@@ -150,6 +156,7 @@ class Machine:
         self.position = Position(sequence=0, sender_id="", first_number=0)
         self.fences = Fences()
         self.waits = Waits()
+        self._resends = Resends(partition)
         self._uncertain: tuple[int, set[str]] = (0, set())
         """The queue sequence of the batch that is being decided in parts, and its accounts whose
         balances depend on a transfer that had to wait.
@@ -168,7 +175,7 @@ class Machine:
         """Whether anything is waiting that may have to be resent or forgotten."""
         rules = self.rules
         needs_ticks = rules.needs_ticks if isinstance(rules, Partition) else rules.unfinished_count
-        return bool(needs_ticks or self.waits.awaiting)
+        return bool(needs_ticks or self.waits.awaiting or self._resends.overdue)
 
     @property
     def partition(self) -> Partition:
@@ -211,17 +218,7 @@ class Machine:
             self._evolve(draft, event)
             draft.outgoing += self.rules.after(None, event)
         for queued in group:
-            sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
-            arrived_ms = now_ms if queued.arrived_ms is None else queued.arrived_ms
-            for number, message in enumerate(queued.messages, first_number):
-                envelope = Envelope(message, sender_id, number, arrived_ms)
-                if queued.is_part:
-                    self._decide_in_order(draft, envelope, queued.sequence)
-                elif queued.awaited is None:
-                    self._decide(draft, envelope)
-                elif self._decide(draft, envelope) != queued.awaited:
-                    self.waits.leave(queued.awaited, envelope)
-                    self.partition.woken.append(queued.awaited)
+            self._decide_frame(draft, queued)
         if isinstance(self.rules, Partition):
             draft.outgoing += self.rules.inboxes.acknowledgements(draft.sequence)
         if not draft.events:
@@ -326,18 +323,27 @@ class Machine:
                     limit_ms = max(now_ms + CLOSE_AHEAD_MS_MAX, self.tip.at_ms + 1)
                     self._observed_ms = max(self._observed_ms, min(command.earliest_ms, limit_ms))
 
+    def _decide_frame(self, draft: Draft, queued: QueuedFrame) -> None:
+        sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
+        arrived_ms = draft.now_ms if queued.arrived_ms is None else queued.arrived_ms
+        for number, message in enumerate(queued.messages, first_number):
+            envelope = Envelope(message, sender_id, number, arrived_ms)
+            if queued.is_part:
+                self._decide_in_order(draft, envelope, queued.sequence)
+            elif queued.awaited is None:
+                self._decide(draft, envelope)
+            elif self._decide(draft, envelope) != queued.awaited:
+                self.waits.leave(queued.awaited, envelope)
+                self.partition.woken.append(queued.awaited)
+
     # --- one message ---
 
     def _decide(self, draft: Draft, envelope: Envelope) -> Awaits | None:
         """Decide a message. Return the settlement that it waits for, if any."""
         rules, message = self.rules, envelope.message
-        if type(message) is Acknowledgement:
-            self._settle(draft, message)
+        if type(message) in _CONTROL_MESSAGES:
+            self._decide_control(draft, message)
             return None
-        if type(message) is Tick:
-            if message.epoch != self.tip.epoch:
-                return None  # from an earlier epoch: it would time out this epoch's requests early
-            self.waits.expire(draft.now_ms)
         caller = getattr(message, "caller", None)
         if self.fences.blocks(envelope.sender_id, caller, envelope.number, type(message)):
             return None
@@ -373,10 +379,20 @@ class Machine:
         ):
             uncertain.update(accounts)
 
-    def _settle(self, draft: Draft, acknowledgement: Acknowledgement) -> None:
-        if isinstance(self.rules, Partition):
-            for event in self.rules.outboxes.decide(acknowledgement):
-                self._evolve(draft, event)
+    def _decide_control(self, draft: Draft, message: Message) -> None:
+        """Decide a message that has no caller, never waits, and causes any number of events."""
+        rules = self.rules
+        match message:
+            case Acknowledgement() if isinstance(rules, Partition):
+                for event in rules.outboxes.decide(message):
+                    self._evolve(draft, event)
+            # A tick of an earlier epoch would time out this epoch's requests early.
+            case Tick() if message.epoch == self.tip.epoch:
+                self.waits.expire(draft.now_ms)
+                draft.outgoing += self._resends.tick(rules.tick())
+                draft.outgoing += rules.after(message, None)
+            case Ping() | Pong():
+                draft.outgoing += self._resends.respond(message)
 
     def _evolve(self, draft: Draft, event: Event) -> None:
         """Add an event that no message caused."""

@@ -76,6 +76,8 @@ from contracts.messages.steps import (
     Coordinate,
     Credit,
     CreditRange,
+    Ping,
+    Pong,
     PostShare,
     Probe,
     ReleaseShare,
@@ -99,12 +101,11 @@ from writer.core.protocols.legs import (
     LANE_TRANSFERS_MAX,
     RETURNABLE,
     Lane,
-    Leg,
     Legs,
-    count_tick,
     key_of,
 )
 from writer.core.protocols.outbox import Outboxes
+from writer.core.resends import count_tick
 from writer.core.rules import (
     Awaits,
     AwaitsCapacity,
@@ -196,6 +197,8 @@ class Partition:
             Probe: _Handler(after=self._after_probe),
             Resend: _Handler(after=self._after_resend),
             Coordinate: _Handler(),
+            Ping: _Handler(),
+            Pong: _Handler(),
             # These cause many events: see `Outboxes.decide` and `batches.receive`.
             Acknowledgement: _Handler(),
             CreditRange: _Handler(),
@@ -344,7 +347,17 @@ class Partition:
 
     def pending_requests(self) -> Iterable[Outgoing]:
         """Return every request that other partitions have yet to respond to."""
-        return self._pending(self.legs.payers.values(), is_tick=False)
+        return [
+            *self.transfers.requests_of(self.legs.payers.values()),
+            *self.outboxes.probes(is_tick=False),
+            *self.transactions.pending_requests(is_tick=False),
+        ]
+
+    def tick(self) -> list[Outgoing]:
+        """Count a tick, and return the requests whose responses have become overdue."""
+        self.shortfalls.tick()
+        legs = filter(count_tick, self.legs.payers.values())
+        return self.transfers.requests_of(legs) + self.transactions.pending_requests(is_tick=True)
 
     def check(self) -> None:
         """Assert that posted balances and the amounts sent to other partitions sum to 0."""
@@ -390,13 +403,6 @@ class Partition:
     def _latest_sequence(self) -> int:
         return self.latest_sequence
 
-    def _pending(self, legs: Iterable[Leg], *, is_tick: bool) -> list[Outgoing]:
-        return [
-            *self.transfers.requests_of(legs),
-            *self.outboxes.probes(is_tick=is_tick),
-            *self.transactions.pending_requests(is_tick=is_tick),
-        ]
-
     # --- handlers of messages ---
 
     def _transfer_keys(self, transfer: Transfer | TakeStep) -> list[bytes]:
@@ -430,9 +436,7 @@ class Partition:
         return self.outboxes.resend(request)
 
     def _after_tick(self, _tick: Tick, _: None) -> Iterable[Outgoing]:
-        self.shortfalls.tick()
-        overdue = [leg for leg in self.legs.payers.values() if count_tick(leg)]
-        return self._pending(overdue, is_tick=True)
+        return self.outboxes.probes(is_tick=True)
 
     # --- opening and changing an account ---
 

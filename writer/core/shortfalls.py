@@ -18,10 +18,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from contracts.limits import RESEND_TICKS_MAX
+from contracts.limits import SHARE_RESEND_TICKS_MAX
 from writer.core.rules import AwaitsFunds
 
-_IDLE_TICKS_MAX: Final = RESEND_TICKS_MAX + 2
+_IDLE_TICKS_MAX: Final = SHARE_RESEND_TICKS_MAX + 2
 """Ticks after which a debit that nobody resends is forgotten."""
 _DEBITS_MAX: Final = 65_536
 """Debits that are remembered. Any more still wait, but count as new each time they arrive."""

@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.coordination import Coordination, Step
-from contracts.limits import RESEND_TICKS_MAX, WAIT_MS_DEFAULT
+from contracts.limits import SHARE_RESEND_TICKS_MAX, WAIT_MS_DEFAULT
 from contracts.messages.commands import OpenAccount, Transfer
 from contracts.messages.events import TransferCompleted, TransferRejected, TransferSent
 from contracts.protocols import PROTOCOLS
@@ -119,7 +119,7 @@ def test_an_abandoned_debit_stops_holding_up_the_later_ones() -> None:
     shop.settle_oldest()
     assert shop.pay("small", "near", 1) == []
     shop.world.now_ms += WAIT_MS_DEFAULT + 1
-    for _ in range(2 * RESEND_TICKS_MAX):
+    for _ in range(2 * SHARE_RESEND_TICKS_MAX):
         shop.world.tick(0)
     assert shop.pay("small", "near", 1) == [TransferCompleted]
 

@@ -31,11 +31,11 @@ from contracts.messages.events import (
     TransferDeferred,
 )
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
-from contracts.messages.steps import PostShare, ReserveShare
+from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare
 from contracts.rejections import Rejection
 from tests.writer.core.test_snapshot import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
-from tests.writer.world import World, changed
+from tests.writer.world import COORDINATED, World, changed
 from writer.core.machine import Machine
 from writer.core.protocols.legs import LANE_TRANSFERS_MAX, key_of
 from writer.core.rules import Message, weight_of
@@ -310,3 +310,35 @@ def test_one_settlement_ends_the_wait_of_any_number_of_debits_in_order(market: M
     assert market.command(*waiting) == []
     paid = [each for each in market.deliver_all() if isinstance(each, TransferCompleted)]
     assert [*map(key_of, paid)] == [*map(key_of, waiting)]
+
+
+@pytest.mark.parametrize("protocol", [None, *COORDINATED])
+def test_a_silent_partition_gets_pings_and_then_one_copy_of_each_request(
+    market: Market, protocol: Coordination | None
+) -> None:
+    market.command(
+        market.transfer("ann bob 1", protocol=protocol)
+        if protocol
+        else market.transaction("ann bob 1")
+    )
+    lost, market.bag = market.bag, []
+    for _ in range(50):
+        market.tick(1)
+    assert {sent.message for sent in market.bag} == {Ping(1)}
+    while type(market.bag[0].message) in {Ping, Pong}:
+        market.deliver()
+    assert market.bag == lost
+
+
+def test_a_transaction_that_waits_for_funds_is_resent_less_and_less_often(market: Market) -> None:
+    market.command(market.transaction("bob dan 100", "stuck"))
+    market.command(market.transaction("ann bob 1, bob cat 2"))
+    market.lose_all()
+    resent = []
+    for tick in range(1, 50):
+        market.tick(1)
+        while market.bag:
+            if type(market.bag[0].message) is ReserveShare:
+                resent.append(tick)
+            assert market.deliver() == []
+    assert resent == [2, 4, 8, 16, 32, 48]

@@ -39,6 +39,8 @@ from contracts.messages.steps import (
     Coordinate,
     Credit,
     CreditRange,
+    Ping,
+    Pong,
     PostShare,
     Probe,
     ReleaseShare,
@@ -59,9 +61,9 @@ from writer.core.idempotency import HasContent, IdempotencyStore
 from writer.core.protocols.legs import (
     LANE_TRANSFERS_MAX,
     content_of,
-    count_tick,
     key_of,
 )
+from writer.core.resends import count_tick
 from writer.core.rules import Message, Outgoing
 
 
@@ -138,6 +140,8 @@ class Coordinator:
                 | CloseTimestamp()
                 | TakeStep()
                 | Tick()
+                | Ping()
+                | Pong()
                 | Credit()
                 | CreditRange()
                 | Acknowledgement()
@@ -209,7 +213,7 @@ class Coordinator:
             self._lanes[self._payee(running)] -= 1
             self.outcomes.insert(running, sequence, running.reason)
 
-    def after(self, message: Message | None, event: Event | None) -> Iterable[Outgoing]:
+    def after(self, _message: Message | None, event: Event | None) -> Iterable[Outgoing]:
         """See Partition."""
         if isinstance(event, CoordinationBegun | StepResponseRecorded | CoordinationTimedOut):
             running = self.running.get(key_of(event))
@@ -219,8 +223,6 @@ class Coordinator:
                 if running is None or _is_stage_partly_done(running)
                 else self._requests_of([running])
             )
-        if isinstance(message, Tick):
-            return self._tick()
         return ()
 
     def pending_requests(self) -> Iterable[Outgoing]:
@@ -245,8 +247,8 @@ class Coordinator:
     def _payee(self, transfer: HasContent) -> int:
         return self._slots.partition_of(transfer.to_account_id)
 
-    def _tick(self) -> list[Outgoing]:
-        """Resend steps whose responses are late, and mark the transfers that have timed out."""
+    def tick(self) -> list[Outgoing]:
+        """See Partition. Also mark the transfers that have timed out."""
         to_resend = [running for running in self.running.values() if count_tick(running)]
         for key, running in self.running.items():
             is_late = running.ticks >= STEP_RESPONSE_TICKS_MAX

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import islice
 from operator import attrgetter
-from typing import Final, Protocol
+from typing import Final
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from contracts.accounts import Accounts
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import DUE_EVENTS_MAX, HOLD_MS, RESEND_TICKS, RESEND_TICKS_MAX
+from contracts.limits import DUE_EVENTS_MAX, HOLD_MS
 from contracts.messages.events import (
     Event,
     StepRejected,
@@ -76,12 +76,6 @@ class _Snapshot(Struct, frozen=True, array_like=True):
     payees: list[Leg]
     locked: list[int]
     hold_ends_ms: list[tuple[IdempotencyKey, int]]
-
-
-class Requester(Protocol):
-    """A transfer that resends a request until another partition responds."""
-
-    ticks: int
 
 
 class Legs:
@@ -327,9 +321,3 @@ content_of: Callable[[HasContent], Content] = attrgetter(
     "from_account_id", "to_account_id", "amount_minor", "currency", "transaction_id"
 )
 """Returns the fields that define a transfer."""
-
-
-def count_tick(requester: Requester) -> bool:
-    """Count a tick, and return whether it is time to resend the request."""
-    requester.ticks += 1
-    return requester.ticks == RESEND_TICKS or requester.ticks % RESEND_TICKS_MAX == 0

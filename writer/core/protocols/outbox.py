@@ -28,7 +28,8 @@ from contracts.messages.events import Event, OutboxSettled, TransferReturned, Tr
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, Resend
 from contracts.protocols.saga import RETURN, SEND, SETTLE
 from writer.core.idempotency import IdempotencyStore, Records, records_in
-from writer.core.protocols.legs import content_of, count_tick, key_of
+from writer.core.protocols.legs import content_of, key_of
+from writer.core.resends import count_tick
 from writer.core.rules import Outgoing
 
 _COLUMNS_MIN: Final = 16

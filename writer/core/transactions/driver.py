@@ -18,6 +18,7 @@ from msgspec import Struct, msgpack
 from contracts.accounts import Accounts
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
+from contracts.limits import SHARE_RESEND_TICKS_MAX
 from contracts.messages.commands import OfTransaction, Transaction
 from contracts.messages.events import (
     Event,
@@ -45,8 +46,9 @@ from contracts.rejections import Rejection
 from writer.core.funds import Funds
 from writer.core.idempotency import IdempotencyStore
 from writer.core.ownership import Owners
-from writer.core.protocols.legs import LANE_TRANSFERS_MAX, Legs, count_tick, key_of
+from writer.core.protocols.legs import LANE_TRANSFERS_MAX, Legs, key_of
 from writer.core.protocols.outbox import Outboxes
+from writer.core.resends import count_tick
 from writer.core.rules import Awaits, Blocked, Outgoing
 from writer.core.transactions.holds import Holds
 from writer.core.transactions.rounds import Round, rounds_of
@@ -270,7 +272,7 @@ class Transactions:
         return [
             request
             for driven in self.driven.values()
-            if not is_tick or count_tick(driven.progress)
+            if not is_tick or count_tick(driven.progress, SHARE_RESEND_TICKS_MAX)
             for request in self._requests(driven)
         ]
 
