@@ -30,7 +30,8 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "is_probing",
         "progress",  # the responses that a transaction's driver has seen
         "_expiries",  # a heap with lazy deletion
-        "_due_ms",
+        "due_ms",
+        "_overdue_captures",
         "_transfers_max",  # a setting
         "ticks",  # time since the last progress
         "_overdue",  # what the coordinator's ticks have found

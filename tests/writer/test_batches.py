@@ -1,12 +1,13 @@
 """A writer consumes batches of transfers from its queue."""
 
+import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from contracts.coordination import Step
-from contracts.limits import DUE_EVENTS_MAX
+from contracts.limits import DUE_EVENTS_MAX, TICK_MS
 from contracts.messages.commands import Caller, OpenAccount, PlaceHold, Transfer
 from contracts.messages.events import (
     AccountOpened,
@@ -80,6 +81,21 @@ async def test_a_batch_spends_what_expired_holds_release_but_waits_for_them_only
         await world.until(TransferCompleted, 1)
     kinds = [type(event) for event in world.events()]
     assert kinds[: kinds.index(TransferCompleted)].count(HoldExpired) <= DUE_EVENTS_MAX
+
+
+async def test_a_quiet_partition_releases_a_backlog_of_expired_holds_without_waiting_for_ticks(
+    world: World,
+) -> None:
+    expires_at_ms, count = 1_700_000_000_000, 3 * DUE_EVENTS_MAX
+    world.clock = Clock(lambda: 0, lambda: (expires_at_ms - 1) * 1_000_000)
+    async with world.writer():
+        await world.send(OpenAccount("a", "USD", count))
+        for number in range(count):
+            await world.send(PlaceHold("a", f"h{number}", 1, expires_at_ms))
+        await world.until(HoldPlaced, count)
+    world.clock = Clock(lambda: 0, lambda: expires_at_ms * 1_000_000)
+    async with world.writer(), asyncio.timeout(TICK_MS / 2_000):  # of virtual time
+        await world.until(HoldExpired, count)
 
 
 async def test_a_strangers_batch_stores_no_content_and_does_not_hold_up_others(

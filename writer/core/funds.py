@@ -2,7 +2,7 @@
 
 Money in an outbox, in an unfinished leg or in a transaction's reservation may come back, so a debit
 that lacks only such money waits (`shortfalls`). A client's hold counts as spent, because it may
-stay open for months.
+stay open for months, unless it is overdue (`holds`).
 """
 
 from collections import Counter
@@ -15,23 +15,26 @@ from contracts.rejections import Rejection
 from writer.core.idempotency import HasContent
 from writer.core.protocols.legs import Legs
 from writer.core.protocols.outbox import Outboxes
-from writer.core.rules import AwaitsFunds, Blocked
+from writer.core.rules import Awaits, AwaitsFunds, Blocked
 from writer.core.shortfalls import Debit, Shortfalls
 
 _INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS  # an enum's member costs more to look up
+_DEPEND_ON_HOLDS: Final = frozenset({_INSUFFICIENT_FUNDS, Rejection.BALANCE_LIMIT_EXCEEDED})
 
 
 class Funds:
     """Tracks which money may come back to one partition's accounts, by account number."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0917  # the parts of a partition
         self,
         accounts: Accounts,
         legs: Legs,
         outboxes: Outboxes,
         wake: Callable[[AwaitsFunds], None],
         latest_sequence: Callable[[], int],
+        overdue_holds: Callable[[str], Awaits | None],
     ) -> None:
+        self._overdue_holds = overdue_holds
         self._accounts = accounts
         self._legs = legs
         self._outboxes = outboxes
@@ -42,14 +45,16 @@ class Funds:
         self._returnable: dict[int, dict[IdempotencyKey, int]] = {}
         """The debits that undecided transactions reserved, with their sequences, oldest first."""
 
-    def awaits(self, transfer: HasContent, reason: Rejection | None) -> AwaitsFunds | None:
+    def awaits(self, transfer: HasContent, reason: Rejection | None) -> Awaits | None:
         """Return the wait that takes the place of a transfer's checked outcome, if it must wait."""
+        if reason in _DEPEND_ON_HOLDS and (awaits := self._overdue_holds(transfer.from_account_id)):
+            return awaits
         if reason is not _INSUFFICIENT_FUNDS and (reason or not self.shortfalls.payers):
             return None
         payer = self._accounts.numbers[transfer.from_account_id]
         return self._admit(payer, (transfer.transaction_id, transfer.amount_minor))
 
-    def check(self, payer: int, debit: Debit) -> Rejection | Blocked | AwaitsFunds | None:
+    def check(self, payer: int, debit: Debit) -> Rejection | Blocked | Awaits | None:
         """Check whether a debit can be reserved now; return None if it can.
 
         A payee's 2PC vote relies only on headroom, so its lock doesn't make the debit wait. That
@@ -59,11 +64,13 @@ class Funds:
         if payer in self._legs.locked and payer not in self._legs.voted_minor:
             return Blocked(payer)
         is_short = amount_minor > accounts.available_minor(payer)
+        fits = accounts.fits_columns(payer, amount_minor, held=1, incoming=0)
+        if (is_short or not fits) and (awaits := self._overdue_holds(accounts.account_ids[payer])):
+            return awaits
         if (is_short or self.shortfalls.payers) and (awaits := self._admit(payer, debit)):
             return awaits
         if is_short:
             return _INSUFFICIENT_FUNDS
-        fits = accounts.fits_columns(payer, amount_minor, held=1, incoming=0)
         return None if fits else Rejection.BALANCE_LIMIT_EXCEEDED
 
     def can_receive(self, payee: int, amount_minor: int) -> bool:

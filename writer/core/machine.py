@@ -53,8 +53,7 @@ from writer.core.protocols.coordinator import Coordinator
 from writer.core.resends import Resends
 from writer.core.rules import (
     Awaits,
-    AwaitsCapacity,
-    AwaitsFunds,
+    AwaitsOutcome,
     Blocked,
     Message,
     Outgoing,
@@ -177,6 +176,11 @@ class Machine:
         needs_ticks = rules.needs_ticks if isinstance(rules, Partition) else rules.unfinished_count
         return bool(needs_ticks or self.waits.awaiting or self._resends.overdue)
 
+    def may_expire_holds(self, now_ms: int) -> bool:
+        """Return whether `decide` may have holds to release, even for an empty group."""
+        rules = self.rules
+        return isinstance(rules, Partition) and rules.holds.may_expire(self.timestamp(now_ms))
+
     @property
     def partition(self) -> Partition:
         """The rules of an account partition. Not available on the coordinator."""
@@ -251,6 +255,7 @@ class Machine:
             return None
         self.rules.outcomes.gather()
         self.rules.outcomes.prefetch(batch.records["key"], defaultdict(bytes, stored))
+        self.partition.holds.due_ms = batch.at_ms
         decided = batches.decide(self.partition, batch)
         if decided is None:
             return None
@@ -374,8 +379,8 @@ class Machine:
         if self._uncertain[0] != batch_sequence:
             self._uncertain = batch_sequence, set()
         accounts, uncertain = (transfer.from_account_id, transfer.to_account_id), self._uncertain[1]
-        if not uncertain.isdisjoint(accounts) or isinstance(
-            self._decide(draft, envelope), AwaitsFunds | AwaitsCapacity
+        if not uncertain.isdisjoint(accounts) or (
+            (awaits := self._decide(draft, envelope)) and not isinstance(awaits, AwaitsOutcome)
         ):
             uncertain.update(accounts)
 

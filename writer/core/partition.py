@@ -152,7 +152,12 @@ class Partition:
         self.woken: list[Awaits] = []
         """Settlements that happened, for which messages may wait. The machine clears the list."""
         self.funds = Funds(
-            self.accounts, self.legs, self.outboxes, self.woken.append, self._latest_sequence
+            self.accounts,
+            self.legs,
+            self.outboxes,
+            self.woken.append,
+            self._latest_sequence,
+            self._overdue_holds,
         )
         self.shortfalls = self.funds.shortfalls
         parts = (self.accounts, self.outcomes, self.owners, self.funds)
@@ -403,6 +408,9 @@ class Partition:
     def _latest_sequence(self) -> int:
         return self.latest_sequence
 
+    def _overdue_holds(self, account_id: str) -> Awaits | None:
+        return self.holds.overdue(account_id)
+
     # --- handlers of messages ---
 
     def _transfer_keys(self, transfer: Transfer | TakeStep) -> list[bytes]:
@@ -460,7 +468,7 @@ class Partition:
             return AccountOpenDeduplicated(command.account_id, accounts.opened_sequence[number])
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
 
-    def _decide_change(self, command: ChangeAccount) -> Event | Blocked:
+    def _decide_change(self, command: ChangeAccount) -> Event | Blocked | Awaits:
         if not self.owners.is_here(command.account_id):
             return AccountChangeRejected(command.account_id, Rejection.WRONG_PARTITION)
         caller = command.caller
@@ -478,7 +486,8 @@ class Partition:
         if command.known_sequence != settings.sequence and wanted != current:
             return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_CHANGED)
         if not self.accounts.allows_settings(number, limit_minor, status):
-            return AccountChangeRejected(command.account_id, Rejection.ACCOUNT_IN_USE)
+            rejected = AccountChangeRejected(command.account_id, Rejection.ACCOUNT_IN_USE)
+            return self.holds.overdue(command.account_id) or rejected
         return AccountChanged(command.account_id, owner, limit_minor, status)
 
     def _change(self, event: AccountChanged, sequence: int) -> None:

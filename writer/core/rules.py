@@ -60,5 +60,9 @@ class AwaitsHold(Wait, frozen=True):
     hold_id: str
 
 
-Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome | AwaitsHold
+class AwaitsExpiries(Wait, frozen=True):
+    """A rejection can't be decided until the holds that are overdue have been released."""
+
+
+Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome | AwaitsHold | AwaitsExpiries
 """The settlement that a message waits for."""

@@ -205,7 +205,7 @@ class Leader:
     async def _write(self) -> None:
         """Decide one group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
-        while group := await self._next_group():
+        while (group := await self._next_group()) is not None:
             taken_us, taken_s = unix_us(), perf_counter()
             if queued_ns := queued_since_ns(group):
                 hops["queue"].observe(taken_us - queued_ns // 1_000)
@@ -225,7 +225,7 @@ class Leader:
             self._buffer.extendleft(reversed(decision.resumed))
             await yield_for_group_commit()
             # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
-            if isinstance(group, QueuedBatch) or _is_batch_or_part(group[0]):
+            if isinstance(group, QueuedBatch) or (group and _is_batch_or_part(group[0])):
                 self._buffer = deque(sorted(self._buffer, key=_is_batch_or_part))
 
     def _decide(self, group: Group) -> Decision:
@@ -236,8 +236,7 @@ class Leader:
         if isinstance(group, QueuedBatch):
             # Like a single transfer, a batch can spend what expired holds release. It waits for
             # them only once, or a steady stream of expiries would starve it.
-            may_expire = machine.partition.holds.may_expire(machine.timestamp(now_ms))
-            if may_expire and group.sequence != self._postponed:
+            if machine.may_expire_holds(now_ms) and group.sequence != self._postponed:
                 self._postponed = group.sequence
                 self._buffer.appendleft(group)
                 return machine.decide([], now_ms, {})
@@ -254,8 +253,11 @@ class Leader:
             group, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
         )
 
-    async def _next_group(self) -> Group:
-        """Wait for messages and return as many as fit in a frame; none if the epoch has ended."""
+    async def _next_group(self) -> Group | None:
+        """Wait for messages and return as many as fit in a frame; None if the epoch has ended.
+
+        The group is empty if there are only holds to release.
+        """
         while not self._is_withdrawn:
             if self._is_tick_due:  # only one after a stall, however long that was
                 self._is_tick_due = False
@@ -265,9 +267,11 @@ class Leader:
                 group = next_group(self._buffer)
                 self._taken.set()
                 return group
+            if self.machine.may_expire_holds(self._shared.clock.now_ms()):
+                return []
             self._woken.clear()
             await self._woken.wait()
-        return []
+        return None
 
     async def _append(self, data: bytes, note: str = "") -> asyncio.Future[int]:
         return await self._broker.append(

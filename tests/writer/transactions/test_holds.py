@@ -1,11 +1,14 @@
 """What holds do, in one partition and across four."""
 
+from collections.abc import Callable
+
 import pytest
 from msgspec.structs import replace
 
+from contracts.coordination import Coordination
 from contracts.limits import ACCOUNT_HOLDS_MAX, DUE_EVENTS_MAX
 from contracts.limits import AMOUNT_MINOR_MAX as MAX
-from contracts.messages.commands import AccountStatus, OpenAccount
+from contracts.messages.commands import AccountStatus, Command, OpenAccount
 from contracts.messages.events import (
     Capture,
     HoldDeduplicated,
@@ -13,6 +16,7 @@ from contracts.messages.events import (
     HoldPlaced,
     HoldVoided,
     HoldVoidRejected,
+    TransferDeferred,
     TransferForbidden,
 )
 from contracts.messages.frames import CommandFrame
@@ -224,6 +228,52 @@ def test_an_expired_hold_cannot_be_captured_while_expiries_are_backed_up(market:
     market.run(market.hold(70, expires_at_ms=LATER_MS))
     market.now_ms = LATER_MS
     assert market.run(market.transaction("ann bob 70", "late", "h")) == (R.HOLD_EXPIRED, 0)
+
+
+NEED_THE_FUNDS: dict[str, Callable[[Market], Command]] = {
+    "transfer": lambda market: market.transfer("ann amy 100", "spend"),
+    "saga": lambda market: market.transfer("ann bob 100", "spend"),
+    "tcc": lambda market: market.transfer("ann bob 100", "spend", Coordination.TCC),
+    "transaction": lambda market: market.transaction("ann bob 99, ann cat 1", "spend"),
+    "hold": lambda market: market.hold(100, "spend"),
+}
+
+
+def back_up_expiries(market: Market, name: str = "ann") -> None:
+    """Let an account's hold of 70 become overdue behind two groups of other expiries."""
+    for group in "ab":
+        ids = (f"{group}{number}" for number in range(DUE_EVENTS_MAX))
+        market.command(*(market.hold(1, each, LATER_MS - 1, name="yen") for each in ids))
+    market.command(market.hold(70, expires_at_ms=LATER_MS, name=name))
+    market.now_ms = LATER_MS
+
+
+@pytest.mark.parametrize("kind", NEED_THE_FUNDS)
+def test_a_backlog_of_expiries_never_causes_a_rejection(market: Market, kind: str) -> None:
+    market.run(market.transaction("mint yen 2000 JPY"))
+    back_up_expiries(market)
+    assert market.run(NEED_THE_FUNDS[kind](market)) is None
+    assert market.posted("ann")[0] - market.held() == 0
+
+
+def test_a_batch_and_an_account_change_wait_for_overdue_holds_too(market: Market) -> None:
+    market.run(market.transaction("mint yen 2000 JPY"))
+    market.run(changed(market, market.ids["amy"], AccountStatus.OPEN, 70))
+    back_up_expiries(market, "amy")
+    assert market.transfer_batch(market.transfer("amy ann 1")) == [TransferDeferred()]
+    events = market.command(market.transfer("ann amy 101", "short"))
+    assert outcome_of(events[-1]) is R.INSUFFICIENT_FUNDS, "an account without holds doesn't wait"
+    assert market.run(changed(market, market.ids["amy"], AccountStatus.CLOSED, 0)) is None
+
+
+@pytest.mark.parametrize("kind", NEED_THE_FUNDS)
+def test_an_overdue_hold_whose_capture_fails_never_causes_a_rejection(kind: str) -> None:
+    market = Market(4)
+    market.run(market.hold(70, expires_at_ms=3_000))
+    market.command(market.transaction("ann nobody 10", hold_id="h"))
+    market.now_ms = 3_000
+    market.run(NEED_THE_FUNDS[kind](market))
+    assert market.posted("ann")[0] - market.held() == 0
 
 
 @pytest.mark.parametrize("payee", ["bob", "nobody"])

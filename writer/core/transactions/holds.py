@@ -7,6 +7,9 @@
 While a cross-partition capture is undecided, whatever else would close the hold waits. Only open
 holds are in memory. A closed or rejected one is a record in the idempotency store, whose reason is
 the rejection, or what a later capture is told.
+
+A hold stays open past its time if more expire at once than fit in a group, or if its capture is
+undecided. A rejection that such an overdue hold may have caused waits until the hold is closed.
 """
 
 from collections import Counter
@@ -36,7 +39,7 @@ from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from writer.core.funds import Funds
 from writer.core.idempotency import IdempotencyRecord, IdempotencyStore
 from writer.core.ownership import Owners
-from writer.core.rules import Awaits, AwaitsHold, Blocked
+from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold, Blocked
 
 HoldKey = tuple[str, str]
 """(account id, hold id)."""
@@ -76,8 +79,10 @@ class Holds:
         self._capturing: set[HoldKey] = set()
         self._expiries: list[tuple[int, HoldKey]] = []
         """A heap of expiry times, Unix ms, with lazy deletion."""
-        self._due_ms = 0
-        """The time of the group that is being decided, as given to `expired`."""
+        self._overdue_captures: dict[str, dict[str, None]] = {}
+        """By account id, the ids of holds that left the heap while their capture was undecided."""
+        self.due_ms = 0
+        """The time of the group or batch that is being decided, Unix ms."""
 
     # --- decide ---
 
@@ -87,15 +92,25 @@ class Holds:
 
     def expired(self, at_ms: int, count_max: int) -> list[Event]:
         """Return the events that end expired holds. Evolve them before anything is decided."""
-        self._due_ms = at_ms
-        expiries = self._expiries
+        self.due_ms = at_ms
         events: dict[HoldKey, Event] = {}
-        while expiries and expiries[0][0] <= at_ms and len(events) < count_max:
-            _, key = heappop(expiries)
-            if key in self.open and key not in self._capturing:
+        while self.may_expire(at_ms) and len(events) < count_max:
+            _, key = heappop(self._expiries)
+            if key in self._capturing:
+                self._overdue_captures.setdefault(key[0], {})[key[1]] = None
+            elif key in self.open:
                 placed = self.open[key].placed
                 events[key] = HoldExpired(*key, placed.amount_minor, placed.currency)
+            if not self.may_expire(at_ms):
+                self._wake(AwaitsExpiries())
         return [*events.values()]
+
+    def overdue(self, account_id: str) -> Awaits | None:
+        """Return what a rejection must wait for, if the account may have an overdue hold."""
+        if account_id in self._counts and self.may_expire(self.due_ms):
+            return AwaitsExpiries()
+        hold_ids = self._overdue_captures.get(account_id)
+        return AwaitsHold(account_id, next(iter(hold_ids))) if hold_ids else None
 
     def decide_place(self, command: PlaceHold) -> Event | Blocked | Awaits:
         """Decide a request to place a hold. A former owner can only retry one."""
@@ -144,7 +159,7 @@ class Holds:
             reason = None if record is None else record.reason
             return reason if reason and reason in _CLOSED else Rejection.HOLD_NOT_FOUND
         # An expired hold is still open if its group had more expiries than fit.
-        if key in self._capturing or 0 < hold.placed.expires_at_ms <= self._due_ms:
+        if key in self._capturing or 0 < hold.placed.expires_at_ms <= self.due_ms:
             return AwaitsHold(*key)
         return hold.placed
 
@@ -165,13 +180,15 @@ class Holds:
         failure = self._funds.check(number, (f"hold {command.hold_id}", amount_minor))
         if failure is not None:
             return _rejected(command, failure) if isinstance(failure, Rejection) else failure
-        if 0 < command.expires_at_ms <= self._due_ms:
+        if 0 < command.expires_at_ms <= self.due_ms:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)
         if (
             self._counts[command.account_id] >= ACCOUNT_HOLDS_MAX
             or len(self.open) >= PARTITION_HOLDS_MAX
         ):
-            return _rejected(command, Rejection.TOO_MANY_HOLDS)
+            if self.may_expire(self.due_ms):
+                return AwaitsExpiries()
+            return self.overdue(command.account_id) or _rejected(command, Rejection.TOO_MANY_HOLDS)
         return HoldPlaced(
             command.account_id,
             command.hold_id,
@@ -218,18 +235,26 @@ class Holds:
 
     def abort_capture(self, key: HoldKey) -> None:
         """Let a hold be captured, voided or expire again."""
-        self._capturing.remove(key)
+        self._end_capture(key)
         self._schedule(key)
         self._wake(AwaitsHold(*key))
 
     def close(self, key: HoldKey, reason: Rejection) -> None:
         """End a hold whose event has been posted. `reason` is what later requests are told."""
         hold = self.open.pop(key)
-        self._capturing.discard(key)
+        if key in self._capturing:
+            self._end_capture(key)
         self._count(hold.placed, -1)
         fingerprint = self._outcomes.hold_fingerprint(*key)
         self._outcomes.put(fingerprint, hold.sequence, self._content(hold.placed), reason)
         self._wake(AwaitsHold(*key))
+
+    def _end_capture(self, key: HoldKey) -> None:
+        self._capturing.remove(key)
+        if hold_ids := self._overdue_captures.get(key[0]):
+            hold_ids.pop(key[1], None)
+            if not hold_ids:
+                del self._overdue_captures[key[0]]
 
     def _add(self, hold: Hold) -> None:
         key = hold.placed.account_id, hold.placed.hold_id
