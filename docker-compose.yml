@@ -70,6 +70,8 @@ x-writer: &writer
     <<: *settings
     EWALLET_NATS_MONITOR_URL: http://nats-1:8222,http://nats-2:8222,http://nats-3:8222
     EWALLET_REPLICAS: "3"
+    EWALLET_OWNER_ACCOUNTS: ${EWALLET_OWNER_ACCOUNTS:-} # per owner and partition
+    EWALLET_OWNER_HOLDS: ${EWALLET_OWNER_HOLDS:-}
 
 x-reader: &reader
   <<: *service

@@ -25,6 +25,8 @@ class Rejection(IntEnum):
     """The wallet has ASSETS_MAX assets, or the partition PARTITION_CURRENCIES_MAX currencies."""
     ACCOUNT_EXISTS = 30
     """The account was opened with another currency or overdraft limit."""
+    ACCOUNT_LIMIT_REACHED = 31
+    """The owner has as many accounts in the partition as the operator allows."""
     ACCOUNT_CHANGED = 32
     """The account has changed since the client last read it."""
     ACCOUNT_IN_USE = 35
@@ -63,7 +65,9 @@ class Rejection(IntEnum):
     EXPIRY_IN_PAST = 144
     """A new hold's expiry time has already passed."""
     TOO_MANY_HOLDS = 145
-    """The account has ACCOUNT_HOLDS_MAX open holds, or its partition PARTITION_HOLDS_MAX."""
+    """The account has ACCOUNT_HOLDS_MAX open holds, its partition PARTITION_HOLDS_MAX, or its owner
+    as many in the partition as the operator allows.
+    """
 
 
 KEY_NOT_CONSUMED: Final = frozenset(
@@ -84,6 +88,7 @@ HOLD_ID_NOT_CONSUMED: Final = KEY_NOT_CONSUMED | {Rejection.CURRENCY_MISMATCH}
 PROVISIONAL: Final = frozenset(
     {
         Rejection.ACCOUNT_NOT_OWNED,
+        Rejection.ACCOUNT_LIMIT_REACHED,
         Rejection.ACCOUNT_CHANGED,
         Rejection.ACCOUNT_IN_USE,
         Rejection.HOLD_NOT_FOUND,

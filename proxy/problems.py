@@ -301,6 +301,12 @@ ACCOUNT_EXISTS: Final = ProblemKind(
     "The account already exists with a different currency, overdraft limit or owner, and is"
     " unchanged. Choose another id for a new account.",
 )
+ACCOUNT_LIMIT_REACHED: Final = ProblemKind(
+    "account_limit_reached",
+    422,
+    "The owner has as many accounts as the wallet allows, so this one was not opened. Use an"
+    " existing account, or ask the operator to raise the limit.",
+)
 ACCOUNT_CHANGED: Final = ProblemKind(
     "account_changed",
     409,
@@ -399,8 +405,8 @@ EXPIRY_IN_PAST: Final = ProblemKind(
 TOO_MANY_HOLDS: Final = ProblemKind(
     "too_many_holds",
     422,
-    "The account or its partition has too many open holds. Capture or void some, and try again"
-    " with a new hold id.",
+    "The account, its owner or its partition has too many open holds. Capture or void some, and"
+    " try again with a new hold id.",
 )
 
 INTERNAL_ERROR: Final = ProblemKind(

@@ -48,6 +48,7 @@ from infra.runtime.settings import JournalSettings
 from infra.storage.partition_store import FILES_MAX, PartitionStore, history_folder
 from writer.config import WriterSettings, read_writer_settings
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.election import Election
 from writer.leadership.skew import SkewMonitor
 from writer.service.archiver import Archiver
@@ -117,6 +118,7 @@ async def serve(stop: asyncio.Event) -> None:
                 led=led,
                 name=settings.name,
                 needs_callers=settings.has_authentication,
+                owner_limits=OwnerLimits(settings.owner_accounts_max, settings.owner_holds_max),
             )
             await serve_status(broker, writers)
             works = (
@@ -175,6 +177,7 @@ def make_writers(
     fresh_key: Callable[[], bytes] = _random_key,
     clock: Clock | None = None,
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
+    owner_limits: OwnerLimits = NO_OWNER_LIMITS,
 ) -> Writers:
     """Create a writer for each partition in `led`. Closing `stack` closes their files."""
     shared = Shared(
@@ -187,6 +190,7 @@ def make_writers(
         fresh_key,
         needs_callers,
         outbox_capacity,
+        owner_limits,
     )
     election = Election(broker, writer_id, sorted(led), SkewMonitor(shared.clock.read))
     restore_lock = asyncio.Lock()

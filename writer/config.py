@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec import structs
 
+from contracts.limits import PARTITION_HOLDS_MAX
 from infra.runtime.settings import JournalSettings, matching, number, read_settings, setting
 
 REPLICAS_MAX: Final = 5
@@ -51,6 +52,18 @@ class WriterSettings(JournalSettings):
         " newest 16 MB.",
         _parse_retention,
         default=None,
+    )
+    owner_accounts_max: int = setting(
+        "EWALLET_OWNER_ACCOUNTS",
+        "Accounts that one owner may have in each partition (no limit if unset).",
+        number(1, 1_000_000_000),
+        default=0,
+    )
+    owner_holds_max: int = setting(
+        "EWALLET_OWNER_HOLDS",
+        "Open holds that one owner's accounts may have in each partition (no limit if unset).",
+        number(1, PARTITION_HOLDS_MAX),
+        default=0,
     )
 
 

@@ -5,7 +5,7 @@ Such a command is rejected before it is sent, so it does not consume its idempot
 
 from collections.abc import Iterable, Sequence
 
-from contracts.messages.commands import Command, OpenAccount, Transaction
+from contracts.messages.commands import Command, OpenAccount, PlaceHold, Transaction
 from contracts.messages.status import WriterStatus
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
@@ -40,21 +40,18 @@ class Admission:
         """Return the error detail if a command must be rejected, else None."""
         if isinstance(command, Transaction):  # it needs neither an outbox nor the coordinator
             return self._quarantine_reason(partitions_of(command, slots))
-        return self.reason(route_of(command, slots), is_opening=isinstance(command, OpenAccount))
+        if self._is_full and isinstance(command, OpenAccount | PlaceHold):
+            return (
+                "The wallet has no memory for more accounts or holds. Nothing was sent. An operator"
+                " must give its writers and readers more memory."
+            )
+        return self.reason(route_of(command, slots))
 
-    def reason(self, route: Route, *, is_opening: bool = False) -> str | None:
-        """Return the error detail if a command on this route must be rejected, else None.
-
-        `is_opening` means that the command opens an account.
-        """
+    def reason(self, route: Route) -> str | None:
+        """Return the error detail if a command on this route must be rejected, else None."""
         payer, payee, is_coordinated = route
         if reason := self._quarantine_reason((payer, payee)):
             return reason
-        if is_opening and self._is_full:
-            return (
-                "The wallet has no memory for more accounts. Nothing was sent. An operator must"
-                " give its writers and readers more memory."
-            )
         if is_coordinated and COORDINATOR in self._quarantined:
             return (
                 "The coordinator is out of service until an operator has repaired it. Nothing was"

@@ -186,7 +186,7 @@ _PROCESSES: Final = (
         ("process",),
         samples.memory,
         "Used share of the memory of a process's container, or else of its machine.",
-        "While a writer or reader is at 0.9 or above, no account can be opened.",
+        "While a writer or reader is at 0.9 or above, no account is opened and no hold placed.",
     ),
     Family(
         "ewallet_disk_free_bytes",

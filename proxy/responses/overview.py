@@ -119,7 +119,7 @@ class Overview(TypedDict):
         Meta(
             description=(
                 "Memory usage of each writer and reader, in percent. At 90 or above, no account can"
-                " be opened."
+                " be opened and no hold placed."
             )
         ),
     ]
@@ -381,6 +381,6 @@ def _missing_parts(
 def _too_full(status: GatewayStatus) -> str:
     percent, fullest = max((percent, name) for name, percent in status.memory_percent.items())
     return (
-        f"{fullest} uses {percent} % of its memory, so no account can be opened. Give it more"
-        " memory."
+        f"{fullest} uses {percent} % of its memory, so no account can be opened and no hold"
+        " placed. Give it more memory."
     )

@@ -57,6 +57,7 @@ def test_a_rejection_has_its_promised_status(reason: Rejection, status: int) -> 
 def test_a_rejection_that_consumes_its_transaction_id_says_so() -> None:
     """A retry gets the same response a year later, so its text is about the past."""
     of_accounts = {Rejection.ACCOUNT_EXISTS, Rejection.ACCOUNT_CHANGED, Rejection.ACCOUNT_IN_USE}
+    of_accounts.add(Rejection.ACCOUNT_LIMIT_REACHED)
     of_holds = {Rejection.EXPIRY_IN_PAST, Rejection.TOO_MANY_HOLDS}
     of_assets = {Rejection.ASSET_EXISTS, Rejection.TOO_MANY_ASSETS}
     of_transfers = set(BY_REJECTION) - of_accounts - of_holds - of_assets - {Rejection.CANCELLED}

@@ -30,6 +30,7 @@ from contracts.slot_map import SlotMap
 from tests.transfer_batches import queued
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedCredits, QueuedFrame
+from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.partition import Partition
 from writer.core.protocols.coordinator import Coordinator
 from writer.core.protocols.legs import key_of
@@ -48,6 +49,7 @@ class World:
     partition_count: int
     now_ms: int = 1_000
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX
+    owner_limits: OwnerLimits = NO_OWNER_LIMITS
     bag: list[Outgoing] = field(default_factory=list)
     """Undelivered messages."""
     journals: dict[int, list[bytes]] = field(default_factory=dict)
@@ -237,7 +239,7 @@ class World:
     # --- internals ---
 
     def _replayed(self, partition: int) -> Machine:
-        machine = Machine(partition, self.slots, self.outbox_capacity)
+        machine = Machine(partition, self.slots, self.outbox_capacity, self.owner_limits)
         for data in self.journals[partition]:
             assert isinstance(machine.replay(data), Chained)
         return machine

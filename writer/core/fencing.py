@@ -20,6 +20,7 @@ from contracts.limits import COMMAND_AGE_MS_MAX
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
+    OpenAccount,
     PlaceHold,
     Transaction,
     Transfer,
@@ -27,6 +28,7 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import (
     AccountChangeRejected,
+    AccountOpenRejected,
     Event,
     HoldRejected,
     HoldVoidRejected,
@@ -42,6 +44,7 @@ class FenceKind(IntEnum):
     CHANGE = 2
     HOLD = 3
     VOID = 4
+    OPENING = 5
 
 
 FENCING_EVENTS: Final[dict[type, FenceKind]] = {
@@ -49,12 +52,14 @@ FENCING_EVENTS: Final[dict[type, FenceKind]] = {
     AccountChangeRejected: FenceKind.CHANGE,
     HoldRejected: FenceKind.HOLD,
     HoldVoidRejected: FenceKind.VOID,
+    AccountOpenRejected: FenceKind.OPENING,
 }
 """The events that may be provisional rejections."""
 
 _FENCED_BY: Final[dict[type, tuple[FenceKind, ...]]] = {
     Transfer: (FenceKind.FORBIDDEN,),
     Transaction: (FenceKind.FORBIDDEN,),
+    OpenAccount: (FenceKind.OPENING,),
     ChangeAccount: (FenceKind.CHANGE,),
     PlaceHold: (FenceKind.FORBIDDEN, FenceKind.HOLD),
     VoidHold: (FenceKind.FORBIDDEN, FenceKind.VOID),

@@ -48,6 +48,7 @@ from contracts.slot_map import SlotMap
 from writer.core import batches
 from writer.core.draft import Draft
 from writer.core.fencing import FENCING_EVENTS, Fences
+from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.partition import Partition
 from writer.core.protocols.coordinator import Coordinator
 from writer.core.resends import Resends
@@ -143,13 +144,17 @@ class Machine:
     """State and tip of one partition. Its methods never await."""
 
     def __init__(
-        self, partition: int, slots: SlotMap, outbox_capacity: int = OUTBOX_TRANSFERS_MAX
+        self,
+        partition: int,
+        slots: SlotMap,
+        outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
+        owner_limits: OwnerLimits = NO_OWNER_LIMITS,
     ) -> None:
         """Create the machine of a partition with an empty journal."""
         self.rules = (
             Coordinator(slots)
             if partition == COORDINATOR
-            else Partition(partition, slots, outbox_capacity)
+            else Partition(partition, slots, outbox_capacity, owner_limits)
         )
         self.tip = genesis(partition)
         self.position = Position(sequence=0, sender_id="", first_number=0)
@@ -398,6 +403,8 @@ class Machine:
                 draft.outgoing += rules.after(message, None)
             case Ping() | Pong():
                 draft.outgoing += self._resends.respond(message)
+            case _:
+                pass
 
     def _evolve(self, draft: Draft, event: Event) -> None:
         """Add an event that no message caused."""

@@ -4,9 +4,11 @@ A former owner may still retry what it requested while it owned the account. The
 with changes of owner, so the idempotency store needs no caller in each of its records.
 """
 
+from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from contracts.accounts import Accounts
 from contracts.identifiers import IdempotencyKey
@@ -16,6 +18,35 @@ from writer.core.idempotency import IdempotencyStore
 
 _OwnerChange = tuple[int, str]
 """(sequence of a change of owner, the owner before it)."""
+
+
+class OwnerLimits(Struct, frozen=True):
+    """What one owner may have in a partition; 0 for no limit. Only new requests are checked."""
+
+    accounts: int = 0
+    """Accounts in any status, since a closed one takes as much memory."""
+    holds: int = 0
+    """Open holds on the owner's accounts."""
+
+
+NO_OWNER_LIMITS: Final = OwnerLimits()
+
+
+class OwnerCount:
+    """Counts accounts or holds by owner, if they are limited. Unowned accounts have no limit."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self._counts = Counter[str]()
+
+    def is_full(self, owner: str) -> bool:
+        """Return whether an owner may have no more."""
+        return 0 < self.limit <= self._counts[owner]
+
+    def add(self, owner: str, change: int) -> None:
+        """Change an owner's count."""
+        if self.limit and owner and (count := self._counts.pop(owner, 0) + change):
+            self._counts[owner] = count
 
 
 class Owners:

@@ -95,7 +95,7 @@ from infra.storage.fingerprint_table import FingerprintTable
 from writer.core.assets import decide_definition
 from writer.core.funds import Funds
 from writer.core.idempotency import IdempotencyStore
-from writer.core.ownership import Owners
+from writer.core.ownership import NO_OWNER_LIMITS, OwnerCount, OwnerLimits, Owners
 from writer.core.protocols.inbox import Inboxes
 from writer.core.protocols.legs import (
     LANE_TRANSFERS_MAX,
@@ -131,7 +131,11 @@ class Partition:
     """One partition's rules, and the state derived from its events."""
 
     def __init__(
-        self, number: int, slots: SlotMap, outbox_capacity: int = OUTBOX_TRANSFERS_MAX
+        self,
+        number: int,
+        slots: SlotMap,
+        outbox_capacity: int = OUTBOX_TRANSFERS_MAX,
+        owner_limits: OwnerLimits = NO_OWNER_LIMITS,
     ) -> None:
         self.number = number
         self.slots = slots
@@ -144,6 +148,7 @@ class Partition:
         for payees here. Their keys never overlap.
         """
         self.owners = Owners(number, slots, self.accounts, self.outcomes)
+        self._owned_accounts = OwnerCount(owner_limits.accounts)
         self.legs = Legs(self.accounts, self.outcomes)
         self.released = self.legs.released
         """Numbers of accounts that were unlocked. The machine removes them from the list."""
@@ -161,7 +166,7 @@ class Partition:
         )
         self.shortfalls = self.funds.shortfalls
         parts = (self.accounts, self.outcomes, self.owners, self.funds)
-        self.holds = Holds(*parts, self.woken)
+        self.holds = Holds(*parts, self.woken, owner_limits.holds)
         self.transactions = Transactions(*parts, self.holds, self.legs, self.outboxes)
         self.transfers = Transfers(
             *parts, self.legs, self.outboxes, self.inboxes, self.transactions.driven
@@ -317,6 +322,7 @@ class Partition:
                 self.holds.evolve(event, sequence)
             case AccountOpened():
                 self.accounts.open(event, sequence, at_ms)
+                self._owned_accounts.add(event.owner, +1)
             case AccountChanged():
                 self._change(event, sequence)
             case AssetDefined():
@@ -399,6 +405,9 @@ class Partition:
         self.outboxes.load_state(chunks)
         legs, transactions, holds = next(chunks), next(chunks), Holds.take_chunks(chunks)
         self.accounts.load_state(chunks)
+        if self._owned_accounts.limit:
+            for number in range(len(self.accounts)):
+                self._owned_accounts.add(self.accounts.current_owner(number), +1)
         self.legs.load_state(legs)
         self.holds.load_state(holds)
         self.transactions.load_state(transactions)
@@ -459,6 +468,8 @@ class Partition:
             currencies = accounts.currencies
             if len(currencies) >= PARTITION_CURRENCIES_MAX and command.currency not in currencies:
                 return AccountOpenRejected(command.account_id, Rejection.TOO_MANY_ASSETS)
+            if self._owned_accounts.is_full(command.owner):
+                return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_LIMIT_REACHED)
             return AccountOpened(command.account_id, *wanted)
         if wanted == (
             accounts.currency(number),
@@ -497,6 +508,9 @@ class Partition:
             sent = self.outboxes.keys_of(number) if self.accounts.incoming_minor[number] else ()
             unfinished = chain(self.legs.payers, self.transactions.driven, sent)
             self.owners.add(event.account_id, owner, sequence, unfinished)
+            self._owned_accounts.add(owner, -1)
+            self._owned_accounts.add(event.owner, +1)
+            self.holds.change_owner(event.account_id, owner, event.owner)
         self.accounts.change(event, sequence)
 
     # --- money that may come back ---

@@ -9,6 +9,7 @@ from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.broker.port import Broker
 from infra.runtime.monitor import Monitor
+from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit
@@ -32,6 +33,7 @@ class Shared(Struct, frozen=True):
     """Whether authentication is on, in which case client commands must identify their caller."""
     outbox_capacity: int = OUTBOX_TRANSFERS_MAX
     """Unsettled transfers from one partition to another."""
+    owner_limits: OwnerLimits = NO_OWNER_LIMITS
     monitor: Monitor = field(default_factory=lambda: Monitor(("queue", "decide", "append")))
 
 

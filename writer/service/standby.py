@@ -38,7 +38,9 @@ class Standby:
         self._partition = context.partition
         self._name = partition_title(context.partition)
         shared = context.shared
-        self._fresh = partial(Machine, context.partition, shared.slots, shared.outbox_capacity)
+        self._fresh = partial(
+            Machine, context.partition, shared.slots, shared.outbox_capacity, shared.owner_limits
+        )
         self._high_water_mark = context.high_water_mark
         self._snapshots = context.snapshots
         self._leadership = context.leadership

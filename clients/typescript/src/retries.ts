@@ -17,6 +17,7 @@ const DECISIONS: Record<RejectionCode, true> = {
   asset_exists: true,
   too_many_assets: true,
   account_exists: true,
+  account_limit_reached: true,
   account_changed: true,
   account_in_use: true,
   same_account: true,

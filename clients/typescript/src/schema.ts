@@ -2140,7 +2140,7 @@ export interface components {
             groups: components["schemas"]["GroupOverview"][];
             /** @description Whether this proxy is connected to NATS. */
             is_connected: boolean;
-            /** @description Memory usage of each writer and reader, in percent. At 90 or above, no account can be opened. */
+            /** @description Memory usage of each writer and reader, in percent. At 90 or above, no account can be opened and no hold placed. */
             memory_percent: {
                 [key: string]: number;
             };
@@ -2292,12 +2292,12 @@ export interface components {
          * @description A stable [error code](/docs/errors). Later versions may add codes.
          * @enum {string}
          */
-        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "bad_gateway" | "gateway_timeout";
+        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "bad_gateway" | "gateway_timeout";
         /**
          * @description The [error codes](/docs/errors) with which the ledger rejects a request.
          * @enum {string}
          */
-        RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds";
+        RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds";
         /**
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
@@ -2436,6 +2436,18 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
                         /** @example account_exists */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `account_limit_reached`: The owner has as many accounts as the wallet allows, so this one was not opened. Use an existing account, or ask the operator to raise the limit. */
+            422: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /** @example account_limit_reached */
                         code?: string;
                     };
                 };
@@ -3366,7 +3378,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
+            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account, its owner or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
             422: {
                 headers: {
                     [name: string]: unknown;

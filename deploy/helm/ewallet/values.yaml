@@ -67,7 +67,7 @@ ingress:
 writer:
   replicas: 2 # per group; they share its partitions and are each other's standby
   storage: {size: 10Gi, className: ""} # high-water marks, snapshots and idempotency keys
-  resources: # at 90 % of the memory limit, no more accounts can be opened
+  resources: # at 90 % of the memory limit, no account can be opened and no hold placed
     requests: {cpu: 250m, memory: 512Mi}
     limits: {memory: 1Gi}
   extraEnv: []

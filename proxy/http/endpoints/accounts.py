@@ -181,7 +181,7 @@ ACCOUNTS: Final = EndpointGroup(
                 Reply(201, "The account is open.", (AccountOpened,), SUCCESS_HEADERS),
                 Reply(202, PENDING, (AccountPending,), PENDING_HEADERS),
             ),
-            problems=(problems.ACCOUNT_EXISTS,),
+            problems=(problems.ACCOUNT_EXISTS, problems.ACCOUNT_LIMIT_REACHED),
         ),
         Endpoint(
             "POST",

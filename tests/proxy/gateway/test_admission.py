@@ -3,7 +3,15 @@
 import pytest
 
 from contracts.coordination import Coordination
-from contracts.messages.commands import Command, LinkedTransfer, OpenAccount, Transaction, Transfer
+from contracts.messages.commands import (
+    Command,
+    LinkedTransfer,
+    OpenAccount,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    VoidHold,
+)
 from contracts.messages.status import WriterCoordinator, WriterPartition, WriterStatus
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
@@ -81,12 +89,12 @@ def test_a_full_route_rejects_only_its_own_transfers() -> None:
         assert reason(admission, open_protocol) is None
 
 
-def test_without_memory_only_new_accounts_are_rejected() -> None:
+def test_without_memory_only_new_accounts_and_holds_are_rejected() -> None:
     admission = Admission([WriterStatus("w", [led(0)], [COORDINATED])], is_full=True)
     assert admission
-    assert "no memory for more accounts" in (
-        reason(admission, OpenAccount(NAMES[0], "USD", 0)) or ""
-    )
+    for command in (OpenAccount(NAMES[0], "USD", 0), PlaceHold(NAMES[0], "h", 1)):
+        assert "no memory for more accounts or holds" in (reason(admission, command) or "")
+    assert reason(admission, VoidHold(NAMES[0], "h")) is None
     assert reason(admission, pay(0, 1)) is None
 
 

@@ -38,7 +38,7 @@ from contracts.postings import transaction_postings
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
 from writer.core.funds import Funds
 from writer.core.idempotency import IdempotencyRecord, IdempotencyStore
-from writer.core.ownership import Owners
+from writer.core.ownership import OwnerCount, Owners
 from writer.core.rules import Awaits, AwaitsExpiries, AwaitsHold, Blocked
 
 HoldKey = tuple[str, str]
@@ -58,13 +58,14 @@ class Hold(Struct, frozen=True, array_like=True):
 class Holds:
     """The holds of one partition's accounts."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0917  # the parts of a partition
         self,
         accounts: Accounts,
         outcomes: IdempotencyStore,
         owners: Owners,
         funds: Funds,
         woken: list[Awaits],
+        owner_holds_max: int,
     ) -> None:
         self._accounts = accounts
         self._outcomes = outcomes
@@ -76,6 +77,7 @@ class Holds:
         """Number of open holds that have an expiry time. Ticks run while there are any."""
         self._counts = Counter[str]()
         """Open holds by account id."""
+        self._owner_counts = OwnerCount(owner_holds_max)
         self._capturing: set[HoldKey] = set()
         self._expiries: list[tuple[int, HoldKey]] = []
         """A heap of expiry times, Unix ms, with lazy deletion."""
@@ -185,6 +187,7 @@ class Holds:
         if (
             self._counts[command.account_id] >= ACCOUNT_HOLDS_MAX
             or len(self.open) >= PARTITION_HOLDS_MAX
+            or self._owner_counts.is_full(accounts.current_owner(number))
         ):
             if self.may_expire(self.due_ms):
                 return AwaitsExpiries()
@@ -249,6 +252,11 @@ class Holds:
         self._outcomes.put(fingerprint, hold.sequence, self._content(hold.placed), reason)
         self._wake(AwaitsHold(*key))
 
+    def change_owner(self, account_id: str, old: str, new: str) -> None:
+        """Count an account's open holds towards its new owner's limit."""
+        self._owner_counts.add(old, -self._counts[account_id])
+        self._owner_counts.add(new, +self._counts[account_id])
+
     def _end_capture(self, key: HoldKey) -> None:
         self._capturing.remove(key)
         if hold_ids := self._overdue_captures.get(key[0]):
@@ -264,7 +272,9 @@ class Holds:
         self._schedule(key)
 
     def _count(self, placed: HoldPlaced, sign: int) -> None:
-        self._funds.exclude(self._accounts.numbers[placed.account_id], sign * placed.amount_minor)
+        number = self._accounts.numbers[placed.account_id]
+        self._funds.exclude(number, sign * placed.amount_minor)
+        self._owner_counts.add(self._accounts.current_owner(number), sign)
         self.expiring_count += sign * bool(placed.expires_at_ms)
         self._counts[placed.account_id] += sign
         if not self._counts[placed.account_id]:

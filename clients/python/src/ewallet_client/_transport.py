@@ -39,6 +39,7 @@ DECISIONS: Final = (
     "asset_exists",
     "too_many_assets",
     "account_exists",
+    "account_limit_reached",
     "account_changed",
     "account_in_use",
     "same_account",
