@@ -33,7 +33,7 @@ body. These integers are big-endian.
 |---|---|
 | 1, first | JSON: `begun_at` and the number of `partitions` |
 | 2 | a partition's number (2 bytes; {COORDINATOR} is the coordinator), then one frame of its journal |
-| 3, last | JSON: `journals` has each journal's last `sequence`, `hash`, `epoch` and number of `frames`, by name; `complete_ms` is the time through which the backup has every event |
+| 3, last | JSON: `journals` has each journal's last `sequence`, `hash`, `epoch` and number of `frames`, by name; `complete_ms` is the time through which the backup claims to have every event, which the frames [may not prove](../guide/audit.md#complete-through) |
 
 Each journal's frames are in order, but an effect may come before its cause in another journal.
 

@@ -64,14 +64,15 @@ class Extension:
 
     def __init__(self, checkpoint: Checkpoint) -> None:
         self._checkpoint = checkpoint
-        self._passed: set[int] = set()
+        self.passed: dict[int, Tip] = {}
+        """The committed tips that the journals have reached."""
         for partition in checkpoint:
             self.advance(partition, genesis(partition))
 
     def advance(self, partition: int, tip: Tip) -> None:
         """Take a journal's next tip."""
         if self._checkpoint.get(partition) == (tip.sequence, tip.hash):
-            self._passed.add(partition)
+            self.passed[partition] = tip
 
     def findings(self, tips: Mapping[int, Tip]) -> list[Finding]:
         """Return a finding for each journal that does not extend it, given their last tips."""
@@ -81,7 +82,7 @@ class Extension:
         return [
             _finding(partition, committed.sequence, tips[partition].sequence)
             for partition, committed in self._checkpoint.items()
-            if partition not in self._passed
+            if partition not in self.passed
         ]
 
 

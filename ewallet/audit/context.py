@@ -3,9 +3,11 @@
 from msgspec import Struct
 
 from contracts.messages.commands import AccountStatus, Caller
+from contracts.partitions import partition_title
 from ewallet.audit.books import Books
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.keys import ConsumedKeys
+from ewallet.audit.privileges import Privileges
 
 
 class Context(Struct, gc=False):
@@ -13,9 +15,16 @@ class Context(Struct, gc=False):
 
     books: Books
     keys: ConsumedKeys
+    privileges: tuple[Privileges, ...]
+    """Where the event counts: in the whole history, and perhaps in the part after a checkpoint."""
     sequence: int
     at_ms: int
-    caller: Caller | None
+    """The earliest time in its frame. Only early writers put several times into one."""
+    frame_ms: int
+    """The latest, which dates the frame in a cut, and so dates the event as a cause."""
+    has_hybrid_clock: bool
+    """Whether the journal has recorded its format, and so was written with the hybrid clock."""
+    caller: Caller | None = None
 
     @property
     def partition(self) -> int:
@@ -25,6 +34,15 @@ class Context(Struct, gc=False):
     def consume(self, account_id: str, name: str) -> None:
         """Record that the event consumes an idempotency key."""
         self.keys.add(self.books.partition, account_id, name, self.sequence)
+
+    def check_after(self, cause_ms: int, partition: int) -> None:
+        """Check that the event is not dated before its cause in a partition."""
+        if self.at_ms < cause_ms:
+            raise ViolationError(
+                "clock",
+                f"the event is dated {cause_ms - self.at_ms} ms before its cause in"
+                f" {partition_title(partition).lower()}",
+            )
 
     def check_owner(self, account_id: str, caller: Caller | None) -> None:
         """Check that a caller may debit and change an account."""

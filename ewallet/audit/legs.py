@@ -1,18 +1,32 @@
 """Checks that the two legs of a transfer agree: orchestration, TCC, 2PC and early choreography.
 
-The coordinator's journal is not needed for this, because it moves no money.
+The coordinator moves no money, but a restored wallet acts on its journal. So each step must
+have been requested there, and each response recorded there must be what a leg did. Only this part
+uses the wallet's own tables; the steps that move money are stated again here.
 """
 
 from collections import Counter
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.events import StepRejected, StepTaken, TransferFinished, TransferStarted
+from contracts.messages.events import (
+    CoordinationBegun,
+    CoordinationTimedOut,
+    StepRejected,
+    StepResponseRecorded,
+    StepTaken,
+    TransferFinished,
+    TransferStarted,
+)
+from contracts.partitions import COORDINATOR
+from contracts.protocols import ABORTING_STEPS, PROTOCOLS
+from contracts.protocols.lifecycle import Phase
 from contracts.slot_map import SlotMap
 from ewallet.audit.content import Content, content_of, describe
+from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
 
 _Steps = tuple[Step, ...]
@@ -55,15 +69,27 @@ _COMPLETING: Final = frozenset({Step.COMPLETE, Step.COMMIT_DEBIT})
 
 
 class Transfer(Struct):
-    """A transfer of which at least one leg may take further steps."""
+    """A transfer of which a leg, or the coordinator, may take further steps."""
 
     content: Content
     coordination: Coordination
+    started_ms: int
+    """Like all times here, 0 in a journal that may predate the hybrid clock."""
+    steps_ms: dict[Step, int] = field(default_factory=dict)
     payer_steps: _Steps = ()
     payee_steps: _Steps = ()
     is_payer_done: bool = False
     is_payee_done: bool = False
     is_paid: bool = False
+    phase: Phase | None = None
+    """The coordinator's progress; None until it has begun."""
+    requested_ms: dict[Step, int] = field(default_factory=dict)
+    """When the coordinator first requested each step."""
+
+    @property
+    def is_coordinated(self) -> bool:
+        """Whether the legs take their steps at the coordinator's request."""
+        return self.coordination is not Coordination.CHOREOGRAPHY
 
     @property
     def is_debited(self) -> bool:
@@ -90,20 +116,20 @@ class Legs:
         """Return, by currency, what was debited minus what was credited."""
         sums = Counter[str]()
         for each in self._transfers.values():
-            units = each.is_debited - each.is_paid
+            units = 0 if each.is_payer_done else each.is_debited - each.is_paid
             sums[each.content.currency] += units * each.content.amount_minor
         return sums
 
-    def start(self, event: TransferStarted) -> None:
+    def start(self, at: Context, event: TransferStarted) -> None:
         """Begin a transfer."""
         key, content = (event.from_account_id, event.transaction_id), content_of(event)
         if key in self._transfers:
             raise ViolationError("idempotency", f"{describe(content)} has already started")
         if event.coordination not in _PAYER_PATHS:
             raise ViolationError("protocol", f"{describe(content)} has no commit protocol")
-        self._transfers[key] = Transfer(content, event.coordination)
+        self._transfers[key] = Transfer(content, event.coordination, _cause_ms(at))
 
-    def step(self, partition: int, event: _StepEvent) -> Transfer:
+    def step(self, at: Context, event: _StepEvent) -> Transfer:
         """Advance a partition's leg, and return its transfer."""
         key = event.from_account_id, event.transaction_id
         transfer = self._transfers.get(key)
@@ -124,11 +150,92 @@ class Legs:
         steps = (*transfer.payer_steps, *transfer.payee_steps)
         if _is_early(transfer, event):
             raise MissingCauseError(other, rule, _impossible(event, transfer.content, steps))
-        if own != partition or not advance(transfer, event):
+        is_requested = transfer.is_coordinated and event.step is not Step.EXPIRE_DEBIT
+        if is_requested and event.step not in transfer.requested_ms:
+            detail = f"the coordinator did not request {event.step.name} of {key[1]} from {key[0]}"
+            raise MissingCauseError(COORDINATOR, rule, detail)
+        if own != at.partition or not advance(transfer, event):
             raise ViolationError(rule, _impossible(event, transfer.content, steps))
-        if transfer.is_payer_done and transfer.is_payee_done:
-            del self._transfers[key]
+        if is_requested:
+            at.check_after(transfer.requested_ms[event.step], COORDINATOR)
+        elif event.step is Step.CREDIT:
+            at.check_after(transfer.started_ms, other)
+        elif not transfer.is_coordinated:
+            at.check_after(transfer.steps_ms[Step.CREDIT], other)
+        transfer.steps_ms[event.step] = _cause_ms(at)
+        self._forget_if_done(transfer)
         return transfer
+
+    def _forget_if_done(self, transfer: Transfer) -> None:
+        is_awaited = transfer.phase is not None and transfer.phase.awaited
+        if transfer.is_payer_done and transfer.is_payee_done and not is_awaited:
+            del self._transfers[transfer.content.from_account_id, transfer.content.transaction_id]
+
+    # --- the coordinator's journal ---
+
+    def coordinate(self, at: Context, event: CoordinationBegun) -> None:
+        """Match the beginning of a coordination with the start of its transfer."""
+        content, partition = content_of(event), self._slots.partition_of(event.from_account_id)
+        transfer = self._transfers.get((event.from_account_id, event.transaction_id))
+        detail = f"the coordinator begins {describe(content)}, which its payer did not ask for"
+        if transfer is None:
+            raise MissingCauseError(partition, "protocol", detail)
+        is_same = (content, event.coordination) == (transfer.content, transfer.coordination)
+        if not (is_same and transfer.is_coordinated and transfer.phase is None):
+            raise ViolationError("protocol", detail)
+        at.check_after(transfer.started_ms, partition)
+        self._enter(at, transfer, PROTOCOLS[event.coordination].first_phase(*content[:2]))
+
+    def record(self, at: Context, event: StepResponseRecorded | CoordinationTimedOut) -> None:
+        """Check a timeout, or match a response with what the leg did."""
+        transfer = self._transfers.get((event.from_account_id, event.transaction_id))
+        phase = None if transfer is None else _phase_after(transfer, event)
+        name = f"{event.transaction_id} from {event.from_account_id}"
+        if transfer is None or phase is None:
+            raise ViolationError("protocol", f"the coordinator does not await this for {name}")
+        if isinstance(event, StepResponseRecorded):
+            payer, payee = transfer.content[:2]
+            partition = self._slots.partition_of(payee if event.step in CREDIT_STEPS else payer)
+            if (cause := _reported_by(transfer, event)) is None:
+                outcome = "taken" if event.reason is None else "rejected"
+                detail = f"{event.step.name} of {name} is recorded as {outcome}, but was not"
+                raise MissingCauseError(partition, "protocol", detail)
+            at.check_after(transfer.steps_ms[cause], partition)
+        self._enter(at, transfer, phase)
+
+    def _enter(self, at: Context, transfer: Transfer, phase: Phase) -> None:
+        transfer.phase = phase
+        for step in phase.awaited:
+            transfer.requested_ms.setdefault(step, _cause_ms(at))
+        self._forget_if_done(transfer)
+
+
+def _cause_ms(at: Context) -> int:
+    return at.frame_ms if at.has_hybrid_clock else 0
+
+
+def _phase_after(
+    transfer: Transfer, event: StepResponseRecorded | CoordinationTimedOut
+) -> Phase | None:
+    """Return the coordinator's next phase, or None if it can't have recorded this event."""
+    protocol, phase = PROTOCOLS[transfer.coordination], transfer.phase
+    if phase is None or not phase.awaited:
+        return None
+    if isinstance(event, CoordinationTimedOut):
+        return protocol.timed_out(phase)
+    return protocol.after_response(phase, event.step, is_taken=event.reason is None)
+
+
+def _reported_by(transfer: Transfer, response: StepResponseRecorded) -> Step | None:
+    """Return the leg's step that justifies a response, or None if it has taken none."""
+    steps, is_done = transfer.payer_steps, transfer.is_payer_done
+    if response.step in CREDIT_STEPS:
+        steps, is_done = transfer.payee_steps, transfer.is_payee_done
+    has_failed = is_done and not transfer.is_paid
+    if response.reason is not None or response.step in ABORTING_STEPS:
+        return steps[-1] if has_failed and steps else None  # a failed leg needs no step to abort
+    was_rejected = has_failed and steps == (response.step,)
+    return response.step if response.step in steps and not was_rejected else None
 
 
 def _impossible(event: _StepEvent, content: Content, steps: _Steps) -> str:

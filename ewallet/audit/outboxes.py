@@ -19,6 +19,7 @@ from contracts.messages.events import (
 from contracts.postings import total_minor
 from contracts.rejections import Rejection
 from ewallet.audit.content import Content, content_of, describe
+from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
 
 
@@ -61,11 +62,30 @@ class Debits(NamedTuple):
         )
 
 
+class _Times:
+    """The times of an outbox's debits, or of its credits, as (end offset, Unix ms) of each run."""
+
+    def __init__(self) -> None:
+        self._runs: deque[tuple[int, int]] = deque()
+
+    def extend(self, end_offset: int, at_ms: int) -> None:
+        if self._runs and self._runs[-1][1] == at_ms:
+            self._runs.pop()
+        self._runs.append((end_offset, at_ms))
+
+    def skip_to(self, offset: int) -> int:
+        """Return the time of an offset, and forget the earlier ones."""
+        while self._runs[0][0] <= offset:
+            self._runs.popleft()
+        return self._runs[0][1]
+
+
 class _Outbox:
     """The transfers from one partition to another. The counters are end offsets."""
 
     def __init__(self) -> None:
         self.sent = self.received = self.settled = 0
+        self.debit_times, self.credit_times = _Times(), _Times()
         self.uncredited: deque[Debit | Debits] = deque()
         self.rejected: dict[int, tuple[Debit, Rejection]] = {}
         """By offset, ascending: the transfers whose refund is due."""
@@ -98,17 +118,18 @@ class Outboxes:
         """Return the offset that the next debit must have."""
         return self._outboxes[sender, receiver].sent
 
-    def send(self, sender: int, receiver: int, offset: int, entry: Debit | Debits) -> None:
+    def send(self, at: Context, receiver: int, offset: int, entry: Debit | Debits) -> None:
         """Append debits from an offset on."""
-        outbox = self._outboxes[sender, receiver]
+        outbox = self._outboxes[at.partition, receiver]
         if offset != outbox.sent:
             raise ViolationError("outbox", f"a debit has offset {offset}, not {outbox.sent}")
         outbox.uncredited.append(entry)
         outbox.sent += 1 if isinstance(entry, Debit) else len(entry.rows)
+        outbox.debit_times.extend(outbox.sent, at.frame_ms)
 
-    def receive(self, receiver: int, credit: CreditApplied | CreditRejected) -> None:
+    def receive(self, at: Context, credit: CreditApplied | CreditRejected) -> None:
         """Match a credit with the next debit."""
-        outbox, content = self._outboxes[credit.sender, receiver], content_of(credit)
+        outbox, content = self._outboxes[credit.sender, at.partition], content_of(credit)
         if credit.offset != outbox.received:
             raise ViolationError(
                 "credit",
@@ -128,13 +149,15 @@ class Outboxes:
                 f"the credit of {describe(content)} differs from its debit at sequence"
                 f" {debit.sequence} of partition {credit.sender}, {describe(debit.content)}",
             )
+        at.check_after(outbox.debit_times.skip_to(credit.offset), credit.sender)
         if isinstance(credit, CreditRejected):
             outbox.rejected[credit.offset] = debit, credit.reason
         outbox.received += 1
+        outbox.credit_times.extend(outbox.received, at.frame_ms)
 
-    def receive_range(self, receiver: int, received: ReceivedRange, columns: Columns) -> bool:
+    def receive_range(self, at: Context, received: ReceivedRange, columns: Columns) -> bool:
         """Match a range with the next debits. Return False and change nothing if they differ."""
-        outbox = self._outboxes[received.sender, receiver]
+        outbox = self._outboxes[received.sender, at.partition]
         if not outbox.uncredited:
             detail = f"the credits from here on have no debits in partition {received.sender}"
             raise MissingCauseError(received.sender, "credit", detail)
@@ -145,6 +168,7 @@ class Outboxes:
             and debits.equal(received.transfers, columns)
         ):
             return False
+        at.check_after(outbox.debit_times.skip_to(outbox.received), received.sender)
         codes = np.frombuffer(received.outcomes.codes, np.uint8)
         if len(failed := np.flatnonzero(codes)):
             rejected = debits._replace(rows=debits.rows[failed]).singly()
@@ -152,25 +176,28 @@ class Outboxes:
                 outbox.rejected[outbox.received + index] = debit, Rejection(codes[index])
         outbox.uncredited.popleft()
         outbox.received += len(debits.rows)
+        outbox.credit_times.extend(outbox.received, at.frame_ms)
         return True
 
-    def refund(self, sender: int, refund: TransferReturned) -> None:
+    def refund(self, at: Context, refund: TransferReturned) -> None:
         """Match a refund with a rejected credit."""
-        outbox, content = self._outboxes[sender, refund.receiver], content_of(refund)
+        outbox, content = self._outboxes[at.partition, refund.receiver], content_of(refund)
         detail = f"the refund of {describe(content)} matches no rejected credit"
         if refund.offset >= outbox.received:
             raise MissingCauseError(refund.receiver, "refund", detail)
         expected = Debit(content, refund.debit_sequence), refund.reason
         if outbox.rejected.pop(refund.offset, None) != expected:
             raise ViolationError("refund", detail)
+        at.check_after(outbox.credit_times.skip_to(refund.offset), refund.receiver)
 
-    def settle(self, sender: int, settled: OutboxSettled) -> None:
+    def settle(self, at: Context, settled: OutboxSettled) -> None:
         """Check that each transfer of a range was credited or refunded."""
-        outbox, end = self._outboxes[sender, settled.receiver], settled.end_offset
+        outbox, end = self._outboxes[at.partition, settled.receiver], settled.end_offset
         what = f"the transfers to partition {settled.receiver} are settled up to offset {end}"
         if end > outbox.received:
             detail = f"{what}, but only {outbox.received} arrived there"
             raise MissingCauseError(settled.receiver, "outbox", detail)
         if end <= outbox.settled or next(iter(outbox.rejected), end) < end:
             raise ViolationError("outbox", f"{what} twice, or without a refund that is due")
+        at.check_after(outbox.credit_times.skip_to(end - 1), settled.receiver)
         outbox.settled = end

@@ -10,7 +10,7 @@ from contracts.assets import ASSET_PARTITION
 from contracts.coordination import Step
 from contracts.messages import events
 from contracts.messages.batches import Numbers, ReceivedRange, SentRange, sent_ranges
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Caller
 from contracts.messages.frames import DecidedBatch
 from contracts.money import asset_currency, currency_code
 from contracts.partitions import COORDINATOR
@@ -25,11 +25,11 @@ from ewallet.audit.findings import ViolationError
 from ewallet.audit.holds import Holds
 from ewallet.audit.legs import FIRST_DEBITS, Legs
 from ewallet.audit.outboxes import Debit, Debits, Outboxes
+from ewallet.audit.privileges import Grant
 from ewallet.audit.transactions import Transactions
 
 COORDINATOR_EVENTS: Final = frozenset(
     {
-        events.EpochOpened,
         events.CoordinationBegun,
         events.StepResponseRecorded,
         events.CoordinationTimedOut,
@@ -52,7 +52,7 @@ WITHOUT_EFFECT: Final = frozenset(
         events.HoldVoidRejected,
     }
 )
-"""The events of account partitions that change nothing."""
+"""The events that change nothing. The coordinator's journal has only the first."""
 
 _FirstDebit = events.TransferCompleted | events.TransferSent | events.TransferStarted
 _DEBITS: Final = frozenset(
@@ -64,16 +64,21 @@ _DEBITS: Final = frozenset(
         events.TransactionBegun,
     }
 )
+_OTHER_REQUESTS: Final = frozenset(
+    {
+        events.AccountOpened,
+        events.AccountChanged,
+        events.AssetDefined,
+        events.HoldPlaced,
+        events.HoldVoided,
+    }
+)
 
 
 class Rules:
     """Checks and books events. Methods raise ViolationError, or MissingCauseError to wait."""
 
     def __init__(self, slots: SlotMap) -> None:
-        self.debit_count = 0
-        """Transfers and transactions that passed their first payer's checks."""
-        self.anonymous_count = 0
-        """Those of them that name no caller, because the wallet ran without authentication."""
         self._slots = slots
         self._currencies: dict[str, str] = {}
         """By code."""
@@ -89,12 +94,15 @@ class Rules:
             events.TransferSent: self._send,
             events.CreditApplied: self._receive,
             events.CreditRejected: self._receive,
-            events.TransferReturned: lambda at, event: self._outboxes.refund(at.partition, event),
-            events.OutboxSettled: lambda at, event: self._outboxes.settle(at.partition, event),
+            events.TransferReturned: self._outboxes.refund,
+            events.OutboxSettled: self._outboxes.settle,
             events.TransferStarted: self._start,
             events.StepTaken: self._step,
             events.StepRejected: self._step,
             events.TransferFinished: self._step,
+            events.CoordinationBegun: self._legs.coordinate,
+            events.StepResponseRecorded: self._legs.record,
+            events.CoordinationTimedOut: self._legs.record,
             events.TransactionCompleted: transactions.complete,
             events.TransactionRejected: transactions.reject,
             events.TransactionBegun: transactions.begin,
@@ -120,19 +128,19 @@ class Rules:
         """Check and book a journal's next event."""
         kind = type(event)
         is_coordinator = at.books.partition == COORDINATOR
-        if kind in (COORDINATOR_EVENTS if is_coordinator else WITHOUT_EFFECT):
+        if kind is events.EpochOpened or (kind in WITHOUT_EFFECT and not is_coordinator):
             return
-        if is_coordinator or kind in COORDINATOR_EVENTS:
+        if is_coordinator != (kind in COORDINATOR_EVENTS):
             raise ViolationError("encoding", f"{kind.__name__} does not belong in this journal")
         self.checks[kind](at, event)
         _check_postings(at.books, at.books.apply(event))
         if kind in _DEBITS:
-            self._count(at, 1)
-
-    def _count(self, at: Context, debit_count: int) -> None:
-        self.debit_count += debit_count
-        if at.caller is None:
-            self.anonymous_count += debit_count
+            # A begun transaction is authorised by the caller that it names, not by its frame's.
+            _count(
+                at, event.caller if type(event) is events.TransactionBegun else at.caller, debits=1
+            )
+        elif kind in _OTHER_REQUESTS:
+            _count(at, at.caller, others=1)
 
     # --- accounts and assets ---
 
@@ -142,6 +150,8 @@ class Rules:
         if event.overdraft_limit_minor < 0:
             raise ViolationError("limit", f"{event.account_id} has a negative overdraft limit")
         self._check_decimals(event.currency)
+        if event.overdraft_limit_minor:
+            _grant(at, event, event.currency, event.overdraft_limit_minor)
 
     def _change(self, at: Context, event: events.AccountChanged) -> None:
         at.check_owner(event.account_id, at.caller)
@@ -151,6 +161,9 @@ class Rules:
         if event.status is AccountStatus.CLOSED and (posted_minor or held_minor):
             raise ViolationError("account", f"{event.account_id} is closed with a balance")
         _check_limit(books, event.account_id, number, event.overdraft_limit_minor)
+        kept_minor = books.limit_minor[number] if event.owner == books.owners[number] else 0
+        if (granted_minor := event.overdraft_limit_minor - kept_minor) > 0:
+            _grant(at, event, [*books.currencies][books.currency_numbers[number]], granted_minor)
 
     def _define(self, at: Context, event: events.AssetDefined) -> None:
         if at.partition != ASSET_PARTITION or event.code in self._assets:
@@ -185,10 +198,10 @@ class Rules:
                 "outbox", f"{event.to_account_id} is not in the outbox's partition"
             )
         debit = Debit(content_of(event), at.sequence)
-        self._outboxes.send(at.partition, event.receiver, event.offset, debit)
+        self._outboxes.send(at, event.receiver, event.offset, debit)
 
     def _receive(self, at: Context, event: events.CreditApplied | events.CreditRejected) -> None:
-        self._outboxes.receive(at.partition, event)
+        self._outboxes.receive(at, event)
         if isinstance(event, events.CreditRejected):
             _check_payee_reason(event.reason)
 
@@ -196,12 +209,12 @@ class Rules:
         self._begin_debit(at, event)
         if self._slots.partition_of(event.to_account_id) == at.partition:
             raise ViolationError("protocol", "a transfer within one partition takes steps")
-        self._legs.start(event)
+        self._legs.start(at, event)
 
     def _step(
         self, at: Context, event: events.StepTaken | events.StepRejected | events.TransferFinished
     ) -> None:
-        transfer, books = self._legs.step(at.partition, event), at.books
+        transfer, books = self._legs.step(at, event), at.books
         payer, amount_minor = event.from_account_id, transfer.content.amount_minor
         if isinstance(event, events.StepRejected):
             _check_payee_reason(event.reason)
@@ -230,7 +243,7 @@ class Rules:
         if isinstance(part, ReceivedRange):
             is_taken = (
                 Rejection.INSUFFICIENT_FUNDS not in part.outcomes.codes
-                and self._outboxes.receive_range(at.partition, part, batch.columns)
+                and self._outboxes.receive_range(at, part, batch.columns)
             )
         else:
             is_taken = batches.may_pay(books, batch, changes) and self._decide(at, part, batch)
@@ -247,12 +260,13 @@ class Rules:
                 return False
         for receiver, offset, rows in ranges:
             debits = Debits(batch.transfers, batch.columns, rows, at.sequence)
-            self._outboxes.send(at.partition, receiver, offset, debits)
+            self._outboxes.send(at, receiver, offset, debits)
         rows = np.flatnonzero(batch.consumes_key)
         at.keys.add_columns(
             at.partition, ids.take(payers[rows]), transaction_ids.take(rows), at.sequence + rows
         )
-        self._count(at, int(np.count_nonzero(batch.debits.posted_minor)))
+        if debit_count := int(np.count_nonzero(batch.debits.posted_minor)):
+            _count(at, at.caller, debits=debit_count)
         return True
 
     def _continues_outbox(self, sender: int, sent: SentRange, homes: Numbers) -> bool:
@@ -261,6 +275,24 @@ class Rules:
             and bool((homes[sent.rows] == sent.receiver).all())
             and sent.first_offset == self._outboxes.next_offset(sender, sent.receiver)
         )
+
+
+def _count(at: Context, caller: Caller | None, *, debits: int = 0, others: int = 0) -> None:
+    for privileges in at.privileges:
+        privileges.add_requests(caller, at.at_ms, debits, others)
+
+
+def _grant(
+    at: Context,
+    event: events.AccountOpened | events.AccountChanged,
+    currency: str,
+    granted_minor: int,
+) -> None:
+    place = at.at_ms, at.partition, at.sequence
+    account = event.account_id, currency, event.owner
+    grant = Grant(event.overdraft_limit_minor, *place, granted_minor, *account, at.caller)
+    for privileges in at.privileges:
+        privileges.add_grant(grant)
 
 
 def _check_postings(books: Books, postings: Postings) -> None:

@@ -43,12 +43,15 @@ class _Share(Struct):
     """The `Sides` that it has, and has not reserved."""
     held_minor: Counter[str] = field(default_factory=Counter)
     end: SharePosted | ShareReleased | None = None
+    at_ms: int = 0
+    """The time of its latest event."""
 
 
 class _Transaction(Struct):
     """A cross-partition transaction that has not finished."""
 
     begun: TransactionBegun
+    begun_ms: int
     driver: int
     shares: dict[int, _Share]
 
@@ -97,7 +100,7 @@ class Transactions:
             raise ViolationError(_RULE, f"{_name(event)} begins outside its first payer's journal")
         at.check_owner(event.from_account_id, event.caller)
         at.consume(*key)
-        transaction = _Transaction(event, at.partition, self._shares_of(event))
+        transaction = _Transaction(event, at.frame_ms, at.partition, self._shares_of(event))
         self._transactions[key] = transaction
         self._reserve(at, transaction, event)
 
@@ -125,6 +128,7 @@ class Transactions:
             raise ViolationError(_RULE, f"{_name(begun)} reserves something that it does not need")
         share.missing &= ~event.sides
         share.held_minor.update(held)
+        share.at_ms = at.frame_ms
         if not event.sides & Sides.DEBITS:
             return
         for payer in sorted(share.payers):
@@ -150,6 +154,8 @@ class Transactions:
                 lack = "reserved its share" if is_driver else "committed it"
                 detail = f"{_name(event)} is posted, but partition {partition} has not {lack}"
                 raise MissingCauseError(partition, _RULE, detail)
+            if is_driver or is_due:
+                at.check_after(share.at_ms, partition)
         accounts = sorted(each.account_id for each in event.reservations)
         if accounts != sorted(transaction.shares[at.partition].accounts):
             raise ViolationError(_RULE, f"{_name(event)} does not post to exactly its accounts")
@@ -157,13 +163,19 @@ class Transactions:
         if hold_id != (transaction.begun.hold_id if is_driver else ""):
             raise ViolationError("hold", f"{_name(event)} does not capture the hold that it named")
         self._capture(event)
-        _end(transaction, at.partition, event)
+        _end(at, transaction, event)
 
     def release(self, at: Context, event: ShareReleased) -> None:
         """Check a released share. The driver's is the abort."""
         transaction = self._with_open_share(at, event)
-        if isinstance(transaction.shares[transaction.driver].end, SharePosted):
+        drivers = transaction.shares[transaction.driver]
+        if isinstance(drivers.end, SharePosted):
             raise ViolationError(_RULE, f"{_name(event)} is released here, but was committed")
+        if at.partition != transaction.driver and not transaction.shares[at.partition].missing:
+            if drivers.end is None:  # a share that is wholly reserved has nothing left to reject
+                detail = f"{_name(event)} is released here, but was not aborted"
+                raise MissingCauseError(transaction.driver, _RULE, detail)
+            at.check_after(drivers.at_ms, transaction.driver)
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
             short = self._slots.partition_of(_failed_payer(event))
             if short == at.partition:
@@ -173,9 +185,10 @@ class Transactions:
                 if not isinstance(end, ShareReleased) or end.reason is not event.reason:
                     detail = f"{_name(event)} is rejected for funds, but not by partition {short}"
                     raise MissingCauseError(short, "rejection", detail)
+                at.check_after(transaction.shares[short].at_ms, short)
         for payer in event.payer_ids:
             at.consume(payer, event.transaction_id)
-        _end(transaction, at.partition, event)
+        _end(at, transaction, event)
 
     def finish(self, at: Context, event: TransactionFinished) -> None:
         """Check that the outcome is that of all shares."""
@@ -184,6 +197,7 @@ class Transactions:
             if share.end is None:
                 detail = f"{_name(event)} finishes without the share of partition {partition}"
                 raise MissingCauseError(partition, _RULE, detail)
+            at.check_after(share.at_ms, partition)
         decision = transaction.shares[transaction.driver].end
         reason = decision.reason if isinstance(decision, ShareReleased) else None
         if at.partition != transaction.driver or event.reason is not reason:
@@ -209,14 +223,15 @@ class Transactions:
             raise ViolationError(_RULE, f"{_name(event)} has no open share in this partition")
         if isinstance(event, OfTransaction) and event.transfers != transaction.begun.transfers:
             raise ViolationError(_RULE, f"{_name(event)} has other transfers than when it began")
+        at.check_after(transaction.begun_ms, transaction.driver)
         return transaction
 
 
-def _end(transaction: _Transaction, partition: int, event: SharePosted | ShareReleased) -> None:
-    share = transaction.shares[partition]
+def _end(at: Context, transaction: _Transaction, event: SharePosted | ShareReleased) -> None:
+    share = transaction.shares[at.partition]
     if _held_by_account(event.reservations) != share.held_minor:
         raise ViolationError(_RULE, f"{_name(event)} does not release what it reserved")
-    share.end = event
+    share.end, share.at_ms = event, at.frame_ms
 
 
 def _held_by_account(reservations: Iterable[Reservation]) -> Counter[str]:

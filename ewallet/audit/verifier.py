@@ -13,11 +13,12 @@ from itertools import chain, repeat
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from contracts.chain import Tip, genesis
+from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.commands import Caller
-from contracts.messages.events import Event
+from contracts.messages.events import EpochOpened, Event
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, decode_events
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.slot_map import SlotMap
@@ -28,6 +29,7 @@ from ewallet.audit.checkpoint import Checkpoint, Extension
 from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
 from ewallet.audit.keys import ConsumedKeys
+from ewallet.audit.privileges import Privileges
 from ewallet.audit.replay import totals_of
 from ewallet.audit.rules import Rules
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
@@ -42,9 +44,10 @@ class Verification(Struct):
     tips: dict[int, Tip] = {}
     books: list[Books] = []
     totals: dict[str, Totals] = {}
-    debit_count: int = 0
-    anonymous_count: int = 0
-    """See `Rules`."""
+    privileges: Privileges = field(default_factory=Privileges)
+    checkpoint_tips: dict[int, Tip] = {}
+    """Empty without a checkpoint."""
+    since_checkpoint: Privileges = field(default_factory=Privileges)
     totals_not_compared: list[int] = []
     """On a running wallet, the partitions whose readers had no totals at the cut."""
 
@@ -132,6 +135,10 @@ class _Verifier:
         self._rules = Rules(SlotMap(partition_count))
         self._keys, self._backlog = keys, backlog
         self._extension = None if checkpoint is None else Extension(checkpoint)
+        self._checkpoint = checkpoint or {}
+        self._privileges, self._since_checkpoint = Privileges(), Privileges()
+        self._hybrid: set[int] = set()
+        """The journals that have recorded a format. No later epoch takes that back."""
         self._waiting: dict[int, tuple[_Wait, Iterator[_Wait]]] = {}
         """By partition, the event that waits, and the suspended check of its frames."""
         self._findings: list[Finding] = []
@@ -167,8 +174,10 @@ class _Verifier:
     def _check(self, partition: int, frame: JournalFrame) -> Iterator[_Wait]:
         """Check a frame, and yield whenever its next event has to wait. Raise FindingError."""
         books = self._books[partition]
-        at = Context(books, self._keys, frame.first_sequence, frame.times[-1], None)
+        at = self._context(books, frame)
         try:
+            if at.frame_ms > TIMESTAMP_MS_MAX:
+                raise ViolationError("clock", "the event is dated beyond the latest valid time")  # noqa: TRY301
             if isinstance(frame, EventFrame):
                 yield from self._check_events(at, frame.events, frame.callers_of_events())
                 return
@@ -181,6 +190,17 @@ class _Verifier:
                     yield from self._check_events(at, batches.events_in(part), repeat(at.caller))
         except ViolationError as violation:
             raise violation.at(partition, at.sequence) from None
+
+    def _context(self, books: Books, frame: JournalFrame) -> Context:
+        partition, sequence, times = books.partition, frame.first_sequence, frame.times
+        first = frame.events[0] if isinstance(frame, EventFrame) else None
+        if isinstance(first, EpochOpened) and first.journal_format:
+            self._hybrid.add(partition)
+        privileges: tuple[Privileges, ...] = (self._privileges,)
+        if partition in self._checkpoint and sequence > self._checkpoint[partition].sequence:
+            privileges += (self._since_checkpoint,)
+        is_hybrid = partition in self._hybrid
+        return Context(books, self._keys, privileges, sequence, times[0], times[-1], is_hybrid)
 
     def _check_events(
         self, at: Context, events: Iterable[Event], callers: Iterable[Caller | None]
@@ -197,10 +217,12 @@ class _Verifier:
         reused = self._keys.reused()
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
+        result = Verification(findings, self._tips, books, totals, self._privileges)
         if self._extension is not None:
-            findings += self._extension.findings(self._tips)
-        counts = self._rules.debit_count, self._rules.anonymous_count
-        return Verification(findings, self._tips, books, totals, *counts)
+            result.findings += self._extension.findings(self._tips)
+            result.checkpoint_tips = self._extension.passed
+            result.since_checkpoint = self._since_checkpoint
+        return result
 
     def _without_cause(self) -> list[Finding]:
         """Return the events that still wait, except those that only wait for one of the others."""

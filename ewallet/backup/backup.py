@@ -2,8 +2,7 @@
 
 from collections import Counter
 
-from contracts.chain import genesis
-from contracts.partitions import all_partitions, partition_name
+from contracts.partitions import partition_name
 from ewallet.backup.file import BackupWriter, End, JournalEnd
 from ewallet.backup.history import History, Progress, no_progress
 from ewallet.backup.outboxes import Outboxes
@@ -16,14 +15,13 @@ async def take_backup(
 
     Raise FatalError if the journals contradict each other, and the errors of `History.frames`.
     """
-    tips = {each: genesis(each) for each in all_partitions(history.partition_count)}
     counts, outboxes = Counter[int](), Outboxes()
     async for frame in history.frames(progress=progress):
         sink.add(frame.partition, frame.data)
         outboxes.add(frame.partition, frame.content)
-        tips[frame.partition] = frame.tip
         counts[frame.partition] += 1
     outboxes.check()
+    tips = history.tips
     journals = {partition_name(each): JournalEnd.of(tips[each], counts[each]) for each in tips}
     end = End(journals, history.complete_ms)
     sink.end(end)

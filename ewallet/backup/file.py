@@ -21,7 +21,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from contracts.chain import Tip, Unchained, UnsupportedFormatError, genesis, verify_frame
-from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX
+from contracts.limits import FRAME_BYTES_MAX, PARTITION_COUNT_MAX, TIMESTAMP_MS_MAX
 from contracts.messages.frames import DECODE_ERRORS
 from contracts.partitions import all_partitions, partition_name, partition_title
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
@@ -74,8 +74,8 @@ class End(Struct, frozen=True):
 
     journals: dict[str, JournalEnd]
     """Name of a partition → end of its journal."""
-    complete_ms: int | None = None
-    """Unix ms. The backup has every event that is dated at or before it. Early backups lack it."""
+    complete_ms: Annotated[int, Meta(ge=-1, le=TIMESTAMP_MS_MAX)] | None = None
+    """Unix ms. See `History.complete_ms`. Early backups lack it."""
 
 
 class BackupWriter:
@@ -176,6 +176,7 @@ class Backup(History):
             if JournalEnd.of(tip, counts[partition]) != recorded:
                 evidence = "the hash chain does not lead to the end that the backup records"
                 raise self._damaged(partition, tip.sequence, evidence)
+        self.tips = tips
 
     def _record(self, file: BinaryIO) -> tuple[int, bytes]:
         """Return the next record's kind and body."""

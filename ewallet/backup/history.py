@@ -8,11 +8,13 @@
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import NamedTuple
 
-from contracts.chain import Tip
+from contracts.chain import Tip, genesis
+from contracts.limits import TIMESTAMP_MS_MAX
 from contracts.messages.frames import JournalFrame
+from contracts.partitions import COORDINATOR, all_partitions
 from infra.runtime.process import FatalError
 from proxy.requests.timestamps import format_timestamp
 
@@ -66,6 +68,16 @@ class IncompleteHistoryError(FatalError):
         )
 
 
+def proven_ms(tips: Mapping[int, Tip]) -> int:
+    """Return the latest time at which no frame can be appended to journals that end at these tips.
+
+    Times never decrease, but the next frame may share that of its tip. The coordinator is left out:
+    it has no balances, and its journal stands still while no transfer needs it.
+    """
+    oldest_ms = min(tip.at_ms for partition, tip in tips.items() if partition != COORDINATOR)
+    return min(oldest_ms - 1, TIMESTAMP_MS_MAX)
+
+
 class History(ABC):
     """A consistent cut of a wallet's journals: it includes the cause of each of its events."""
 
@@ -74,8 +86,12 @@ class History(ABC):
     complete_ms: int
     """Unix ms. The history has every event that is dated at or before it, and may have later ones.
 
-    For a running wallet it is known only after the last frame.
+    For a running wallet it is known only after the last frame. It may rest on a clock or on a
+    backup's end record, which no hash covers. So it bounds `until_ms`, but an audit reports
+    `proven_ms` of the `tips`.
     """
+    tips: Mapping[int, Tip]
+    """Where the journals end. For a running wallet they are known only after the last frame."""
 
     async def frames(
         self, until_ms: int | None = None, progress: Progress = no_progress
@@ -88,9 +104,12 @@ class History(ABC):
         FatalError, BrokerError or OSError if the history can't be read.
         """
         self.check_covers(until_ms)
+        tips = {each: genesis(each) for each in all_partitions(self.partition_count)}
         async for frame in self._read(progress):
+            tips[frame.partition] = frame.tip
             if until_ms is None or frame.tip.at_ms <= until_ms:
                 yield frame
+        self.tips = tips
         self.check_covers(until_ms)
         progress(1)
 

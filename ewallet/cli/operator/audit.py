@@ -12,13 +12,9 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-from msgspec import to_builtins
 
-from contracts.chain import genesis
 from contracts.money import currency_code, format_amount
-from contracts.partitions import all_partitions, partition_name
 from contracts.subjects import AUDIT_INBOX
-from contracts.totals import Totals
 from ewallet.audit import verifier
 from ewallet.audit.books import Books
 from ewallet.audit.checkpoint import (
@@ -30,7 +26,7 @@ from ewallet.audit.checkpoint import (
 from ewallet.audit.findings import FindingError
 from ewallet.audit.readers import compare_totals, compare_with_readers
 from ewallet.audit.replay import Replay, totals_of
-from ewallet.backup.history import DamagedHistoryError
+from ewallet.backup.history import DamagedHistoryError, proven_ms
 from ewallet.cli.escaping import csv_cell, escape_line, json_line
 from ewallet.cli.operator.connection import connected, run_command
 from ewallet.cli.operator.history import (
@@ -39,14 +35,16 @@ from ewallet.cli.operator.history import (
     is_running,
     opened_history,
     shown_progress,
+    warn_if_unproven,
 )
-from ewallet.cli.tables import counted, render_documents
+from ewallet.cli.operator.report import TOTAL_FIELDS, report_of, report_text, total_rows
+from ewallet.cli.tables import render_documents
 from infra.runtime.process import FatalError
+from infra.runtime.wall_clock import unix_ms
 from proxy.requests.timestamps import format_timestamp
 
 _FINDING: Final = 1
 _BALANCE_FIELDS: Final = ("account_id", "currency", "balance", "held")
-_TOTAL_FIELDS: Final = ("currency", "positive", "negative", "in_transit", "sum")
 
 
 # --- verify ---
@@ -70,13 +68,9 @@ def verify(*, checkpoint_file: Path | None, as_json: bool, **source: Any) -> Non
     with _only_findings_exit_with_1():
         committed = None if checkpoint_file is None else _read_checkpoint(checkpoint_file)
         has_readers = is_running(source)
-        result, complete_ms = run_command(_verify(source, committed, has_readers=has_readers))
-        report = _report(result, complete_ms)
-        if not result.findings:
-            report["checkpoint_extended"] = committed is not None
-            report["readers_compared"] = has_readers
-            report["totals_not_compared"] = [*map(partition_name, result.totals_not_compared)]
-        click.echo(json_line(report) if as_json else _report_text(result, report))
+        result = run_command(_verify(source, committed, has_readers=has_readers))
+        report = report_of(result, has_readers=has_readers)
+        click.echo(json_line(report) if as_json else report_text(result, report, unix_ms()))
     sys.exit(_FINDING if result.findings else 0)
 
 
@@ -108,83 +102,20 @@ def _read_checkpoint(path: Path) -> Checkpoint:
 
 async def _verify(
     source: Mapping[str, Any], committed: Checkpoint | None, *, has_readers: bool
-) -> tuple[verifier.Verification, int]:
-    """Return the result, and the time through which the history is complete."""
+) -> verifier.Verification:
     try:
         async with opened_history("verify", source) as history:
             with shown_progress("verifying") as progress:
                 result = await verifier.verify(history, committed, progress)
     except DamagedHistoryError as damage:
-        return verifier.Verification([verifier.finding_of(damage)]), 0
+        return verifier.Verification([verifier.finding_of(damage)])
     if has_readers and not result.findings:
         async with connected("verify", source, inbox=AUDIT_INBOX) as broker:
             with shown_progress("comparing with the readers") as progress:
                 result.findings = await compare_with_readers(broker, result, progress)
             if not result.findings:
                 result.findings, result.totals_not_compared = await compare_totals(broker, result)
-    return result, history.complete_ms
-
-
-def _report(result: verifier.Verification, complete_ms: int) -> dict[str, Any]:
-    if result.findings:
-        return {"verified": False, "findings": to_builtins(result.findings)}
-    journals = [
-        {"partition": partition_name(partition), "sequence": tip.sequence, "hash": tip.hash.hex()}
-        for partition, tip in result.tips.items()
-    ]
-    return {
-        "verified": True,
-        "findings": [],
-        "complete_through": format_timestamp(complete_ms),
-        "events": sum(tip.sequence for tip in result.tips.values()),
-        "accounts": sum(len(books.numbers) for books in result.books),
-        "debits": result.debit_count,
-        "debits_without_caller": result.anonymous_count,
-        "journals": journals,
-        "totals": _total_rows(result.totals),
-    }
-
-
-def _report_text(result: verifier.Verification, report: Mapping[str, Any]) -> str:
-    if result.findings:
-        return "\n".join(["NOT VERIFIED", *(escape_line(str(each)) for each in result.findings)])
-    lines = [
-        render_documents(("partition", "sequence", "hash"), report["journals"]),
-        "",
-        render_documents(_TOTAL_FIELDS, report["totals"]),
-        "",
-        (
-            f"VERIFIED: {counted(report['events'], 'event')},"
-            f" {counted(report['accounts'], 'account')} and {counted(report['debits'], 'debit')},"
-            f" complete through {report['complete_through']}."
-        ),
-    ]
-    if result.anonymous_count:
-        lines.append(
-            f"No caller is recorded for {counted(result.anonymous_count, 'debit')}, as when"
-            " authentication is off, so authorisation can't be checked."
-        )
-    if skipped := ", ".join(report["totals_not_compared"]):
-        lines.append(
-            "The readers serve the same accounts. Their totals could not be compared in partitions"
-            f" {skipped}: check that these have a leader, and verify again."
-        )
-    elif report["readers_compared"]:
-        lines.append("The readers serve the same accounts and totals.")
-    lines.append(
-        "The history extends the checkpoint."
-        if report["checkpoint_extended"]
-        else "Only --checkpoint can expose a history that was rewritten or cut short."
-    )
-    return "\n".join(lines)
-
-
-def _total_rows(totals: Mapping[str, Totals]) -> list[dict[str, str]]:
-    rows = []
-    for currency, parts in totals.items():
-        amounts = (format_amount(each, currency) for each in (*parts, sum(parts)))
-        rows.append(dict(zip(_TOTAL_FIELDS, (currency_code(currency), *amounts), strict=True)))
-    return rows
+    return result
 
 
 # --- checkpoint ---
@@ -196,17 +127,18 @@ def checkpoint(**source: Any) -> None:
     """Print a few lines that commit to the whole history so far.
 
     Keep them where the wallet's operators can't change them, for `ewallet verify --checkpoint`.
+    This checks the hash chains, but not the money rules.
     """
     click.echo(run_command(_checkpoint(source)))
 
 
 async def _checkpoint(source: Mapping[str, Any]) -> str:
     async with opened_history("checkpoint", source) as history:
-        tips = {each: genesis(each) for each in all_partitions(history.partition_count)}
         with shown_progress("hashing") as progress:
-            async for frame in history.frames(progress=progress):
-                tips[frame.partition] = frame.tip
-    return format_checkpoint(tips, f"complete through {format_timestamp(history.complete_ms)}")
+            async for _ in history.frames(progress=progress):
+                pass
+    complete = format_timestamp(proven_ms(history.tips))
+    return format_checkpoint(history.tips, f"complete through {complete}")
 
 
 # --- replay ---
@@ -222,7 +154,10 @@ async def _checkpoint(source: Mapping[str, Any]) -> str:
 @click.option("--csv", "as_csv", is_flag=True, help="Print only the accounts, as CSV.")
 @history_options
 def replay(*, until_ms: int | None, as_csv: bool, **source: Any) -> None:
-    """Recompute all balances at a point in time from the journals."""
+    """Recompute all balances at a point in time from the journals.
+
+    This checks the hash chains, but not the money rules: `ewallet verify` does.
+    """
     all_books = run_command(_replay(source, until_ms))
     if as_csv:
         rows = csv.DictWriter(sys.stdout, _BALANCE_FIELDS, lineterminator="\n")
@@ -231,7 +166,7 @@ def replay(*, until_ms: int | None, as_csv: bool, **source: Any) -> None:
         return
     click.echo(render_documents(_BALANCE_FIELDS, _balance_rows(all_books)))
     click.echo()
-    click.echo(render_documents(_TOTAL_FIELDS, _total_rows(totals_of(all_books))))
+    click.echo(render_documents(TOTAL_FIELDS, total_rows(totals_of(all_books))))
 
 
 async def _replay(source: Mapping[str, Any], until_ms: int | None) -> list[Books]:
@@ -244,6 +179,7 @@ async def _replay(source: Mapping[str, Any], until_ms: int | None) -> list[Books
         except FindingError as error:
             advice = "The history can't be replayed: run `ewallet verify`."
             raise FatalError(f"{escape_line(str(error))}. {advice}") from error
+    warn_if_unproven(history, until_ms)
     return replayed.books
 
 

@@ -15,6 +15,7 @@ from contracts.chain import UnsupportedFormatError
 from ewallet.backup.backup import take_backup
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup, BackupWriter, End, Header
+from ewallet.backup.history import proven_ms
 from ewallet.backup.restore import APPEND_TIMEOUT_S, check_restorable, restore_into
 from ewallet.cli.operator.connection import connected, exit_fatal, nats_options, run_command
 from ewallet.cli.operator.history import (
@@ -24,6 +25,7 @@ from ewallet.cli.operator.history import (
     checked_backup,
     opened_history,
     shown_progress,
+    warn_if_unproven,
 )
 from ewallet.cli.options import setting
 from ewallet.cli.tables import counted
@@ -84,7 +86,9 @@ def restore(
     if until_ms is not None:
         run_command(_check_point_in_time(found, until_ms))
     if only_check:
-        click.echo(f"{file} is a complete backup.")
+        click.echo(
+            f"{file} is undamaged. `ewallet verify` checks the money rules and a checkpoint."
+        )
     else:
         run_command(_restore(found, until_ms, servers, replicas, nats_server))
 
@@ -165,6 +169,7 @@ def _checked(file: Path | S3Path) -> Backup:
         sys.exit(f"ewallet: {error}")
     click.echo(
         f"checked: {counted(found.partition_count, 'partition')}, complete through"
+        f" {format_timestamp(proven_ms(found.tips))}, --until accepts up to"
         f" {format_timestamp(found.complete_ms)}, {time.monotonic() - started_s:.1f} s"
     )
     return found
@@ -173,6 +178,7 @@ def _checked(file: Path | S3Path) -> Backup:
 async def _check_point_in_time(found: Backup, until_ms: int) -> None:
     with shown_progress("checking the time") as progress:
         await check_restorable(found, until_ms, progress)
+    warn_if_unproven(found, until_ms)
     click.echo(
         f"warning: a restore to {format_timestamp(until_ms)} discards all later events and forgets"
         " their idempotency keys. A client that retries one of those transfers makes it again."

@@ -7,12 +7,14 @@ from typing import Any
 
 import click
 
+from ewallet.backup.history import proven_ms
 from ewallet.cli.operator.connection import run_command
 from ewallet.cli.operator.history import (
     TIMESTAMP,
     history_options,
     opened_history,
     shown_progress,
+    warn_if_unproven,
 )
 from ewallet.cli.tables import render_table
 from ewallet.embedded.data_folder import PRIVATE_FOLDER
@@ -49,5 +51,7 @@ async def _export(folder: Path, until_ms: int | None, source: Mapping[str, Any])
             counts = await parquet.export(history, folder, until_ms, progress)
     rows = [(str(folder / f"{name}.parquet"), count) for name, count in counts.items()]
     click.echo(render_table(("file", "rows"), rows))
-    complete = format_timestamp(history.complete_ms if until_ms is None else until_ms)
+    warn_if_unproven(history, until_ms)
+    complete_ms = proven_ms(history.tips)
+    complete = format_timestamp(complete_ms if until_ms is None else min(until_ms, complete_ms))
     click.echo(f"complete through {complete}, {time.monotonic() - started_s:.1f} s")

@@ -13,13 +13,13 @@ import click
 from ewallet.backup.cut import CLOSE_TIMEOUT_S, WalletHistory
 from ewallet.backup.embedded import server_on
 from ewallet.backup.file import Backup
-from ewallet.backup.history import History, Progress
+from ewallet.backup.history import History, Progress, proven_ms
 from ewallet.cli.operator.connection import connected, marks_folder, nats_options
 from ewallet.cli.options import Function
 from ewallet.embedded.data_folder import DataFolder, is_locked
 from infra.broker.slot_map import read_slot_map
 from infra.storage.s3 import S3Path
-from proxy.requests.timestamps import parse_timestamp
+from proxy.requests.timestamps import format_timestamp, parse_timestamp
 
 _REDRAW_S: Final = 0.1
 _LOG_S: Final = 2.0
@@ -110,6 +110,17 @@ def checked_backup(path: Path | S3Path) -> Backup:
     """Return a backup after checking all of it, with progress. Raise the errors of `Backup`."""
     with shown_progress("checking the file") as progress:
         return Backup(path, progress)
+
+
+def warn_if_unproven(history: History, until_ms: int | None) -> None:
+    """Warn if a history that was read could be extended by events up to `until_ms`."""
+    if until_ms is not None and until_ms > (complete_ms := proven_ms(history.tips)):
+        click.echo(
+            f"warning: the journals prove that they are complete only through"
+            f" {format_timestamp(complete_ms)}. That no event up to {format_timestamp(until_ms)} is"
+            " missing rests on the clock of whoever read them from the wallet.",
+            err=True,
+        )
 
 
 @contextmanager

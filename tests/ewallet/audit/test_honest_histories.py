@@ -6,6 +6,7 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
+from contracts.chain import tip_after
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
@@ -18,7 +19,15 @@ from contracts.slot_map import SlotMap
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.audit.rules import COORDINATOR_EVENTS, WITHOUT_EFFECT, Rules
 from tests.ewallet.audit.forgery import decoded, journal_by_journal, places, verified
-from tests.ewallet.backup.backup_world import PARTITIONS, Frames, History, history
+from tests.ewallet.backup.backup_world import (
+    PARTITIONS,
+    Frames,
+    History,
+    by_partition,
+    history,
+    restored,
+    until,
+)
 from tests.journals.recorded import FOLDER, read
 from tests.writer.transactions.market import ANN, BOB, Market
 from tests.writer.transactions.test_transaction_properties import NAMES, random_request
@@ -70,6 +79,15 @@ def test_all_protocols_are_verified_at_any_moment_despite_crashes(seed: int) -> 
         assert places(world.written[:end], PARTITIONS) == []
     world.settle()
     check(world)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_wallet_that_was_restored_to_a_point_in_time_is_verified(seed: int) -> None:
+    written = history(seed).written
+    for _, data in Random(seed).sample(written, 3):
+        world = restored(by_partition(until(written, tip_after(data).at_ms)))
+        world.settle()
+        check(world)
 
 
 @pytest.mark.parametrize("scale", [1, 2**55], ids=["small amounts", "amounts that may overflow"])

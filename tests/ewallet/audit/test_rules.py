@@ -15,8 +15,11 @@ from contracts.messages.events import (
     AccountOpened,
     AssetDefined,
     Capture,
+    CoordinationBegun,
+    CoordinationTimedOut,
     CreditApplied,
     CreditRejected,
+    EpochOpened,
     Event,
     HoldExpired,
     HoldPlaced,
@@ -28,6 +31,7 @@ from contracts.messages.events import (
     ShareReleased,
     ShareReserved,
     StepRejected,
+    StepResponseRecorded,
     StepTaken,
     TransactionBegun,
     TransactionCompleted,
@@ -40,8 +44,9 @@ from contracts.messages.events import (
     TransferSent,
     TransferStarted,
 )
-from contracts.messages.frames import DecidedBatch, JournalFrame, ReceivedBatch
+from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch, Source
 from contracts.partitions import COORDINATOR
+from contracts.protocols import ABORTING_STEPS, PROTOCOLS
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from tests.ewallet.audit.forgery import (
@@ -85,6 +90,10 @@ def started(protocol: Coordination) -> Line:
 
 def finished(last: Step, reason: Rejection | None = None) -> Line:
     return 0, TransferFinished(A, "t", last, reason)
+
+
+def recorded(taken: Step, reason: Rejection | None = None) -> Line:
+    return COORDINATOR, StepResponseRecorded(A, "t", taken, reason)
 
 
 def linked(*transfers: tuple[str, str, int]) -> tuple[LinkedTransfer, ...]:
@@ -193,11 +202,33 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
     ),
     "a commit without a prepared debit": (
         "credit",
-        [TWO_PC, step(1, Step.PREPARE_CREDIT), step(1, Step.COMMIT_CREDIT)],
+        [TWO_PC, step(1, Step.COMMIT_CREDIT)],
     ),
     "a prepared debit that is spent": (
         "limit",
         [TWO_PC, step(0, Step.PREPARE_DEBIT), (0, TransferCompleted(*pay(6, key="u")))],
+    ),
+    # the coordinator, on whose journal a restored wallet acts
+    "a coordination without a transfer": (
+        "protocol",
+        [(COORDINATOR, CoordinationBegun(*pay(5, A, X), Coordination.ORCHESTRATION))],
+    ),
+    "a second coordination": (
+        "protocol",
+        [SAGA, (COORDINATOR, CoordinationBegun(*pay(5, A, X), Coordination.ORCHESTRATION))],
+    ),
+    "a debit that only the coordinator saw": ("protocol", [SAGA, recorded(Step.DEBIT)]),
+    "a rejection that only the coordinator saw": (
+        "protocol",
+        [SAGA, step(0, Step.DEBIT), recorded(Step.CREDIT, CLOSED)],
+    ),
+    "a timeout after the debit": (
+        "protocol",
+        [SAGA, step(0, Step.DEBIT), (COORDINATOR, CoordinationTimedOut(A, "t"))],
+    ),
+    "a capture that nobody requested": (
+        "protocol",
+        [TCC, step(0, Step.TRY_DEBIT), step(0, Step.CONFIRM_DEBIT)],
     ),
     # holds
     "a hold beyond the limit": ("limit", [HELD, (0, HoldPlaced(A, "i", 5, "USD", 0))]),
@@ -250,6 +281,7 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
     "a share that is posted without a commit": ("transaction", [BEGUN, RESERVED, POSTED]),
     "a share that is posted twice": ("transaction", [BEGUN, RESERVED, COMMITTED, POSTED, POSTED]),
     "a share that is posted after an abort": ("transaction", [BEGUN, RESERVED, ABORTED, POSTED]),
+    "a share that is released without an abort": ("transaction", [BEGUN, RESERVED, RELEASED]),
     "a share with other amounts": (
         "transaction",
         [BEGUN, RESERVED, COMMITTED, (1, SharePosted("t", linked((A, X, 7), (X, A, 1)), OF_X))],
@@ -259,9 +291,27 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
 }
 
 
+def with_coordinator(lines: list[Line]) -> list[Line]:
+    """Return the lines, each but the last followed by what an honest coordinator records of it."""
+    found: list[Line] = []
+    is_coordinated = False
+    for line in lines[:-1]:
+        found.append(line)
+        event = line[1]
+        if isinstance(event, TransferStarted) and PROTOCOLS[event.coordination].stages:
+            is_coordinated = True
+            found.append((COORDINATOR, CoordinationBegun(*pay(5, A, X), event.coordination)))
+        elif is_coordinated and isinstance(event, StepTaken | StepRejected | TransferFinished):
+            reason = None if event.step in ABORTING_STEPS else getattr(event, "reason", None)
+            found.append(recorded(event.step, reason))
+    return found + lines[-1:]
+
+
 def story(lines: list[Line]) -> Contents:
     opened: Contents = [(partition, frame_of(*OPENED[partition])) for partition in (0, 1)]
-    return opened + [(at, frame_of(event, caller=[*by, None][0])) for at, event, *by in lines]
+    return opened + [
+        (at, frame_of(event, caller=[*by, None][0])) for at, event, *by in with_coordinator(lines)
+    ]
 
 
 @pytest.mark.parametrize(("rule", "lines"), FORGERIES.values(), ids=FORGERIES)
@@ -292,6 +342,25 @@ def test_partitions_that_disagree_on_the_outcome_are_a_finding(lines: list[Line]
         assert len(places(each, 2)) == 1
 
 
+@pytest.mark.parametrize(
+    "begun",
+    [
+        CoordinationBegun(*pay(6, A, X), Coordination.ORCHESTRATION),
+        CoordinationBegun(*pay(5, A, X), Coordination.TCC),
+    ],
+    ids=["amount", "protocol"],
+)
+def test_a_coordination_of_something_else_is_a_finding(begun: CoordinationBegun) -> None:
+    frames = rechained([*story([SAGA]), (COORDINATOR, frame_of(begun))])
+    assert places(frames, 2) == [(COORDINATOR, 1, "protocol")]
+
+
+def test_a_rejected_debit_that_the_coordinator_records_as_taken_is_a_finding() -> None:
+    contents = story([SAGA, finished(Step.DEBIT, Rejection.FROM_ACCOUNT_NOT_OPEN)])
+    frames = rechained([*contents, (COORDINATOR, frame_of(recorded(Step.DEBIT)[1]))])
+    assert places(frames, 2) == [(COORDINATOR, 2, "protocol")]
+
+
 def test_credits_that_fund_each_others_debits_are_findings() -> None:
     """Every credit has its debit, and no account passes its limit, but the money never existed."""
     there, back = pay(99, A, X), pay(99, X, A)
@@ -308,6 +377,87 @@ def test_an_event_that_only_waits_behind_a_forged_one_is_no_finding() -> None:
     lines: list[Line] = [(1, TransferReturned(*pay(5, X, A), 0, 0, 3, CLOSED)), SENT]
     lines += [CREDITED, (0, OutboxSettled(1, 1, 4))]
     assert (1, 3, "refund") in places(rechained(story(lines)), 2)
+
+
+# --- causes and effects ---
+
+STEP_BY_STEP = started(Coordination.CHOREOGRAPHY)
+CAUSAL_CHAINS: dict[str, list[Line]] = {
+    # Each event that follows one of another partition is its effect.
+    "an outbox": [SENT, CREDITED, (0, OutboxSettled(1, 1, 4))],
+    "a refund": [SENT, BOUNCED, (0, replace(RETURNED, debit_sequence=4))],
+    "a commit": [BEGUN, RESERVED, COMMITTED, POSTED, DONE],
+    "an abort": [BEGUN, RESERVED, ABORTED, RELEASED],
+    "a shortfall elsewhere": [
+        (0, TransactionBegun("t", linked((A, B, 1), (X, B, 11)), "", None)),
+        (1, ShareReleased("t", linked((A, B, 1), (X, B, 11)), FUNDS, 1, (X,), ())),
+        (0, ShareReleased("t", linked((A, B, 1), (X, B, 11)), FUNDS, 1, (), ())),
+    ],
+    "choreography": [STEP_BY_STEP, step(1, Step.CREDIT), finished(Step.COMPLETE)],
+    "orchestration": [SAGA, step(0, Step.DEBIT), step(1, Step.CREDIT), finished(Step.COMPLETE)],
+    "a two-phase commit": [
+        *(TWO_PC, step(0, Step.PREPARE_DEBIT), step(1, Step.PREPARE_CREDIT)),
+        *(step(1, Step.COMMIT_CREDIT), finished(Step.COMMIT_DEBIT)),
+    ],
+}
+
+
+def dated(contents: Contents, last_ms: int, formats: tuple[int, ...] = (8,)) -> Contents:
+    """Date frames at 2,000, 2,010 and so on, except the last. Each journal begins with epochs."""
+    found: Contents = [
+        (partition, replace(frame_of(EpochOpened("w", b"", each)), epoch=epoch))
+        for partition in (0, 1, COORDINATOR)
+        for epoch, each in enumerate(formats, 1)
+    ]
+    times = [*range(2_000, 2_000 + 10 * (len(contents) - 1), 10), last_ms]
+    for (partition, frame), at_ms in zip(contents, times, strict=True):
+        changes: dict[str, Any] = {"at_ms": at_ms}
+        if isinstance(frame, EventFrame):
+            changes = {"sources": [replace(frame.sources[0], at_ms=at_ms)]}
+        found.append((partition, replace(frame, epoch=len(formats), **changes)))
+    return found
+
+
+def check_needs_its_cause(contents: Contents) -> None:
+    """Assert that the last frame may share the time of the one before it, but not precede it."""
+    cause_ms, partition = 2_000 + 10 * (len(contents) - 2), contents[-1][0]
+    sequence = 1 + sum(frame.count for at, frame in contents if at == partition)
+    for last_ms, expected in ((cause_ms, []), (cause_ms - 1, [(partition, sequence, "clock")])):
+        frames = rechained(dated(contents, last_ms))
+        for each in (frames, *(journal_by_journal(frames, 2, reverse=r) for r in (False, True))):
+            assert places(each, 2) == expected
+
+
+@pytest.mark.parametrize("lines", CAUSAL_CHAINS.values(), ids=CAUSAL_CHAINS)
+def test_an_effect_that_is_dated_before_its_cause_is_located(lines: list[Line]) -> None:
+    contents = story(lines)
+    for end in range(4, len(contents) + 1):
+        if contents[end - 1][1] != frame_of(ABORTED[1]):  # the driver's own decision
+            check_needs_its_cause(contents[:end])
+
+
+@pytest.mark.parametrize(
+    ("formats", "rules"),
+    [((0,), []), ((0, 8), ["clock"]), ((8, 0), ["clock"])],
+    ids=["an early version", "after an upgrade", "an epoch that feigns an early version"],
+)
+def test_only_an_early_version_may_date_a_step_before_its_cause(
+    formats: tuple[int, ...], rules: list[str]
+) -> None:
+    frames = rechained(dated(story([STEP_BY_STEP, step(1, Step.CREDIT)]), 2_019, formats))
+    assert [rule for _, _, rule in places(frames, 2)] == rules
+
+
+def test_a_later_time_in_its_frame_does_not_hide_a_backdated_credit() -> None:
+    sources = [Source("forger", 1, 1_000, 1), Source("forger", 2, 2_000, 0)]
+    credit = replace(frame_of(CREDITED[1]), sources=sources)
+    frames = rechained([*story([]), (0, frame_of(SENT[1], at_ms=2_000)), (1, credit)])
+    assert places(frames, 2) == [(1, 3, "clock")]
+
+
+def test_a_time_that_no_calendar_has_is_a_finding() -> None:
+    frames = rechained([*story([]), (0, frame_of(SENT[1], at_ms=2**63))])
+    assert places(frames, 2) == [(0, 3, "clock")]
 
 
 # --- batches ---
@@ -383,6 +533,12 @@ def test_a_changed_credit_in_a_range_is_located(second: _Content) -> None:
     sent = decided([TransferSent(*first, 1, 0), TransferSent(*pay(2, A, X, "u"), 1, 1)])
     credits_ = received([CreditApplied(*first, 0, 0), CreditApplied(*second, 0, 1)])
     assert places(rechained([*story([]), (0, sent), (1, credits_)]), 2) == [(1, 4, "credit")]
+
+
+def test_a_range_that_is_dated_before_its_cause_is_located() -> None:
+    contents: Contents = [*story([]), (0, decided([SENT[1]])), (1, received([CREDITED[1]]))]
+    check_needs_its_cause(contents)
+    check_needs_its_cause([*contents, (0, frame_of(OutboxSettled(1, 1, 4)))])
 
 
 @pytest.mark.parametrize("first_offset", [0, 1], ids=["repeated", "invented"])

@@ -30,7 +30,7 @@ def run(*arguments: str | Path) -> tuple[int, str]:
 def test_a_damaged_file_is_rejected_and_nothing_is_written(file: Path, tmp_path: Path) -> None:
     target = tmp_path / "restored"
     code, output = run("restore", file, "--check")
-    assert (code, "is a complete backup" in output) == (0, True), output
+    assert (code, "is undamaged" in output) == (0, True), output
     file.write_bytes(file.read_bytes()[:-1])
     code, output = run("restore", file, "--data-dir", target)
     assert (code, "damaged or cut off" in output) == (os.EX_CONFIG, True), output

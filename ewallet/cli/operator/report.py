@@ -1,0 +1,227 @@
+"""The report of `ewallet verify`, as a JSON document and as text. Pure.
+
+Whoever can write to a history can append events that obey every rule, with any time and any caller.
+So the report keeps what a checkpoint proves apart from what only the journals say.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from msgspec import to_builtins
+
+from contracts.chain import Tip
+from contracts.money import currency_code, format_amount
+from contracts.partitions import partition_name
+from contracts.totals import Totals
+from ewallet.audit.privileges import LISTED_MAX, Grant, Privileges
+from ewallet.audit.verifier import Verification
+from ewallet.backup.history import proven_ms
+from ewallet.cli.escaping import escape_line
+from ewallet.cli.tables import counted, render_documents
+from proxy.requests.timestamps import format_timestamp
+
+TOTAL_FIELDS: Final = ("currency", "positive", "negative", "in_transit", "sum")
+SHOWN_MAX: Final = 10
+"""Rows of each list in the text."""
+
+_GRANT_FIELDS: Final = (
+    "account_id",
+    "currency",
+    "overdraft_limit",
+    "granted",
+    "owner",
+    "caller",
+    "at",
+)
+_CALLER_FIELDS: Final = ("caller", "debits", "other_requests", "first_at")
+_CELL_LENGTH_MAX: Final = 100
+_CLOCK_SKEW_MS_MAX: Final = 60_000
+
+Document = dict[str, Any]
+
+
+def report_of(result: Verification, *, has_readers: bool) -> Document:
+    """Return the JSON document."""
+    if result.findings:
+        return {"verified": False, "findings": to_builtins(result.findings)}
+    tips, committed = result.tips, result.checkpoint_tips
+    since = {"events": _events(tips) - _events(committed), **_privileges(result.since_checkpoint)}
+    return {
+        "verified": True,
+        "findings": [],
+        "complete_through": format_timestamp(proven_ms(committed or tips)),
+        "journals_complete_through": format_timestamp(proven_ms(tips)),
+        "events": _events(tips),
+        "accounts": sum(len(books.numbers) for books in result.books),
+        **_privileges(result.privileges),
+        "journals": [
+            {"partition": partition_name(each), "sequence": tip.sequence, "hash": tip.hash.hex()}
+            for each, tip in tips.items()
+        ],
+        "totals": total_rows(result.totals),
+        "checkpoint_extended": bool(committed),
+        "since_checkpoint": since if committed else None,
+        "readers_compared": has_readers,
+        "totals_not_compared": [*map(partition_name, result.totals_not_compared)],
+    }
+
+
+def total_rows(totals: Mapping[str, Totals]) -> list[dict[str, str]]:
+    """Return a document with the TOTAL_FIELDS for each currency."""
+    rows = []
+    for currency, parts in totals.items():
+        amounts = (format_amount(each, currency) for each in (*parts, sum(parts)))
+        rows.append(dict(zip(TOTAL_FIELDS, (currency_code(currency), *amounts), strict=True)))
+    return rows
+
+
+def _events(tips: Mapping[int, Tip]) -> int:
+    return sum(tip.sequence for tip in tips.values())
+
+
+def _privileges(found: Privileges) -> Document:
+    newest_first = sorted(((at_ms, name) for name, at_ms in found.first_ms.items()), reverse=True)
+    return {
+        "debits": found.debit_count,
+        "debits_without_caller": found.anonymous.debits,
+        "other_requests_without_caller": found.anonymous.other_requests,
+        "overdrafts": {
+            "count": found.grant_count,
+            "sums": [
+                {"currency": currency_code(currency), "granted": format_amount(minor, currency)}
+                for currency, minor in sorted(found.granted_minor.items())
+            ],
+            "largest": [*map(_grant_row, sorted(found.grants, reverse=True))],
+        },
+        "privileged_callers": {
+            "listed": [
+                {
+                    "caller": name,
+                    **to_builtins(found.callers[name]),
+                    "first_at": format_timestamp(ms),
+                }
+                for ms, name in newest_first
+            ],
+            "unlisted": to_builtins(found.unlisted),
+        },
+    }
+
+
+def _grant_row(grant: Grant) -> Document:
+    return {
+        "account_id": grant.account_id,
+        "currency": currency_code(grant.currency),
+        "overdraft_limit": format_amount(grant.limit_minor, grant.currency),
+        "granted": format_amount(grant.granted_minor, grant.currency),
+        "owner": grant.owner or None,
+        "caller": grant.caller.name if grant.caller else None,
+        "at": format_timestamp(grant.at_ms),
+        "partition": partition_name(grant.partition),
+        "sequence": grant.sequence,
+    }
+
+
+# --- as text ---
+
+
+def report_text(result: Verification, report: Document, now_ms: int) -> str:
+    """Return the text for a result and its document."""
+    if result.findings:
+        return "\n".join(["NOT VERIFIED", *(escape_line(str(each)) for each in result.findings)])
+    since = report["since_checkpoint"]
+    paragraphs = [
+        render_documents(("partition", "sequence", "hash"), report["journals"]),
+        render_documents(TOTAL_FIELDS, report["totals"]),
+        *_lists(report, ""),
+        *(_lists(since, " since the checkpoint") if since else ()),
+        "\n".join(_verdict(report)),
+    ]
+    if proven_ms(result.tips) > now_ms + _CLOCK_SKEW_MS_MAX:
+        paragraphs.append(
+            f"WARNING: the journals reach {report['journals_complete_through']}, which is in the"
+            " future. Their times are forged, or a clock is wrong."
+        )
+    return "\n\n".join(paragraphs)
+
+
+def _lists(part: Document, when: str) -> Iterator[str]:
+    overdrafts, callers = part["overdrafts"], part["privileged_callers"]
+    if count := overdrafts["count"]:
+        yield "\n".join(
+            [
+                f"{counted(count, 'overdraft')} granted{when}:",
+                _table(("currency", "granted"), overdrafts["sums"], len(overdrafts["sums"])),
+                "The largest:",
+                _table(_GRANT_FIELDS, overdrafts["largest"], count),
+            ]
+        )
+    else:
+        yield f"No overdraft was granted{when}."
+    if listed := callers["listed"]:
+        lines = [
+            f"Privileged callers{when}, who may debit any account, the newest first:",
+            _table(_CALLER_FIELDS, listed, len(listed)),
+        ]
+        if unlisted := _requests(**callers["unlisted"]):
+            lines.append(f"Further ones made {unlisted}.")
+        yield "\n".join(lines)
+    else:
+        yield f"No request of a privileged caller was accepted{when}."
+
+
+def _table(fields: Sequence[str], rows: Sequence[Document], count: int) -> str:
+    """Return a table of the first rows, of which there are `count` in all."""
+    shown = [{name: _clipped(row[name]) for name in fields} for row in rows[:SHOWN_MAX]]
+    table = render_documents(fields, shown)
+    if count > SHOWN_MAX:
+        return f"{table}\nand {count - SHOWN_MAX:,} more; --json lists up to {LISTED_MAX:,}"
+    return table
+
+
+def _clipped(cell: object) -> object:
+    is_long = isinstance(cell, str) and len(cell) > _CELL_LENGTH_MAX
+    return f"{str(cell)[:_CELL_LENGTH_MAX]}..." if is_long else cell
+
+
+def _requests(debits: int, other_requests: int) -> str:
+    counts = (debits, "debit"), (other_requests, "other request")
+    return " and ".join(counted(*each) for each in counts if each[0])
+
+
+def _anonymous(part: Document) -> str:
+    return _requests(part["debits_without_caller"], part["other_requests_without_caller"])
+
+
+def _verdict(report: Document) -> Iterator[str]:
+    since = report["since_checkpoint"]
+    yield (
+        f"VERIFIED: {counted(report['events'], 'event')}, {counted(report['accounts'], 'account')}"
+        f" and {counted(report['debits'], 'debit')}, complete through {report['complete_through']}."
+    )
+    if anonymous := _anonymous(report):
+        yield (
+            f"No caller is recorded for {anonymous}, as when authentication is off, so"
+            " authorisation can't be checked."
+        )
+    if since and (anonymous := _anonymous(since)):
+        yield f"That includes {anonymous} since the checkpoint."
+    if skipped := ", ".join(report["totals_not_compared"]):
+        yield (
+            "The readers that responded serve the same accounts. Their totals could not be compared"
+            f" in partitions {skipped}: check that these have a leader, and verify again."
+        )
+    elif report["readers_compared"]:
+        yield "The readers that responded serve the same accounts and totals."
+    if since is None:
+        yield (
+            "Without --checkpoint, this rests on the journals' own word: whoever can write to them"
+            " could have added, changed or removed events."
+        )
+        return
+    yield "The history extends the checkpoint."
+    if since["events"]:
+        yield (
+            f"The checkpoint does not cover the last {counted(since['events'], 'event')}, with"
+            f" {counted(since['debits'], 'debit')}: whoever can write to the journals could have"
+            " forged these, or removed others."
+        )
