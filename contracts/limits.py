@@ -59,6 +59,12 @@ ARROW_TRANSFERS_MAX: Final = 100_000
 ARROW_BYTES_MAX: Final = 16 * 1_024 * 1_024
 """Body size of an Arrow batch request: 160 bytes per transfer, where 80 is typical."""
 
+ARROW_EXPANSION_MAX: Final = 10
+"""Decoded size of an Arrow batch's dictionary-encoded columns, as a multiple of the body size.
+Journals and statements store every row's reference, however the request encoded it. A payroll whose
+rows share a payer and a reference of 140 ASCII characters stays below this.
+"""
+
 _REFERENCE_BYTES_MAX: Final = 4 * REFERENCE_LENGTH_MAX + 3
 COMMAND_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 32 + _REFERENCE_BYTES_MAX + CALLER_LENGTH_MAX
 EVENT_BYTES_MAX: Final = COMMAND_BYTES_MAX + 32

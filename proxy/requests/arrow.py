@@ -2,7 +2,7 @@
 
 The input is untrusted, and memory and CPU time must stay proportional to its size. So the message
 headers are checked first, then all lengths and offsets that pyarrow would trust, and finally each
-value, by the same rules as in JSON.
+value, by the same rules as in JSON. Dictionaries may expand the valid rows only so far.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from contracts.coordination import Coordination
 from contracts.identifiers import ID_PATTERN, has_id_characters
-from contracts.limits import ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
+from contracts.limits import ARROW_EXPANSION_MAX, ARROW_TRANSFERS_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import Texts, texts_in
 from contracts.messages.commands import Caller
 from contracts.money import CurrencyLookup, iso_currency
@@ -44,7 +44,7 @@ def read_transfers(
     caller: Caller | None,
     lookup: CurrencyLookup = iso_currency,
 ) -> ArrowTransfers:
-    """Return the transfers in a stream. Raise Problem if it is malformed or has too many rows."""
+    """Return the transfers in a stream. Raise Problem if it is malformed or too large."""
     try:
         table = _read(body)
         columns = {name: _combined(table[name]) for name in table.column_names}
@@ -59,6 +59,7 @@ def read_transfers(
         why = str(error).partition("\n")[0]
         raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} Cause: {why}.") from None
     is_valid = np.logical_and.reduce(masks)
+    _check_expansion(columns, is_valid, len(body))
     valid = checked
     if not is_valid.all():
         valid = checked.filter(is_valid)
@@ -68,6 +69,24 @@ def read_transfers(
         is_valid=is_valid,
         valid=_columns(valid, references, coordination, caller, lookup),
     )
+
+
+def _check_expansion(columns: dict[str, Any], is_valid: NDArray[np.bool_], body_bytes: int) -> None:
+    """Raise Problem if the strings that the valid rows take from dictionaries are too large."""
+    decoded_bytes = sum(
+        pc.sum(
+            pc.binary_length(column.dictionary).take(column.indices).filter(is_valid), min_count=0
+        ).as_py()
+        for column in columns.values()
+        if isinstance(column, pa.DictionaryArray)
+    )
+    if decoded_bytes > ARROW_EXPANSION_MAX * body_bytes:
+        raise Problem(
+            BODY_TOO_LARGE,
+            f"The dictionaries of this Arrow stream decode to {decoded_bytes:,} bytes, more than"
+            f" {ARROW_EXPANSION_MAX} times its size. Nothing was done. Send the columns with long"
+            " values as plain strings, in smaller batches if necessary.",
+        )
 
 
 def _columns(

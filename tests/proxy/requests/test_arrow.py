@@ -240,14 +240,36 @@ def test_many_offsets_to_one_long_string_are_rejected_before_it_is_copied(
     assert why in rejected(body).detail
 
 
-def duplicate_reference() -> bytes:
-    """Return rows whose references would take 56 MB if each had a copy."""
+def duplicate_reference(reference: str = "r" * 100) -> bytes:
+    """Return rows of 13 bytes that share all of their strings."""
     zeros = pa.array([0] * ARROW_TRANSFERS_MAX, pa.int8())
     columns = {
         name: pa.DictionaryArray.from_arrays(zeros, [value])
-        for name, value in (ROW | {"reference": "💶" * 140}).items()
+        for name, value in (ROW | {"reference": reference}).items()
     }
     return stream(pa.table(columns | {"amount_minor": pa.repeat(1, len(zeros))}))
+
+
+def test_a_stream_may_not_decode_to_many_times_its_size() -> None:
+    problem = rejected(duplicate_reference("💶" * 140))
+    assert problem.kind is BODY_TOO_LARGE
+    assert "as plain strings" in problem.detail
+
+
+@pytest.mark.parametrize("id_length", [3, 64])
+def test_a_payroll_may_share_its_payer_and_the_longest_ascii_reference(id_length: int) -> None:
+    count = 999
+    shared = {"from_account_id": "p" * id_length, "currency": "USD", "reference": "r" * 140}
+    columns = {
+        name: pa.DictionaryArray.from_arrays(pa.array([0] * count, pa.int8()), [value])
+        for name, value in shared.items()
+    }
+    columns |= {
+        "transaction_id": [str(number) for number in range(count)],
+        "to_account_id": pa.array(f"{at:0{id_length}}" for at in range(count)).dictionary_encode(),
+        "amount_minor": [1] * count,
+    }
+    assert read(stream(pa.table(columns))).is_valid.all()
 
 
 def duplicate_dictionary() -> bytes:
