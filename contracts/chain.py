@@ -116,7 +116,8 @@ def tip_before(frame: JournalFrame) -> Tip:
 
 def _has_consistent_counts(frame: JournalFrame) -> bool:
     if isinstance(frame, DecidedBatch):
-        return frame.count > 0 and len(frame.outcomes.codes) in {0, frame.count}
+        lengths = {len(frame.outcomes.codes), int.from_bytes(frame.outcomes.stored).bit_count()}
+        return frame.count > 0 and lengths <= {0, frame.count}
     if isinstance(frame, ReceivedBatch):
         return frame.count > 0 and all(
             len(received.outcomes.codes) in {0, received.transfers.count}

@@ -92,7 +92,7 @@ COMMAND_FRAME_COMMANDS_MAX: Final = 512
 BATCH_FRAME_TRANSFERS_MAX: Final = 14_000
 """Transfers in one batch frame from a proxy. A writer needs up to 20 ms to decide one."""
 
-BATCH_FRAME_BYTES_MAX: Final = 776 * 1_024
+BATCH_FRAME_BYTES_MAX: Final = 775 * 1_024
 """Size of a batch frame. A proxy packs fewer transfers if ids or references are long."""
 
 OUTBOX_TRANSFERS_MAX: Final = 65_536
@@ -247,8 +247,8 @@ assert (
 )
 assert RESEND_AFTER_MS < WAIT_MS_DEFAULT <= WAIT_MS_MAX <= COMMAND_AGE_MS_MAX
 assert EVENT_FRAME_EVENTS_MAX * (ID_LENGTH_MAX + 30) <= FRAME_OVERHEAD_BYTES_MAX
-assert BATCH_FRAME_BYTES_MAX + 18 * BATCH_FRAME_TRANSFERS_MAX + 1_024 <= FRAME_BYTES_MAX, (
-    "outcomes are added"
+assert BATCH_FRAME_BYTES_MAX + 18.125 * BATCH_FRAME_TRANSFERS_MAX + 1_024 <= FRAME_BYTES_MAX, (
+    "outcomes are added: 18 bytes and a bit for each transfer"
 )
 assert BATCH_FRAME_TRANSFERS_MAX * 3 * (ID_LENGTH_MAX + 10) > BATCH_FRAME_BYTES_MAX, (
     "most batches are limited by count"

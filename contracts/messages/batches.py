@@ -2,8 +2,8 @@
 
 A `TransferBatch` is an alternative encoding of a `CommandFrame` that holds only transfers. A
 `DecidedBatch` is an alternative encoding of the `EventFrame` with their events, which
-`DecidedBatch.expanded` returns. Transfer n of a batch has the first request number plus n, and its
-event has the first sequence plus n.
+`DecidedBatch.expanded` returns. Transfer n of a batch has the first request number plus n. A
+decided batch leaves out the deferred transfers, and its transfer n has the first sequence plus n.
 
 All transfers of a batch share one currency and one caller, and their payers are in one partition.
 Those whose payee is elsewhere go into the outbox. The payee's partition records them, again as
@@ -71,7 +71,9 @@ class TransferBatch(StrictStruct, frozen=True):
     id_ends: bytes
     """Per transfer, the end offset of its id in `transaction_ids`, 32 bits."""
     references: Annotated[tuple[Reference, ...], Meta(max_length=BATCH_FRAME_TRANSFERS_MAX)] = ()
-    """One per transfer, or empty if no transfer has a reference."""
+    """One per transfer, or empty if no transfer has a reference. Since format 9, journals store
+    none for duplicates and deferred transfers.
+    """
 
     @property
     def count(self) -> int:
@@ -224,6 +226,10 @@ class Outcomes(StrictStruct, frozen=True):
     """Per distinct receiver in ascending order, the outbox offset of its first transfer, 64 bits.
     Its other transfers follow in the order of the batch. See `sent_ranges`.
     """
+    stored: bytes = b""
+    """A bit per transfer that the proxy sent, highest first: 1 if it is stored. The others were
+    deferred, as were any beyond the last byte. Empty if no transfer was deferred.
+    """
 
     @property
     def final_codes(self) -> bytes:
@@ -246,6 +252,11 @@ class Outcomes(StrictStruct, frozen=True):
 def codes_of(transfers: TransferBatch, outcomes: Outcomes) -> NDArray[np.uint8]:
     """Return the outcome code of each transfer of a batch, as a read-only array."""
     return np.frombuffer(outcomes.codes or bytes(transfers.count), np.uint8)
+
+
+def indexes_in(bitmap: bytes) -> Numbers:
+    """Return the indexes of the bits that are set in `Outcomes.stored`."""
+    return np.flatnonzero(np.unpackbits(np.frombuffer(bitmap, np.uint8)))
 
 
 class SentRange(NamedTuple):

@@ -36,7 +36,7 @@ from contracts.messages.commands import AccountStatus, Caller, OfTransaction
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
-JOURNAL_FORMAT: Final = 8
+JOURNAL_FORMAT: Final = 9
 """The format that writers produce. Increase it with each new recording in `tests/journals`."""
 
 
@@ -147,7 +147,11 @@ class TimestampClosed(StrictStruct, frozen=True, tag=12):
 
 
 class TransferDeferred(StrictStruct, frozen=True, tag=19):
-    """A transfer of a batch was not decided. Its key is unused, and the proxy resends it."""
+    """A transfer of a batch was not decided. Its key is unused, and the proxy resends it.
+
+    Since format 9, deferred transfers are left out of the journal. If a whole batch is deferred,
+    only its first transfer is stored, so that the proxy gets a result.
+    """
 
 
 # --- custom assets: in the journal of partition 0 ---

@@ -26,6 +26,7 @@ from contracts.messages.batches import (
     ReceivedRange,
     TransferBatch,
     events_of,
+    indexes_in,
 )
 from contracts.messages.changes import ChangeFrame
 from contracts.messages.commands import Caller, Command, Id, Timestamp
@@ -156,12 +157,19 @@ class DecidedBatch(StrictStruct, frozen=True):
         """
         rows = range(self.count) if rows is None else rows
         batch, count = self.transfers, len(rows)
+        runs = [(rows.start, count)]
+        if any(self.outcomes.stored):
+            indexes = indexes_in(self.outcomes.stored)[rows.start : rows.stop]
+            runs = [(index, 1) for index in indexes.tolist()]
         return EventFrame(
             epoch=self.epoch,
             first_sequence=self.first_sequence + rows.start,
             prev_hash=self.prev_hash,
             command_sequence=self.command_sequence,
-            sources=[Source(batch.sender_id, batch.first_number + rows.start, self.at_ms, count)],
+            sources=[
+                Source(batch.sender_id, batch.first_number + index, self.at_ms, length)
+                for index, length in runs
+            ],
             events=list(events_of(batch, self.outcomes, rows)),
             callers=(batch.caller,) if batch.caller else (),
             caller_indexes=(1,) * count if batch.caller else (),

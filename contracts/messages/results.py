@@ -52,6 +52,8 @@ class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):
     """See `batches.Outcomes.final_codes`."""
     replayed: bytes = b""
     """See `batches.Outcomes.replayed`."""
+    stored: bytes = b""
+    """The transfers that `codes` and `replayed` describe: see `batches.Outcomes.stored`."""
 
 
 class StageTimes(Struct, frozen=True, array_like=True, gc=False):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
+import numpy as np
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -42,6 +43,12 @@ _RESEND_AFTER_S: Final = RESEND_AFTER_MS / 1_000
 _RESEND_AFTER_S_MAX: Final = 5 * _RESEND_AFTER_S
 _DEFERRED_BACKOFF_S: Final = 0.05
 """First delay before deferred transfers are resent. It doubles while nothing is decided."""
+_WINDOW_MIN: Final = 16
+_WINDOW_PER_OUTCOME: Final = 8
+"""A resend of deferred transfers carries only a window of the first ones: this many for each new
+outcome, or half of the previous window if that is more. A frame whose transfers each wait for the
+one before takes a round for each, and resending all of them would cost quadratic time.
+"""
 
 
 class ResendTimeout:
@@ -94,10 +101,12 @@ class _Part(Struct):
     has_result: asyncio.Event
     round_trip: RoundTrip | None
     """Its timestamps, if the request is traced."""
+    held_back: Numbers
+    """The deferred transfers that the newest copy left out, because they are beyond its window."""
     numbers: list[int] = []
     """The first request number of each copy that was sent."""
     deferred: Numbers | None = None
-    """The transfers of the newest copy that the writer did not decide."""
+    """The transfers of the newest copy that the writer did not decide, and those held back."""
 
     def release(self, _task: object = None) -> None:
         """Give back the part's capacity, unless that has been done."""
@@ -119,12 +128,15 @@ class _Part(Struct):
 
     def needs_action(self) -> bool:
         """Return whether the part is finished, or has transfers that must be resent."""
-        return self.deferred is not None or not len(self.pending())
+        return self.deferred is not None or self._are_only_pending(self.held_back)
 
     def is_stalled(self) -> bool:
         """Return whether no more results are due, because all that is pending was deferred."""
         assert self.deferred is not None
-        return len(self.pending()) == len(self.outcomes.pending(self.deferred))
+        return self._are_only_pending(self.deferred)
+
+    def _are_only_pending(self, rows: Numbers) -> bool:
+        return len(self.pending()) == len(self.outcomes.pending(rows))
 
 
 class Delivery:
@@ -177,6 +189,7 @@ class Delivery:
         part, rows, sent_at_s = self._copies[result.first_number]
         self._timeout.observe(self._loop.time() - sent_at_s)
         deferred = part.outcomes.record_batch(rows, result)
+        deferred = np.concatenate([deferred, part.held_back])
         if len(deferred) and result.first_number == part.numbers[-1]:
             part.deferred = deferred
         part.release()  # transfers in the outbox wait for another partition, not for this writer
@@ -195,17 +208,18 @@ class Delivery:
             for rows, frame in lane.parts:
                 await semaphore.acquire(len(rows))
                 round_trip = timing.begin(lane.partition, len(rows)) if timing else None
-                part = _Part(rows, outcomes, semaphore, asyncio.Event(), round_trip)
+                part = _Part(rows, outcomes, semaphore, asyncio.Event(), round_trip, rows[:0])
                 tasks.create_task(self._deliver(lane, part, frame)).add_done_callback(part.release)
 
     async def _deliver(self, lane: Lane, part: _Part, frame: Frame) -> None:
         """Send a frame, and resend its transfers until all of their outcomes are known.
 
         A resend is one frame, in the original order. It omits only transfers that have been decided
-        or debited, so it preserves the order that the first frame guaranteed.
+        or debited, or that follow all of its own, so it preserves the order that the first frame
+        guaranteed. After a timeout it has all pending transfers, so none is held back for long.
         """
         rows, timeouts, backoff_s = part.rows, 0, _DEFERRED_BACKOFF_S
-        pending_count, overdue_at_s = len(rows), 0.0
+        pending_count, overdue_at_s, window = len(rows), 0.0, 2 * len(rows)
         try:
             while True:
                 is_overdue = self._loop.time() >= overdue_at_s
@@ -221,8 +235,8 @@ class Delivery:
                     has_progress = len(part.pending()) < pending_count
                     backoff_s = _DEFERRED_BACKOFF_S if has_progress else 2 * backoff_s
                     await self._back_off(part, min(backoff_s, _RESEND_AFTER_S), pending_count)
-                rows = part.pending()
-                pending_count = len(rows)
+                rows, part.held_back = part.pending(), rows[:0]
+                progress, pending_count = pending_count - len(rows), len(rows)
                 if not pending_count:
                     return
                 if lane.remote_partition is None and pending_count < len(part.rows):
@@ -230,8 +244,9 @@ class Delivery:
                 if part.deferred is None:
                     overdue_at_s = 0.0
                 elif self._loop.time() < overdue_at_s:
-                    deferred = part.outcomes.pending(part.deferred)
-                    rows = deferred if len(deferred) else rows
+                    window = max(window // 2, _WINDOW_PER_OUTCOME * progress, _WINDOW_MIN)
+                    if len(deferred := part.outcomes.pending(part.deferred)):
+                        rows, part.held_back = deferred[:window], deferred[window:]
                 frame = lane.frame_of(rows)
         finally:
             for first in part.numbers:

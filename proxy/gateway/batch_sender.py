@@ -103,7 +103,7 @@ class _Submission:
         """Set when an outcome arrives or a task ends."""
         self.outcomes: Final = BatchOutcomes(len(transfers), self._changed.set)
         self._tasks = asyncio.TaskGroup()
-        self._running = 0
+        self._running = set[asyncio.Task[None]]()
         self._reads: dict[int, asyncio.Task[None]] = {}
         """The latest read of each partition."""
         self._has_failed_read = False
@@ -145,6 +145,10 @@ class _Submission:
             if sending:
                 await asyncio.wait(sending, timeout=_WAVE_WAIT_S)
             elif self._running:
+                # Outcomes may trickle in one by one, and each plan costs time for the whole batch.
+                await asyncio.wait(
+                    self._running, timeout=_WAVE_WAIT_S, return_when=asyncio.FIRST_COMPLETED
+                )
                 await self._changed.wait()
             else:
                 return
@@ -165,12 +169,12 @@ class _Submission:
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._tasks.create_task(work)
-        self._running += 1
+        self._running.add(task)
         task.add_done_callback(self._on_done)
         return task
 
-    def _on_done(self, _task: asyncio.Task[None]) -> None:
-        self._running -= 1
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self._running.remove(task)
         self._changed.set()
 
     # --- reads ---

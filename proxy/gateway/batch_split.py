@@ -27,6 +27,7 @@ from contracts.messages.batches import (
     Mask,
     Numbers,
     TransferBatch,
+    indexes_in,
 )
 from contracts.messages.frames import COMMAND_FRAME, TRANSFER_BATCH, CommandFrame
 from contracts.messages.results import BatchResult, Result
@@ -243,6 +244,17 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
     )
 
 
+def _is_well_formed(result: BatchResult, count: int) -> bool:
+    """Return whether a result can belong to a frame of `count` transfers."""
+    if result.stored:
+        stored = indexes_in(result.stored)
+        if (stored >= count).any():
+            return False
+        count = len(stored)
+    lengths = {len(result.codes), len(result.replayed)}
+    return lengths <= {0, count} and not result.codes.translate(None, _CODES)
+
+
 class BatchOutcomes:
     """The outcomes of a batch that are known so far."""
 
@@ -266,16 +278,21 @@ class BatchOutcomes:
         Known outcomes are not overwritten, and SENT transfers stay pending until a later result.
         A malformed result, such as one forged by another proxy, is ignored.
         """
-        found = result.codes or bytes([COMPLETED]) * len(indexes)
-        is_malformed = len(found) != len(indexes) or found.translate(None, _CODES)
-        if is_malformed or len(result.replayed) not in {0, len(indexes)}:
+        if not _is_well_formed(result, len(indexes)):
             return indexes[:0]
-        codes, is_pending = np.frombuffer(found, np.uint8), self.codes[indexes] == PENDING
+        stored = indexes_in(result.stored) if result.stored else slice(None)
+        codes, replayed = (
+            np.full(len(indexes), DEFERRED, np.uint8),
+            np.zeros(len(indexes), np.bool_),
+        )
+        codes[stored] = np.frombuffer(result.codes, np.uint8) if result.codes else COMPLETED
+        is_pending = self.codes[indexes] == PENDING
         is_new = is_pending & (codes != SENT) & (codes != DEFERRED)
         if len(new := indexes[is_new]):
             self.codes[new] = codes[is_new]
             if result.replayed:
-                self.replayed[new] = np.frombuffer(result.replayed, np.uint8)[is_new]
+                replayed[stored] = np.frombuffer(result.replayed, np.uint8)
+                self.replayed[new] = replayed[is_new]
             self._on_change()
         deferred: Numbers = indexes[is_pending & (codes == DEFERRED)]
         return deferred

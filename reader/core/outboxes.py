@@ -64,7 +64,7 @@ class _WaitingRequest(NamedTuple):
 class _WaitingBatch:
     """The request for a batch with unsettled transfers, and its outcomes so far."""
 
-    __slots__ = ("_first_number", "_replayed", "codes", "first_sequence", "proxy_id")
+    __slots__ = ("_first_number", "_replayed", "_stored", "codes", "first_sequence", "proxy_id")
 
     def __init__(self, decided: DecidedBatch) -> None:
         self.first_sequence = decided.first_sequence
@@ -72,10 +72,11 @@ class _WaitingBatch:
         self.codes = np.frombuffer(decided.outcomes.final_codes, np.uint8).copy()
         self._first_number = decided.transfers.first_number
         self._replayed = decided.outcomes.replayed
+        self._stored = decided.outcomes.stored
 
     def report(self, results: Results) -> None:
         """Add the outcomes so far to a frame's results, replacing any earlier ones."""
-        result = BatchResult(self._first_number, self.codes.tobytes(), self._replayed)
+        result = BatchResult(self._first_number, self.codes.tobytes(), self._replayed, self._stored)
         results.batches[self.proxy_id, self._first_number] = result
 
 

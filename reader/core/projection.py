@@ -120,7 +120,9 @@ class Projection:
             self._apply_columns(frame, changes)
         if isinstance(frame, DecidedBatch):
             batch, outcomes = frame.transfers, frame.outcomes
-            result = BatchResult(batch.first_number, outcomes.final_codes, outcomes.replayed)
+            result = BatchResult(
+                batch.first_number, outcomes.final_codes, outcomes.replayed, outcomes.stored
+            )
             results.batches[batch.sender_id, batch.first_number] = result
             if outcomes.receivers:
                 self.outboxes.await_settlement(frame)

@@ -65,6 +65,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import (
     STEP_FRAME,
+    DecidedBatch,
     EventFrame,
     ReceivedBatch,
     decode_commands,
@@ -214,6 +215,9 @@ class Auditor:
             self.cases[STALE_FRAME] += 1
             return
         self.cases[COLUMNS_RECEIVED] += isinstance(stored, ReceivedBatch)
+        self.cases[ROW_DEFERRED] += isinstance(stored, DecidedBatch) and bool(
+            stored.outcomes.stored
+        )
         events = zip(frame.events, frame.callers_of_events(), strict=True)
         sequence = journal.sequence
         for source in frame.sources:
@@ -318,7 +322,6 @@ class Auditor:
 
     def _transfer(self, command: TransferCommand, event: Event, position: Position) -> None:
         if isinstance(event, TransferDeferred):
-            self.cases[ROW_DEFERRED] += 1
             return
         expected, content = self._expected(command), content_of(command)
         compare(event, expected)

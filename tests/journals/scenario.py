@@ -156,13 +156,14 @@ def _pay_batches(world: World, ids: dict[str, str]) -> None:
 
 
 def _pay_a_batch_across_partitions(world: World, ids: dict[str, str]) -> None:
-    """Send a range of credits as columns, with two returns, a local and a deferred transfer."""
+    """Send a range of credits as columns, with two returns, a local and deferred transfers."""
     payees = [ids["bob"], ids["dave"]] * 8 + [world.account("nobody", 1), ids["euro"], ids["carol"]]
     wages = [
         transfer(ids["frank"], payee_id, 1 + number, f"wage-{number}", reference="June")
         for number, payee_id in enumerate(payees)
     ]
     world.transfer_batch(*wages, wages[0])
+    world.transfer_batch(*wages[:2])
     world.now_ms += 2
     world.deliver_all()
     world.transfer_batch(wages[0], wages[-2])

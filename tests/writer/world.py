@@ -11,17 +11,19 @@ from contracts.chain import Chained
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTBOX_TRANSFERS_MAX, STEP_RESPONSE_TICKS_MAX
+from contracts.messages.batches import indexes_in
 from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount, Transfer
 from contracts.messages.events import (
     Event,
     OutboxSettled,
     TransferCompleted,
+    TransferDeferred,
     TransferFinished,
     TransferRejected,
     TransferReturned,
     TransferSent,
 )
-from contracts.messages.frames import CommandFrame, StepFrame, decode_event_frame
+from contracts.messages.frames import DECIDED_BATCH, CommandFrame, StepFrame, decode_event_frame
 from contracts.messages.steps import StepMessage, TakeStep, Tick
 from contracts.partitions import COORDINATOR, all_partitions
 from contracts.protocols import PROTOCOLS
@@ -85,7 +87,7 @@ class World:
         return self._queue(partition, frame)
 
     def transfer_batch(self, *transfers: Transfer) -> list[Event]:
-        """Send transfers of one partition's payers as a batch, and return their events."""
+        """Send transfers of one partition's payers as a batch, and return an event for each."""
         partition = self.slots.partition_of(transfers[0].from_account_id)
         machine, arrived = self.machines[partition], queued(transfers, self._number(len(transfers)))
         batch = machine.batch(arrived, self.now_ms)
@@ -93,8 +95,13 @@ class World:
         stored = {name: record for name, record in self.stored[partition].items() if name in names}
         decision = machine.decide_batch(arrived, batch, stored)
         assert decision is not None, "no account is locked"
-        assert decision.data is not None, "each transfer has an event"
-        return self._written(partition, decision)
+        assert decision.data is not None, "every batch gets a result"
+        events = self._written(partition, decision)
+        indexes = indexes_in(DECIDED_BATCH.decode(decision.data).outcomes.stored)
+        if not len(indexes):
+            return events
+        stored_events = dict(zip(indexes.tolist(), events, strict=False))
+        return [stored_events.get(at, TransferDeferred()) for at in range(len(transfers))]
 
     def step(self, partition: int, *steps: StepMessage) -> list[Event]:
         """Deliver messages to a partition."""

@@ -6,8 +6,9 @@ together, and duplicates of earlier transfers are detected together. The partiti
 decide the rest one by one. The outcomes are the same as if those rules had decided the whole batch.
 
 Where those rules would make a transfer wait for a settlement, it is DEFERRED, and so is every later
-transfer whose outcome may depend on it, and any that has the key of an unfinished transfer. Ranges
-of credits from other partitions work the same way, but never wait.
+transfer whose outcome may depend on it, and any that has the key of an unfinished transfer. The
+proxy resends them, perhaps many times, so they are left out of the journal. Ranges of credits from
+other partitions work the same way, but never wait.
 """
 
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from itertools import chain, starmap
 from typing import Final, NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from contracts.accounts import Accounts
@@ -78,6 +80,18 @@ class Batch(NamedTuple):
         indexes: list[int] = chosen.nonzero()[0].tolist()
         return zip(indexes, commands_of(self.transfers, self.columns, indexes), strict=True)
 
+    def take(self, rows: Numbers) -> "Batch":
+        """Return a batch of the transfers at these indexes, with only their accounts."""
+        transfers = subset_of(self.transfers, self.columns, rows)
+        accounts = np.union1d(self.columns.payers[rows], self.columns.payees[rows])
+        return self._replace(
+            transfers=replace(transfers, caller=self.transfers.caller),
+            columns=columns_of(transfers),
+            numbers=self.numbers[accounts],
+            homes=self.homes[accounts],
+            records=self.records.take(rows),
+        )
+
 
 def batch_of(
     partition: Partition,
@@ -110,12 +124,16 @@ def _resolve(
     return numbers, homes
 
 
-def decide(partition: Partition, batch: Batch) -> tuple[Outcomes, list[Range]] | None:
-    """Decide a batch and apply its events. Return its outcomes, and what it put into outboxes.
+def decide(
+    partition: Partition, batch: Batch
+) -> tuple[TransferBatch, Outcomes, list[Range]] | None:
+    """Decide a batch and apply its events.
+
+    Return the transfers to store, their outcomes, and what the batch put into outboxes.
 
     Return None without changing anything if the batch lists an account twice, has one that is
     locked, or has a payer in another partition. Likewise if its caller may not debit one of the
-    payers: the journal stores a decided batch whole, and must not store forbidden transfers.
+    payers: a decided batch has the content of its transfers, and forbidden ones must not be stored.
     """
     numbers, (_, payers, payees, _, _) = batch.numbers, batch.columns
     known, is_remote = numbers[numbers >= 0], batch.homes != partition.number
@@ -140,22 +158,43 @@ def decide(partition: Partition, batch: Batch) -> tuple[Outcomes, list[Range]] |
     codes[done & leaves], codes[is_independent & is_full] = SENT, DEFERRED
     rest = ~(is_independent | is_used)
     if rest.any():
-        one_by_one = _OneByOne(partition, batch, is_sufficient, is_full)
+        one_by_one = _OneByOne(partition, batch, is_sufficient, is_full, codes == DEFERRED)
         for index, command in batch.select(rest):
             codes[index], first_sequences[index], first_codes[index] = one_by_one.decide(
                 index, command
             )
-    is_duplicate, receivers = codes == DUPLICATE, receivers[codes == SENT]
+    first_sequences, first_codes = (
+        each[codes == DUPLICATE] for each in (first_sequences, first_codes)
+    )
+    receivers, bitmap = receivers[codes == SENT], b""
+    if (codes == DEFERRED).any():
+        # A frame needs an event, and the proxy needs a frame to learn that it must resend.
+        rows = np.flatnonzero(codes != DEFERRED) if (codes != DEFERRED).any() else np.arange(1)
+        batch, codes, bitmap = (
+            batch.take(rows),
+            codes[rows],
+            np.packbits(np.bincount(rows)).tobytes(),
+        )
     offsets = map(partition.outboxes.next_offset, np.flatnonzero(np.bincount(receivers)).tolist())
     outcomes = Outcomes(
         codes=codes.tobytes() if codes.any() else b"",
-        first_sequences=first_sequences[is_duplicate].astype("<i8").tobytes(),
-        first_codes=first_codes[is_duplicate].tobytes(),
-        accounts=numbers.astype("<i4").tobytes(),
+        first_sequences=first_sequences.astype("<i8").tobytes(),
+        first_codes=first_codes.tobytes(),
+        accounts=batch.numbers.astype("<i4").tobytes(),
         receivers=receivers.astype("<u2").tobytes(),
         first_offsets=np.fromiter(offsets, "<i8").tobytes(),
+        stored=bitmap,
     )
-    return outcomes, _record(partition, batch, codes, outcomes)
+    transfers = _without_unused_references(batch.transfers, codes)
+    return transfers, outcomes, _record(partition, batch, codes, outcomes)
+
+
+def _without_unused_references(transfers: TransferBatch, codes: Codes) -> TransferBatch:
+    """Drop the references of duplicates and deferred transfers, whose events have none."""
+    if not transfers.references or not (is_unused := np.isin(codes, [DUPLICATE, DEFERRED])).any():
+        return transfers
+    references = np.where(is_unused, "", np.array(transfers.references, object)).tolist()
+    return replace(transfers, references=tuple(references) if any(references) else ())
 
 
 def _lists_twice(numbers: Numbers) -> bool:
@@ -170,31 +209,48 @@ class _OneByOne:
     """Decides and posts, in order, the transfers of a batch for which order matters."""
 
     def __init__(
-        self, partition: Partition, batch: Batch, is_sufficient: Mask, is_full: Mask
+        self,
+        partition: Partition,
+        batch: Batch,
+        is_sufficient: Mask,
+        is_full: Mask,
+        is_deferred: Mask,
     ) -> None:
+        """`is_deferred` marks the other transfers that are deferred, and so take no sequence."""
         self._partition = partition
         self._batch = batch
         self._is_sufficient = is_sufficient
         self._is_full = is_full
         self._keys: list[bytes] = batch.records["key"].tolist()
-        self._firsts: dict[bytes, tuple[int, int]] = {}
-        """New key → index and code of its first transfer."""
+        self._sequences = batch.first_sequence - 1 + np.cumsum(~is_deferred)
+        """Each transfer's sequence, if none is deferred here."""
+        self._deferred_count = 0
+        self._firsts: dict[bytes, tuple[int, int, int]] = {}
+        """New key → index, sequence and code of its first transfer."""
         self._uncertain: set[int] = set()
         """Indexes of the accounts whose balances depend on a deferred transfer."""
 
     def decide(self, index: int, command: Transfer) -> tuple[int, int, int]:
         """Return a transfer's code and, for a duplicate, the sequence and code of the original."""
-        if self._keys[index] not in self._firsts:
+        if self._keys[index] in self._firsts:
+            decided = self._decide_duplicate(index)
+        else:
+            sequence = self._sequences.item(index) - self._deferred_count
+            self._partition.latest_sequence = sequence - 1
             code = self._decide_new(index, command)
-            self._firsts[self._keys[index]] = index, code
-            return code, 0, 0
-        first, code = self._firsts[self._keys[index]]
+            self._firsts[self._keys[index]] = index, sequence, code
+            decided = code, 0, 0
+        self._deferred_count += decided[0] == DEFERRED
+        return decided
+
+    def _decide_duplicate(self, index: int) -> tuple[int, int, int]:
+        first, sequence, code = self._firsts[self._keys[index]]
         contents = self._batch.records["content"]
         if code != DEFERRED and contents[first] != contents[index]:
             return Rejection.IDEMPOTENCY_CONFLICT, 0, 0
         if code in {DEFERRED, SENT}:
             return DEFERRED, 0, 0
-        return DUPLICATE, self._batch.first_sequence + first, code
+        return DUPLICATE, sequence, code
 
     def _decide_new(self, index: int, command: Transfer) -> int:
         partition, batch, accounts = self._partition, self._batch, self._partition.accounts
@@ -204,7 +260,6 @@ class _OneByOne:
             reason = partition.legs.check(command.from_account_id, SEND, command)
         else:
             reason = check_transfer(accounts, command)
-        partition.latest_sequence = batch.first_sequence + index - 1
         if (
             self._is_full[index]
             or (self._uncertain and self._is_uncertain(payer, payee, reason))

@@ -264,14 +264,14 @@ class Machine:
         decided = batches.decide(self.partition, batch)
         if decided is None:
             return None
-        outcomes, ranges = decided
+        transfers, outcomes, ranges = decided
         frame = DecidedBatch(
             epoch=self.tip.epoch,
             first_sequence=batch.first_sequence,
             prev_hash=self.tip.hash,
             command_sequence=queued.sequence,
             at_ms=batch.at_ms,
-            transfers=batch.transfers,
+            transfers=transfers,
             outcomes=outcomes,
         )
         self.position = _position_after(frame, self.position)

@@ -168,6 +168,32 @@ async def test_a_line_waits_for_money_that_may_come_back_and_other_lines_of_its_
             assert await pay(gateway, lines) == [Rejection.TO_ACCOUNT_NOT_FOUND] + [COMPLETED] * 3
 
 
+async def test_deferred_lines_keep_their_order_when_only_the_first_ones_are_resent(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path, 2)
+    payer, near = islice(ids_in(0, world.slots), 2)
+    missing = next(ids_in(1, world.slots))
+    lines: list[Line] = [*[(payer, missing, 1)] * 20, *[(payer, near, 1)] * 100]
+    async with world.gateway() as gateway, world.reader(), world.writer():
+        await open_with(gateway, {payer: 1, near: 0})
+        codes = await pay(gateway, lines, wait_ms=900)
+    assert codes == [Rejection.TO_ACCOUNT_NOT_FOUND] * 20 + [COMPLETED] + [POOR] * 99
+
+
+async def test_deferred_lines_are_decided_although_many_before_them_stay_deferred(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path, 3)
+    stuck, payer = islice(ids_in(0, world.slots), 2)
+    missing, down = (next(ids_in(partition, world.slots)) for partition in (1, 2))
+    lines: list[Line] = [*[(stuck, down, 1)] * 40, *[(payer, missing, 1)] * 4]
+    async with world.gateway() as gateway, world.reader(), world.writer(2):
+        await open_with(gateway, {stuck: 1, payer: 1})
+        codes = await pay(gateway, lines, wait_ms=WAIT_MS)
+    assert codes == [PENDING] * 40 + [Rejection.TO_ACCOUNT_NOT_FOUND] * 4
+
+
 async def test_a_full_outbox_delays_only_the_transfers_to_its_partition(tmp_path: Path) -> None:
     world = World(tmp_path, 3)
     payer, far, down = (next(ids_in(partition, world.slots)) for partition in range(3))

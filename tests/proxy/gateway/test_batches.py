@@ -147,11 +147,28 @@ def test_sent_transfers_wait_for_a_later_result_and_deferred_ones_are_resent() -
     assert outcomes.codes.tolist() == [PENDING, Rejection.TO_ACCOUNT_CLOSED, COMPLETED, COMPLETED]
 
 
-@pytest.mark.parametrize("codes", [bytes(1), bytes(3), bytes([COMPLETED, 99])])
-def test_malformed_batch_results_are_ignored(codes: bytes) -> None:
+def test_transfers_that_a_result_leaves_out_are_resent() -> None:
+    outcomes, poor = BatchOutcomes(5), Rejection.INSUFFICIENT_FUNDS
+    result = BatchResult(7, bytes([COMPLETED, poor]), bytes([0, 1]), bytes([0b1010_0000]))
+    assert outcomes.record_batch(np.arange(1, 5), result).tolist() == [2, 4]
+    assert outcomes.codes.tolist() == [PENDING, COMPLETED, PENDING, poor, PENDING]
+    assert outcomes.replayed.tolist() == [False, False, False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("codes", "stored"),
+    [
+        (bytes(1), b""),
+        (bytes(3), b""),
+        (bytes([COMPLETED, 99]), b""),
+        (bytes(2), b"\x80"),
+        (b"", b"\xa0"),
+    ],
+)
+def test_malformed_batch_results_are_ignored(codes: bytes, stored: bytes) -> None:
     """Another proxy can forge a batch with our id."""
     outcomes = BatchOutcomes(2)
-    outcomes.record_batch(np.arange(2), BatchResult(7, codes))
+    outcomes.record_batch(np.arange(2), BatchResult(7, codes, stored=stored))
     assert outcomes.codes.tolist() == [PENDING] * 2
 
 

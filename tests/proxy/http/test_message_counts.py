@@ -62,7 +62,8 @@ class ClientSocket(asyncio.Transport):
         self.response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
     def write(self, data: Any) -> None:
-        self.response.set_result(data)
+        if not self.response.done():  # a long response comes in chunks
+            self.response.set_result(data)
 
     def is_closing(self) -> bool:
         return False

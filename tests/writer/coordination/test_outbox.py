@@ -25,7 +25,13 @@ from contracts.messages.events import (
     TransferForbidden,
     TransferSent,
 )
-from contracts.messages.frames import CommandFrame, ReceivedBatch, StepFrame, decode_events
+from contracts.messages.frames import (
+    DECIDED_BATCH,
+    CommandFrame,
+    ReceivedBatch,
+    StepFrame,
+    decode_events,
+)
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, StepMessage
 from contracts.rejections import Rejection
 from simulation.checks.states import state_of
@@ -92,6 +98,32 @@ def test_a_retry_of_an_unsettled_batch_is_deferred_until_it_settles() -> None:
     world.deliver_all()
     sequence, _ = world.decided()[first.from_account_id, first.transaction_id]
     assert send(world, [first, conflict]) == [f"repeated@{sequence}", "idempotency_conflict"]
+
+
+def test_deferred_transfers_are_not_stored_and_duplicates_have_no_reference() -> None:
+    world = World(2)
+    ids = opened(world, alice=0, bob=1, carol=0, dave=0)
+    far, large, small, own = (
+        transfer(ids[payer], ids[payee], amount, reference, reference=reference)
+        for payer, payee, amount, reference in [
+            ("alice", "bob", 100, "far"),
+            ("alice", "dave", 100, "large"),
+            ("alice", "dave", 1, "small"),
+            ("carol", "bob", 1, "own"),
+        ]
+    )
+    poor = transfer(ids["carol"], ids["bob"], 999, "poor", reference="poor")
+    send(world, [far])
+    first = world.machines[0].tip.sequence + 1
+    assert send(world, [far, large, own, small, poor, poor])[:2] == ["deferred"] * 2
+    send(world, [far, large, small])
+    stored = [DECIDED_BATCH.decode(data).transfers for data in world.journals[0][-2:]]
+    assert [(each.count, each.references) for each in stored] == [
+        (3, ("own", "poor", "")),
+        (1, ()),
+    ]
+    assert world.events(0)[-2] == TransferDeduplicated(ids["carol"], "poor", first + 1)
+    check_recoverable(world, 0)
 
 
 def test_a_retry_in_the_group_that_settles_its_batch_is_not_paid_again() -> None:

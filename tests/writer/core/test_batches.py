@@ -253,7 +253,7 @@ def test_an_unfinished_transfer_has_consumed_its_idempotency_key() -> None:
     ids = opened(world, payer=0, payee=0, other=1)
     world.command(transfer(ids["payer"], ids["other"], 1, "t1"))
     transfers = [transfer(ids["payer"], ids["payee"], 1, name) for name in ("t1", "t2")]
-    assert decided_batch(world, *transfers) == ["deferred", "accepted"]
+    assert [*map(outcome, world.transfer_batch(*transfers))] == ["deferred", "accepted"]
     world.deliver_all()
     assert decided_batch(world, transfers[0]) == ["idempotency_conflict"]
 
