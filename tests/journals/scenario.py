@@ -19,7 +19,13 @@ from contracts.messages.commands import (
     Transfer,
     VoidHold,
 )
-from contracts.messages.events import AssetDefinitionRejected, Event, HoldRejected, TransferRejected
+from contracts.messages.events import (
+    AccountOpenRejected,
+    AssetDefinitionRejected,
+    Event,
+    HoldRejected,
+    TransferRejected,
+)
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
 from contracts.money import asset_currency
 from contracts.partitions import COORDINATOR
@@ -244,6 +250,9 @@ def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
     ]
     events += (
         HoldRejected(ids["alice"], "many", 1, 0, Rejection.TOO_MANY_HOLDS),
+        HoldRejected(ids["alice"], "euros", 1, 0, Rejection.CURRENCY_MISMATCH),
+        HoldRejected(world.account("nobody", 0), "h", 1, 0, Rejection.ACCOUNT_NOT_OWNED),
+        AccountOpenRejected(world.account("many", 0), Rejection.ACCOUNT_LIMIT_REACHED),
         AssetDefinitionRejected("MANY", Rejection.TOO_MANY_ASSETS),
     )
     tip, position = world.machines[0].tip, world.machines[0].position
