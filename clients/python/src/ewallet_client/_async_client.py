@@ -11,7 +11,7 @@ from urllib.parse import quote
 import msgspec
 
 from ewallet_client._batch_sender import BatchSeries
-from ewallet_client._batches import Transfers, split
+from ewallet_client._batch_split import Transfers, split
 from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription

@@ -1,10 +1,8 @@
-"""Transfers split into batches, each of which fits into one request."""
+"""Batches, each of which fits into one request, and their JSON form."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
-from functools import cache
-from importlib.util import find_spec
-from itertools import groupby, islice
+from itertools import islice
 from math import isnan
 from numbers import Integral
 from typing import Any, Final, Protocol, Self, runtime_checkable
@@ -25,9 +23,6 @@ class ArrowTable(Protocol):
 
     def __arrow_c_stream__(self, requested_schema: Any = None) -> object:
         """Export the rows."""
-
-
-Transfers = ArrowTable | Iterable[Mapping[str, object] | ArrowTable]
 
 
 class Batch(Protocol):
@@ -71,26 +66,6 @@ class JsonBatch:
 
     def rows(self) -> Sequence[Mapping[str, Any]]:
         return self._transfers
-
-
-def split(transfers: Transfers) -> Iterator[Batch]:
-    """Yield the batches for a table, or a series of dicts and tables. Input is consumed lazily."""
-    items: Iterable[Any] = [transfers] if isinstance(transfers, ArrowTable) else transfers
-    # By type, because checking an instance against a protocol is slow.
-    is_table: Callable[[type], bool] = cache(lambda kind: issubclass(kind, ArrowTable))
-    for are_tables, group in groupby(items, lambda item: is_table(type(item))):
-        yield from (_batches_of_tables if are_tables else json_batches)(group)
-
-
-def _batches_of_tables(tables: Iterable[ArrowTable]) -> Iterator[Batch]:
-    if find_spec("pyarrow") is None:
-        raise ModuleNotFoundError(
-            "Tables of transfers need pyarrow. Install it with: pip install pyarrow", name="pyarrow"
-        )
-    from ewallet_client._tables import table_batches  # noqa: PLC0415 - pyarrow is optional
-
-    for table in tables:
-        yield from table_batches(table)
 
 
 def json_batches(transfers: Iterator[Mapping[str, object]]) -> Iterator[JsonBatch]:

@@ -20,7 +20,7 @@ from ewallet_client._async_client import (
 )
 from ewallet_client._background import background_loop, started_loop
 from ewallet_client._batch_sender import BatchSeries
-from ewallet_client._batches import Transfers, split
+from ewallet_client._batch_split import Transfers, split
 from ewallet_client._feed import PAGE_EVENTS, Feed
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
