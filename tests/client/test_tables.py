@@ -118,7 +118,10 @@ UNUSABLE = {
     "either amount or amount_minor": table(amount=["1", "1"]),
     "lacks to_account_id. Its columns are .*, to": table(to_account_id=None, to=["42", "42"]),
     "more than one column currency": table(CURRENCY=["EUR", "EUR"]),
-    "referance would be ignored": table(referance=["May", "May"]),
+    "referance looks like 'reference'": table(referance=["May", "May"]),
+    "Payment Ref.* looks like": table(**{"Payment Reference": ["May", "May"]}),
+    "hold_id would be ignored, since a batch can't capture": table(hold_id=["ride", None]),
+    "holdId would be ignored": table(amount_minor=None, amount=["1", "1"], holdId=["a", "b"]),
 }
 
 
@@ -128,6 +131,13 @@ async def test_an_unusable_table_is_rejected_before_anything_is_sent(reason: str
         with pytest.raises(RejectedError, match=reason) as rejected:
             await send(nowhere, UNUSABLE[reason])
     assert rejected.value.code == "invalid_request"
+
+
+async def test_a_dict_that_names_a_hold_is_not_paid(wallet: AsyncWalletClient) -> None:
+    rows = table(amount_minor=None, amount=["1", "2"], hold_id=["ride", None]).to_pylist()
+    capture, plain = await send(wallet, rows)
+    assert (capture["errors"][0]["field"], plain["status"]) == ("hold_id", "completed")
+    assert (await wallet.account("42"))["balance"] == "2.00"
 
 
 async def test_a_float_amount_in_a_dict_is_rejected(wallet: AsyncWalletClient) -> None:

@@ -13,6 +13,7 @@ import pytest
 from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import fields
 from pyarrow import parquet
 
 from contracts.money import format_amount
@@ -20,6 +21,9 @@ from contracts.references import is_reference
 from ewallet.cli.main import main
 from ewallet.cli.payment_file.columns import BATCH_ROWS, InvalidFileError
 from ewallet.cli.payment_file.loader import CsvOptions, load
+from proxy.requests.fields import COORDINATION_HEADER
+from proxy.requests.schemas import TransferRequest
+from proxy.requests.transactions import HoldRequest, SingleTransferRequest, TransactionRequest
 
 HEADER = "transaction_id,from,to,amount,currency,reference\n"
 PLAIN = HEADER + "t1,firm,ann,10.50,USD,Café\nt2,firm,bob,2500,USD,\n"
@@ -239,3 +243,16 @@ def test_a_file_can_come_from_a_pipe() -> None:
     command = [sys.executable, "-m", "ewallet", "transfer", "--file", "/dev/stdin", "--dry-run"]
     done = subprocess.run(command, input=as_parquet(), capture_output=True, check=True)
     assert done.stdout.startswith(b"2 transfers, total 2510.50 USD")
+
+
+def test_a_column_for_a_field_that_batches_lack_stops_the_file() -> None:
+    """Without its `hold_id` a line would be paid, and paid again when the hold is captured."""
+    schemas = (SingleTransferRequest, TransactionRequest, HoldRequest)
+    names = {field.encode_name for schema in schemas for field in fields(schema)}
+    names -= set(TransferRequest.__struct_fields__)
+    for name in (*names, COORDINATION_HEADER, "coordination", "Hold ID", "leg"):
+        text = f"{HEADER.strip()},{name}\nt1,firm,ann,1,USD,,x\n"
+        for content in (text, as_parquet(**{name: ["x", "x"]})):
+            result = dry_run(content)
+            assert result.exit_code == 2, name
+            assert f"The column {name!r} would be ignored" in result.stderr

@@ -1,8 +1,9 @@
 """The columns of a payment file, and what the readers of all formats have in common. Pure."""
 
 from collections.abc import Sequence
-from difflib import SequenceMatcher
 from typing import Final, NamedTuple
+
+from ewallet_client._columns import normalised, problem_of_ignoring
 
 BATCH_ROWS: Final = 20_000
 """Transfers that are in memory at a time."""
@@ -21,7 +22,6 @@ _FIELDS: Final = {
 """The API field for each normalised column name."""
 
 REQUIRED: Final = ("transaction_id", "from", "to", "amount", "currency")
-_SIMILARITY_MIN: Final = 0.75
 _QUOTED_LENGTH_MAX: Final = 70
 _QUOTED_COLUMNS_MAX: Final = 30
 
@@ -50,11 +50,11 @@ class Header(NamedTuple):
 
 def field_of(name: str) -> str | None:
     """Return the API field that a column name stands for, ignoring case and punctuation."""
-    return _FIELDS.get(_normalised(name))
+    return _FIELDS.get(normalised(name))
 
 
 def parse_header(names: Sequence[str]) -> Header:
-    """Map column names to API fields. Raise InvalidFileError if one is missing or ambiguous."""
+    """Map column names to API fields. Raise InvalidFileError if any is missing or unusable."""
     header = Header({}, [])
     for index, name in enumerate(names):
         field = field_of(name)
@@ -74,12 +74,9 @@ def parse_header(names: Sequence[str]) -> Header:
             f"Missing columns: {', '.join(missing)}. The header has {listed(names)}. A payment file"
             f" needs {', '.join(REQUIRED)}, and may have reference."
         )
-    # Ignoring a misspelt column would pay without references, and payments cannot be amended.
-    if "reference" not in present and (similar := [*filter(_resembles_reference, header.ignored)]):
-        raise InvalidFileError(
-            f"The column {quoted(similar[0])} looks like 'reference'. Rename it to 'reference' to"
-            " send it, or to something unrelated to ignore it."
-        )
+    if problem := problem_of_ignoring(header.ignored, has_reference="reference" in present):
+        name, reason = problem
+        raise InvalidFileError(f"The column {quoted(name)} {reason}.")
     return header
 
 
@@ -92,14 +89,3 @@ def listed(texts: Sequence[str]) -> str:
     """Return several values from a file for an error message, quoted and truncated."""
     shown = ", ".join(map(quoted, texts[:_QUOTED_COLUMNS_MAX]))
     return shown + (", …" if len(texts) > _QUOTED_COLUMNS_MAX else "")
-
-
-def _normalised(name: str) -> str:
-    """Drop case and punctuation, except for signs that change what an amount means."""
-    return "".join(each for each in name.casefold() if each.isalnum() or each in "¢%")
-
-
-def _resembles_reference(name: str) -> bool:
-    name = _normalised(name)
-    similarity = SequenceMatcher(None, name, "reference").ratio()
-    return name in {"ref", "refs"} or "reference" in name or similarity >= _SIMILARITY_MIN

@@ -4,7 +4,6 @@ Importing this module needs pyarrow, which is optional.
 """
 
 from collections.abc import Iterator, Sequence
-from difflib import get_close_matches
 from typing import Any, Final, Self
 
 import msgspec
@@ -12,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ewallet_client._batches import JSON_TRANSFERS_MAX, ArrowTable, Batch, json_batches
+from ewallet_client._columns import problem_of_ignoring
 from ewallet_client._transport import Response
 from ewallet_client.errors import RejectedError, invalid_request
 from ewallet_client.types import TransferOutcome
@@ -92,7 +92,7 @@ def table_batches(source: ArrowTable) -> Iterator[Batch]:
 
 
 def _find(table: Any) -> dict[str, int]:
-    """Return the index of each transfer column. Others, such as a pandas index, are ignored."""
+    """Return the index of each transfer column. Unrelated ones, such as an index, are ignored."""
     names = [name.strip().lower() for name in table.column_names]
     found = {name: index for index, name in enumerate(names) if name in _COLUMNS}
     has = f"Its columns are {', '.join(table.column_names)}"
@@ -103,8 +103,9 @@ def _find(table: Any) -> dict[str, int]:
         raise _rejected(f"it lacks {', '.join(missing)}. {has}{advice}")
     if sum(name in found for name in _AMOUNTS) != 1:
         raise _rejected(f"it needs either amount or amount_minor. {has}")
-    if "reference" not in found and (typos := get_close_matches("reference", names, cutoff=0.8)):
-        raise _rejected(f"its column {typos[0]} would be ignored. Rename it reference, or drop it")
+    others = [name for at, name in enumerate(table.column_names) if names[at] not in found]
+    if problem := problem_of_ignoring(others, has_reference="reference" in found):
+        raise _rejected(f"its column {' '.join(problem)}")
     return found
 
 

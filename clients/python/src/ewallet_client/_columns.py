@@ -1,0 +1,47 @@
+"""Which columns of a table or a payment file may be ignored. The command line shares this rule."""
+
+from collections.abc import Iterable
+from difflib import SequenceMatcher
+from typing import Final
+
+_CAPTURE: Final = "a batch can't capture holds. Send each capture as a single transfer"
+_ATOMIC: Final = "a batch is not atomic. Send each transaction on its own"
+_PROTOCOL: Final = "a batch has one commit protocol. Choose it with the option coordination"
+
+_UNSUPPORTED: Final = {
+    "holdid": _CAPTURE,
+    "hold": _CAPTURE,
+    "expiresat": "a batch pays at once and can't place holds. Place each hold on its own",
+    "transfers": _ATOMIC,
+    "leg": _ATOMIC,
+    "coordination": _PROTOCOL,
+    "walletcoordination": _PROTOCOL,
+}
+"""The API's fields that change what a payment does and that batches lack, by normalised name."""
+
+_SIMILARITY_MIN: Final = 0.75
+
+
+def normalised(name: str) -> str:
+    """Drop case and punctuation, except for signs that change what an amount means."""
+    return "".join(each for each in name.casefold() if each.isalnum() or each in "¢%")
+
+
+def problem_of_ignoring(names: Iterable[str], *, has_reference: bool) -> tuple[str, str] | None:
+    """Return the first column that must not be ignored, and the rest of a sentence about it."""
+    for name in names:
+        key = normalised(name)
+        if reason := _UNSUPPORTED.get(key):
+            return name, f"would be ignored, since {reason}, or remove the column"
+        # Ignoring a misspelt column would pay without references, and payments can't be amended.
+        if not has_reference and _resembles_reference(key):
+            return name, (
+                "looks like 'reference'. Rename it to 'reference' to send it, or to something"
+                " unrelated to ignore it"
+            )
+    return None
+
+
+def _resembles_reference(key: str) -> bool:
+    similarity = SequenceMatcher(None, key, "reference").ratio()
+    return key in {"ref", "refs"} or "reference" in key or similarity >= _SIMILARITY_MIN
