@@ -69,10 +69,14 @@ def _request_id(error: WalletError) -> str:
 
 def _hint(error: BaseException | None) -> str:
     """Suggest an option that may fix a client error or its cause."""
-    if isinstance(error, WalletError) and error.status == HTTPStatus.UNAUTHORIZED:
+    if isinstance(error, WalletError) and (
+        error.status == HTTPStatus.UNAUTHORIZED or error.code == "unauthenticated"
+    ):
         return "\nName a valid API key with --key or EWALLET_KEY."
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return "\nName that file with --ca-file or EWALLET_CA_FILE."
+    if isinstance(error, aiohttp.ClientProxyConnectionError | aiohttp.ClientHttpProxyError):
+        return ""
     if isinstance(error, aiohttp.ClientError):
         return "\nStart a wallet with `ewallet up`, or name another with --url or EWALLET_URL."
     return "" if error is None else _hint(error.__cause__)

@@ -4,8 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import date
 from decimal import Decimal
+from enum import Enum
 from typing import Any
+from uuid import UUID
 
 import pytest
 from aiohttp import web
@@ -66,6 +69,8 @@ class Wallet:
             assert request.transport is not None
             request.transport.abort()
         headers = {"Retry-After": "0"} if status == 503 else {}
+        if 300 <= status < 400:
+            headers["Location"] = "/elsewhere"
         if status == 429 and self.rate_limit_s:
             headers["Retry-After"] = str(self.rate_limit_s)
         return web.json_response(document, status=status, headers=headers)
@@ -105,7 +110,9 @@ async def test_transactions_and_holds_are_sent_again_unchanged(wallet: Wallet) -
         "amount": Decimal("1.5000"),
         "currency": "USD",
     }
-    wallet.script = [(CUT, {}), (202, {}), (201, {"transaction_id": "t1", "hold_id": "h"})] * 3
+    for status in ("open", "completed", "voided"):
+        done = {"transaction_id": "t1", "hold_id": "h", "status": status}
+        wallet.script += [(CUT, {}), (202, {}), (201, done)]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.place_hold("a", "h", Decimal("3.000"))
         await client.transaction([leg, leg], "t1", hold_id="h")
@@ -127,7 +134,7 @@ async def test_every_retry_carries_the_chosen_protocol(wallet: Wallet) -> None:
 
 
 async def test_a_change_sends_only_the_given_settings(wallet: Wallet) -> None:
-    wallet.script = [(200, {"account_id": "a"})]
+    wallet.script = [(200, {"account_id": "a", "status": "frozen"})]
     async with AsyncWalletClient(wallet.url, timeout_s=10) as client:
         await client.change_account("a", status="frozen")
         await client.change_account("a", owner="", overdraft_limit="5")
@@ -254,6 +261,7 @@ async def test_a_query_sends_only_the_given_parameters(wallet: Wallet) -> None:
             lambda: client.entries("a", since="2026-01-01T00:00:00Z", until="2026-01-02T00:00:00Z"),
             lambda: client.accounts(owner="login#1"),
             lambda: client.accounts(owner="", limit=1),
+            lambda: client.accounts(prefix="shop-"),
             lambda: client.accounts(at="2026-01-01T00:00:00Z"),
             lambda: client.totals(at="2026-01-01T00:00:00Z"),
             lambda: client.transfers(limit=3),
@@ -270,6 +278,7 @@ async def test_a_query_sends_only_the_given_parameters(wallet: Wallet) -> None:
         "/wallet/accounts/a/entries?from=2026-01-01T00:00:00Z&until=2026-01-02T00:00:00Z",
         "/wallet/accounts?owner=login%231",
         "/wallet/accounts?owner=&limit=1",
+        "/wallet/accounts?prefix=shop-",
         "/wallet/accounts?at=2026-01-01T00:00:00Z",
         "/wallet/totals?at=2026-01-01T00:00:00Z",
         "/wallet/transfers?limit=3",
@@ -381,3 +390,154 @@ async def test_a_write_retries_a_connection_that_hangs() -> None:
             connection.close()
             with suppress(ConnectionError):
                 await connection.wait_closed()
+
+
+@pytest.mark.parametrize("value", [float("nan"), 1.0, True, b"abc", Decimal("NaN"), object()])
+async def test_a_value_without_an_exact_text_is_never_sent_as_text(
+    wallet: Wallet, value: Any
+) -> None:
+    leg: Any = {"amount": "1.00", "reference": value}
+    wallet.script = [(400, {})]
+    async with AsyncWalletClient(wallet.url) as client:
+        for call in (
+            lambda: client.place_hold("a", value, "8.00"),
+            lambda: client.open_account("a", "USD", owner=value),
+            lambda: client.transfer("a", "b", "1.00", "USD", value),
+            lambda: client.transfer("a", "b", "1.00", "USD", "t1", reference=value),
+            lambda: client.transaction([leg], "t1"),
+            lambda: client.accounts(prefix=value),
+        ):
+            with pytest.raises(TypeError, match="must be a string, not"):
+                await call()
+        assert wallet.requests == []
+        wallet.script = [(200, [{"status": "rejected"}])]
+        await anext(client.transfer_batch([{"transaction_id": value}]))
+    assert wallet.requests[0][2][0].get("transaction_id") is None
+
+
+@pytest.mark.parametrize(
+    ("name", "error"), [(None, TypeError), ("", RejectedError), ("..", RejectedError)]
+)
+async def test_a_missing_or_malformed_id_never_becomes_part_of_a_path(
+    wallet: Wallet, name: Any, error: type[Exception]
+) -> None:
+    wallet.script = [(400, {})]
+    async with AsyncWalletClient(wallet.url) as client:
+        for call in (
+            lambda: client.place_hold("a", name, "8.00"),
+            lambda: client.void_hold("a", name),
+            lambda: client.open_account(name, "USD"),
+            lambda: client.recorded_transfer("a", name),
+            lambda: client.define_asset(name, 0),
+        ):
+            with pytest.raises(error):
+                await call()
+    assert wallet.requests == []
+
+
+class Accounts(str, Enum):  # noqa: UP042 - unlike with a StrEnum, `str` gives a member's name
+    SHOP = "shop"
+
+
+async def test_integers_uuids_enums_and_dates_are_sent_as_their_values(wallet: Wallet) -> None:
+    wallet.script = [(201, DONE)]
+    values: Any = (Accounts.SHOP, 42, "1.00", "USD", UUID(int=1))
+    day: Any = date(2026, 1, 31)
+    async with AsyncWalletClient(wallet.url) as client:
+        await client.transfer(*values, reference=day)
+    sent = ["shop", "42", "1.00", "USD", str(UUID(int=1)), "2026-01-31"]
+    assert list(wallet.requests[0][2].values()) == sent
+
+
+@pytest.mark.parametrize("status", [301, 302, 303, 307, 308])
+async def test_no_request_follows_a_redirect(wallet: Wallet, status: int) -> None:
+    def give_up(reason: str) -> None:
+        raise UnavailableError(reason)
+
+    async with AsyncWalletClient(wallet.url) as client:
+        for call, error in (
+            (lambda: client.change_account("a", status="frozen"), UnknownOutcomeError),
+            (lambda: client.account("a"), UnavailableError),
+            (lambda: anext(client.statement_csv("a")), UnavailableError),
+            (client.subscribe("a", on_loss=give_up).receive, UnavailableError),
+        ):
+            wallet.script = [(status, {}), (200, {"account_id": "a", "status": "frozen"})]
+            with pytest.raises(error, match=f"redirect .HTTP status {status}"):
+                await call()
+        wallet.script = [(status, {}), (200, {"hold_id": "h", "status": "voided"})]
+        await client.void_hold("a", "h")
+    assert [method for method, _, _ in wallet.requests[-2:]] == ["DELETE", "DELETE"]
+    assert "/elsewhere" not in {path for _, path, _ in wallet.requests}
+
+
+async def test_a_write_returns_only_if_the_response_says_that_it_happened(wallet: Wallet) -> None:
+    """Such responses come from a server that echoes requests, or that turns them into GETs."""
+    hold, ids = {"hold_id": "h", "status": "open"}, {"transaction_id": "t1"}
+    client = AsyncWalletClient(wallet.url)
+    cases: list[tuple[Any, Any]] = [
+        (lambda: client.transfer("a", "b", "1.00", "USD", "t1"), (200, ids)),
+        (lambda: client.transaction([], "t1"), (200, ids | {"status": "pending"})),
+        (lambda: client.void_hold("a", "h"), (200, hold)),
+        (lambda: client.place_hold("a", "h", "1.00"), (203, hold)),
+        (lambda: client.define_asset("PTS", 0), (200, {"decimals": 0})),
+        (lambda: anext(client.transfer_batch([ids])), (200, [{"status": "ok"}])),
+    ]
+    async with client:
+        for call, response in cases:
+            wallet.script = [response, (401, UNKNOWN_CLIENT)]
+            with pytest.raises(UnknownOutcomeError):
+                await call()
+        wallet.script = [(200, {"account_id": "a", "status": "open"})]
+        with pytest.raises(UnknownOutcomeError):
+            await client.change_account("a", status="frozen")
+
+
+async def test_a_statement_without_its_last_line_is_an_error() -> None:
+    async def respond(_: web.Request) -> web.Response:
+        return web.Response(text="at,kind\r\n,opening_balance,\r\n", content_type="text/csv")
+
+    application = web.Application()
+    application.router.add_get("/{path:.*}", respond)
+    async with (
+        TestServer(application, host="127.0.0.1") as server,
+        AsyncWalletClient(str(server.make_url(""))) as client,
+    ):
+        with pytest.raises(UnavailableError, match="incomplete"):
+            _ = [chunk async for chunk in client.statement_csv("a")]
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"key": "secret\n"}, "line break"),
+        ({"key": "\ufeffsecret"}, "outside ASCII"),
+        ({"key": "k", "url": "https://me:secret@wallet"}, "has credentials"),
+        ({"url": "wallet:8080"}, "must have the form"),
+        ({"url": "https://wallet:http"}, "must have the form"),
+        ({"url": "https://wallet/?key=secret"}, "must have the form"),
+        ({"timeout_s": 0}, "above zero"),
+    ],
+)
+def test_settings_with_which_nothing_can_be_sent_are_rejected_at_once(
+    options: dict[str, Any], reason: str
+) -> None:
+    with pytest.raises(RejectedError, match=reason) as rejected:
+        AsyncWalletClient(**{"url": "https://wallet"} | options)
+    assert "secret" not in str(rejected.value)
+
+
+async def test_a_protocol_that_no_header_can_hold_is_a_rejection(wallet: Wallet) -> None:
+    async with AsyncWalletClient(wallet.url, timeout_s=5) as client:
+        with pytest.raises(RejectedError, match="not a commit protocol"):
+            await client.transfer("a", "b", "1.00", "USD", "t1", coordination="tcc\n")
+
+
+async def test_opening_accounts_is_not_reported_as_rejected_after_some_were_opened(
+    wallet: Wallet,
+) -> None:
+    wallet.script = [(200, [{"status": "completed"}] * 4_000), (401, UNKNOWN_CLIENT)]
+    async with AsyncWalletClient(wallet.url) as client:
+        with pytest.raises(UnknownOutcomeError, match="after 4,000 accounts"):
+            await client.open_accounts([{}] * 4_001)
+        with pytest.raises(RejectedError):
+            await client.open_accounts([{}])

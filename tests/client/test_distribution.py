@@ -19,7 +19,7 @@ from ewallet_client import (
     RejectedError,
     Subscription,
     WalletClient,
-    _watched_accounts,
+    _values,
     types,
 )
 from proxy.live import messages
@@ -88,7 +88,7 @@ def test_the_clients_types_describe_what_the_server_sends(declared: type, sent: 
 
 
 def test_client_and_server_accept_the_same_account_ids() -> None:
-    assert _watched_accounts.ID_PATTERN == ID_PATTERN
+    assert _values.ID_PATTERN == ID_PATTERN
 
 
 def test_the_servers_lock_file_pins_what_the_client_needs() -> None:

@@ -234,7 +234,7 @@ async def test_a_cursor_in_the_future_is_rejected(
 
 async def test_an_invalid_id_is_rejected_before_it_is_sent() -> None:
     async with AsyncWalletClient("http://127.0.0.1:1", timeout_s=5) as client:
-        with pytest.raises(RejectedError, match="'a b' is not the id of an account"):
+        with pytest.raises(RejectedError, match="'a b' is not an id"):
             client.subscribe("ann", "a b")
 
 

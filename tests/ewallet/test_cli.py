@@ -148,3 +148,11 @@ def test_a_role_without_a_server_says_how_to_configure_one(tmp_path: Path) -> No
     result = CliRunner().invoke(main, ["reader"], env={"EWALLET_DATA_DIR": str(tmp_path)})
     assert result.exit_code == 2
     assert "EWALLET_NATS_URL" in result.output
+
+
+def test_a_key_that_ends_in_a_newline_is_named_and_nothing_is_in_doubt() -> None:
+    line = ["transfer", "a", "b", "1.00", "USD", "--timeout", "1"]
+    result = CliRunner().invoke(main, line, env={"EWALLET_KEY": "secret\n"})
+    assert result.exit_code == 1
+    assert "a line break" in result.output
+    assert "EWALLET_KEY" in result.output

@@ -98,3 +98,10 @@ async def test_accounts_that_the_wallet_does_not_admit_stay_pending() -> None:
             outcomes = await impatient.open_accounts(accounts)
         assert {(each["status"], each["code"]) for each in outcomes} == {("pending", "unavailable")}
         assert await client.open_accounts([]) == []
+
+
+async def test_accounts_are_listed_by_prefix(wallet: Wallet) -> None:
+    for account_id in ("ann", "shop-1", "zoe"):
+        await wallet.open(account_id)
+    page = json.loads((await run(wallet, "accounts list --prefix shop- --json")).stdout)
+    assert [each["account_id"] for each in page["accounts"]] == ["shop-1"]

@@ -2,11 +2,12 @@
 # mypy: disable-error-code=no-any-return
 # Documents are returned as the wallet sent them, without validation against their types.
 
+import re
 import warnings
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from contextlib import aclosing
 from typing import Any, Final, Self
-from urllib.parse import quote
 
 import msgspec
 
@@ -16,8 +17,9 @@ from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
-from ewallet_client._values import Amount, amount_text
+from ewallet_client._values import Amount, amount_text, checked_id, given
 from ewallet_client._watched_accounts import WatchedAccounts
+from ewallet_client.errors import UnavailableError
 from ewallet_client.types import (
     AccountOpened,
     AccountOutcome,
@@ -47,6 +49,8 @@ from ewallet_client.types import (
 TIMEOUT_S: Final = 30.0
 CONNECTIONS: Final = 100
 
+_LAST_LINE_BYTES_MAX: Final = 256
+
 
 class AsyncWalletClient:
     """An asyncio client for one wallet. Use it in `async with`, or call `close`.
@@ -54,7 +58,8 @@ class AsyncWalletClient:
     Writes other than `change_account` are retried with backoff until their outcome is known.
     `timeout_s` is the deadline for a query, and for a write with all its retries. `key` is an API
     key or a token. `ca_file` is a PEM file with the authority of the wallet's certificate, if the
-    system does not trust it.
+    system does not trust it. The client honours `https_proxy`, `http_proxy` and `no_proxy`, and
+    follows no redirects.
 
     During a failover the wallet holds requests for seconds. At most `connections` requests are in
     flight; further ones wait, and the wait counts towards their deadline.
@@ -107,15 +112,15 @@ class AsyncWalletClient:
         `owner`. Each is opened or rejected on its own, and `timeout_s` applies to each batch. After
         an error or a `pending` outcome, call this again with the same accounts.
         """
-        outcomes = []
+        outcomes = list[AccountOutcome]()
         for batch in account_batches(accounts):
-            outcomes += await open_batch(self._transport, batch)
+            outcomes += await open_batch(self._transport, batch, len(outcomes))
         return outcomes
 
     async def define_asset(self, code: str, decimals: int) -> AssetDefinition:
         """Define a custom asset such as "PTS", or confirm that it exists with these decimals."""
         request = Write("PUT", _asset_path(code), msgspec.json.encode({"decimals": decimals}))
-        return await self._transport.write(request, document_with("decimals"))
+        return await self._transport.write(request, document_with("defined_at"))
 
     async def asset(self, code: str, *, consistency: Consistency | None = None) -> AssetDefinition:
         """Return a custom asset."""
@@ -143,7 +148,7 @@ class AsyncWalletClient:
         limit = None if overdraft_limit is None else amount_text(overdraft_limit)
         body = _json(owner=owner, overdraft_limit=limit, status=status)
         request = Write("PATCH", _account_path(account_id), body)
-        return await self._transport.write(request, document_with("account_id"))
+        return await self._transport.write(request, document_with("account_id", status))
 
     async def transfer(
         self,
@@ -174,7 +179,7 @@ class AsyncWalletClient:
             hold_id=hold_id,
         )
         request = Write("POST", "/wallet/transfer", body, coordination=coordination)
-        return await self._transport.write(request, document_with("transaction_id"))
+        return await self._transport.write(request, document_with("transaction_id", "completed"))
 
     async def transaction(
         self, transfers: Sequence[LegRequest], transaction_id: str, *, hold_id: str | None = None
@@ -187,10 +192,10 @@ class AsyncWalletClient:
         captures that hold of the first payer. The `leg` of a RejectedError is the index of the
         transfer that failed.
         """
-        names = _given({"transaction_id": transaction_id, "hold_id": hold_id})
+        names = given({"transaction_id": transaction_id, "hold_id": hold_id})
         body = msgspec.json.encode({**names, "transfers": [_leg(each) for each in transfers]})
         request = Write("POST", "/wallet/transactions", body)
-        return await self._transport.write(request, document_with("transaction_id"))
+        return await self._transport.write(request, document_with("transaction_id", "completed"))
 
     async def place_hold(
         self,
@@ -214,7 +219,7 @@ class AsyncWalletClient:
     async def void_hold(self, account_id: str, hold_id: str) -> Hold:
         """Release a hold's funds. Raise RejectedError if it has been captured or has expired."""
         request = Write("DELETE", _hold_path(account_id, hold_id), b"")
-        return await self._transport.write(request, document_with("hold_id"))
+        return await self._transport.write(request, document_with("hold_id", "voided"))
 
     async def hold(
         self, account_id: str, hold_id: str, *, consistency: Consistency | None = None
@@ -269,7 +274,8 @@ class AsyncWalletClient:
         self, from_account_id: str, transaction_id: str, *, consistency: Consistency | None = None
     ) -> RecordedCompleted | RecordedRejected | RecordedPending | RecordedTransaction:
         """Return the record of a transfer, or of a transaction, which has `transfers`."""
-        path = f"{_account_path(from_account_id)}/transfers/{_segment(transaction_id)}"
+        name = checked_id("transaction_id", transaction_id)
+        path = f"{_account_path(from_account_id)}/transfers/{name}"
         return await self._query(path, "transaction_id", consistency=consistency)
 
     async def transfers(
@@ -317,16 +323,21 @@ class AsyncWalletClient:
         self,
         *,
         owner: str | None = None,
+        prefix: str | None = None,
         at: str | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         consistency: Consistency | None = None,
     ) -> AccountPage:
-        """Return a page of the accounts that you may read, by id, now or at a timestamp."""
+        """Return a page of the accounts that you may read, by id, now or at a timestamp.
+
+        `prefix` selects the ids that start with it.
+        """
         return await self._query(
             "/wallet/accounts",
             "accounts",
             owner=owner,
+            prefix=prefix,
             at=at,
             limit=limit,
             page_token=page_token,
@@ -362,8 +373,10 @@ class AsyncWalletClient:
         `since` and `until` are included. Each is a day in UTC, such as "2026-11-30", or an RFC 3339
         timestamp. Iterating raises UnavailableError if the download breaks off; start it again.
         """
-        span = _given({"from": since, "until": until})
-        return self._transport.download(f"{_account_path(account_id)}/statement", "text/csv", span)
+        span = given({"from": since, "until": until})
+        return _whole_statement(
+            self._transport.download(f"{_account_path(account_id)}/statement", "text/csv", span)
+        )
 
     def subscribe(
         self,
@@ -411,7 +424,7 @@ class AsyncWalletClient:
         return await self._query("/wallet/status", "partitions")
 
     async def _query(self, path: str, field: str, **parameters: str | int | None) -> Any:
-        return await self._transport.query(path, document_with(field), _given(parameters))
+        return await self._transport.query(path, document_with(field), given(parameters))
 
 
 def warn_when_dropped(outcomes: object) -> "weakref.finalize[..., object]":
@@ -420,32 +433,34 @@ def warn_when_dropped(outcomes: object) -> "weakref.finalize[..., object]":
     return weakref.finalize(outcomes, warnings.warn, message, RuntimeWarning, 2)
 
 
-def _given(fields: Mapping[str, str | int | None]) -> dict[str, str]:
-    return {name: str(value) for name, value in fields.items() if value is not None}
+async def _whole_statement(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+    """Check for the last line, because an intermediary may end a broken download cleanly."""
+    tail = b""
+    async with aclosing(chunks):
+        async for chunk in chunks:
+            tail = (tail + chunk)[-_LAST_LINE_BYTES_MAX:]
+            yield chunk
+    if not re.search(rb",closing_balance,.*\n\Z", tail):
+        raise UnavailableError("The statement is incomplete. Request it again")
 
 
 def _json(**fields: str | None) -> bytes:
-    return msgspec.json.encode(_given(fields))
+    return msgspec.json.encode(given(fields))
 
 
 def _leg(transfer: Mapping[str, Any]) -> dict[str, str]:
     """Return a transfer of a transaction as strings. The wallet reports missing fields."""
     amount = transfer.get("amount")
-    return _given({**transfer, "amount": None if amount is None else amount_text(amount)})
+    return given({**transfer, "amount": None if amount is None else amount_text(amount)})
 
 
 def _hold_path(account_id: str, hold_id: str) -> str:
-    return f"{_account_path(account_id)}/holds/{_segment(hold_id)}"
+    return f"{_account_path(account_id)}/holds/{checked_id('hold_id', hold_id)}"
 
 
 def _account_path(account_id: str) -> str:
-    return f"/wallet/accounts/{_segment(account_id)}"
+    return f"/wallet/accounts/{checked_id('account_id', account_id)}"
 
 
 def _asset_path(code: str) -> str:
-    return f"/wallet/assets/{_segment(code)}"
-
-
-def _segment(identifier: str) -> str:
-    """Escape an id as one path segment. Like an id in a body, it may be an integer or a UUID."""
-    return quote(str(identifier), safe="")
+    return f"/wallet/assets/{checked_id('code', code)}"

@@ -4,17 +4,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from itertools import islice
 from math import isnan
-from numbers import Integral
 from typing import Any, Final, Protocol, Self, runtime_checkable
 
 import msgspec
 
 from ewallet_client._transport import Response
-from ewallet_client._values import amount_text
+from ewallet_client._values import amount_text, exact_text
 from ewallet_client.types import TransferOutcome
 
 JSON_TRANSFERS_MAX: Final = 4_000
 """Transfers in a JSON batch. Even with the longest values, the body is within the API's limit."""
+
+_STATUSES: Final = ("completed", "rejected", "pending")
 
 
 @runtime_checkable
@@ -58,7 +59,9 @@ class JsonBatch:
         outcomes = response.json()
         if not isinstance(outcomes, list) or len(outcomes) != len(self._transfers):
             return None
-        are_outcomes = all(isinstance(each, dict) and "status" in each for each in outcomes)
+        are_outcomes = all(
+            isinstance(each, dict) and each.get("status") in _STATUSES for each in outcomes
+        )
         return outcomes if are_outcomes else None
 
     def take(self, indices: Sequence[int]) -> Self:
@@ -80,7 +83,7 @@ def _normalised(transfer: Mapping[str, object]) -> dict[str, object]:
             "Transfers must be dicts or a table, and accounts must be dicts,"
             f" but one is of type {type(transfer).__name__}."
         )
-    normalised = {
+    normalised: dict[str, object] = {
         field: value if type(value) is str else _json_value(field, value)
         for field, value in transfer.items()
         if type(value) is str or not _is_missing(value)
@@ -94,10 +97,8 @@ def _is_missing(value: object) -> bool:
     return value is None or (isinstance(value, float) and isnan(value))  # pandas writes NaN
 
 
-def _json_value(field: str, value: object) -> object:
-    """Convert what is unambiguous. The wallet rejects the rest, such as a float amount."""
-    is_amount = field in {"amount", "overdraft_limit"}
-    if is_amount and isinstance(value, Decimal):
-        return amount_text(value)
-    is_integer = isinstance(value, Integral) and not isinstance(value, bool)
-    return str(value) if isinstance(value, str) or (is_integer and not is_amount) else value
+def _json_value(field: str, value: object) -> str | None:
+    """Convert what is unambiguous. The rest, such as a float, is null, which the wallet rejects."""
+    if field in {"amount", "overdraft_limit"} and not isinstance(value, str):
+        return amount_text(value) if isinstance(value, Decimal) else None
+    return exact_text(value)

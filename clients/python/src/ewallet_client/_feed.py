@@ -4,6 +4,7 @@ from typing import Final
 
 from ewallet_client._retries import Backoff
 from ewallet_client._transport import Transport, document_with
+from ewallet_client._values import given
 from ewallet_client.errors import UnavailableError
 from ewallet_client.types import EventPage
 
@@ -18,7 +19,7 @@ async def read_events(
     transport: Transport, cursor: str | None, limit: int, wait_s: int
 ) -> EventPage:
     """Return one page. Raise RejectedError or UnavailableError."""
-    parameters = {"limit": str(limit)} | ({} if cursor is None else {"cursor": cursor})
+    parameters = given({"limit": limit, "cursor": cursor})
     parse = document_with("events")
     page: EventPage = await transport.query("/wallet/events", parse, parameters, wait_s)
     return page

@@ -14,7 +14,7 @@ from typing import Final, Self
 
 import aiohttp
 import msgspec
-from aiohttp import ClientWebSocketResponse, ClientWSTimeout, WSMessage, WSMsgType
+from aiohttp import ClientWebSocketResponse, WSMessage, WSMsgType
 
 from ewallet_client._retries import Backoff, is_retryable
 from ewallet_client._transport import REQUEST_ID, Transport
@@ -111,8 +111,8 @@ class AsyncSubscription:
         """Open a connection and subscribe to all accounts."""
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                self._websocket = websocket = await self._transport.session.ws_connect(
-                    f"{self._url}/wallet/subscribe", timeout=ClientWSTimeout(ws_close=CLOSE_S_MAX)
+                self._websocket = websocket = await self._transport.open_websocket(
+                    "/wallet/subscribe", CLOSE_S_MAX
                 )
                 for message in self._accounts.subscribe_messages():
                     await websocket.send_str(message)

@@ -111,10 +111,10 @@ class WalletClient:
 
         See `AsyncWalletClient.open_accounts`.
         """
-        outcomes = []
+        outcomes = list[AccountOutcome]()
         for batch in account_batches(accounts):
             transport = self._client()._transport  # noqa: SLF001 - two faces of one client
-            outcomes += background_loop().run(open_batch(transport, batch))
+            outcomes += background_loop().run(open_batch(transport, batch, len(outcomes)))
         return outcomes
 
     def transfer_batch(

@@ -10,6 +10,7 @@ import aiohttp
 import msgspec
 from msgspec import Struct
 
+from ewallet_client._connection import authorization, forward_proxy, is_header_value, public_url
 from ewallet_client._retries import Backoff, is_retryable
 from ewallet_client.errors import (
     RejectedError,
@@ -96,12 +97,16 @@ Parser = Callable[[Response], Any]
 """Returns the document in a successful response, or None if a wallet would not have sent it."""
 
 
-def document_with(field: str) -> Parser:
-    """Return a parser that checks one field only, so that client and wallet versions may differ."""
+def document_with(field: str, status: str | None = None) -> Parser:
+    """Return a parser that checks one field only, so that client and wallet versions may differ.
+
+    With `status`, the document must also say that this is what happened.
+    """
 
     def parse(response: Response) -> Any:
         document = response.json()
-        return document if isinstance(document, dict) and field in document else None
+        is_expected = isinstance(document, dict) and field in document
+        return document if is_expected and status in (None, document.get("status")) else None
 
     return parse
 
@@ -112,10 +117,16 @@ class Transport:
     def __init__(
         self, url: str, *, timeout_s: float, connections: int, key: str | None, ca_file: str | None
     ) -> None:
-        self.url = url.rstrip("/")
+        if not timeout_s > 0:
+            raise invalid_request("The timeout must be above zero.")
+        self.url = public_url(url)
+        """For messages: it has no credentials."""
+        self._base_url = url.rstrip("/")
         self.timeout_s = timeout_s
         self._connections = connections
-        self._headers = {"Authorization": f"Bearer {key}"} if key else {}
+        self._headers = authorization(url, key)
+        """Given with each request: aiohttp also sends a session's headers to a forward proxy."""
+        self._proxy = forward_proxy(url)
         self._ssl = _ssl_context(ca_file) if ca_file else True
         self._session: aiohttp.ClientSession | None = None
         self.is_closed = False
@@ -127,7 +138,9 @@ class Transport:
             raise RuntimeError(CLOSED)
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=self._connections, ssl=self._ssl)
-            self._session = aiohttp.ClientSession(connector=connector, headers=self._headers)
+            self._session = aiohttp.ClientSession(
+                connector=connector, proxy=self._proxy, middlewares=(_no_redirects,)
+            )
         return self._session
 
     async def close(self) -> None:
@@ -143,7 +156,8 @@ class Transport:
 
         The wallet may hold it for `wait_s`, which doesn't count towards the deadline.
         """
-        options = {"params": parameters, "headers": {"Prefer": f"wait={wait_s}"} if wait_s else {}}
+        headers = self._headers | ({"Prefer": f"wait={wait_s}"} if wait_s else {})
+        options = {"params": parameters, "headers": headers}
         backoff = Backoff(self.timeout_s)
         response = await self._send("GET", path, self.timeout_s + wait_s, **options)
         while response.status == HTTPStatus.TOO_MANY_REQUESTS:
@@ -165,7 +179,7 @@ class Transport:
         timeout = aiohttp.ClientTimeout(connect=self.timeout_s, sock_read=self.timeout_s)
         try:
             async with self.session.get(
-                self.url + path, params=parameters, timeout=timeout
+                self._base_url + path, params=parameters, headers=self._headers, timeout=timeout
             ) as response:
                 if (response.status, response.content_type) != (HTTPStatus.OK, content_type):
                     body, request_id = await response.read(), response.headers.get(REQUEST_ID)
@@ -175,6 +189,12 @@ class Transport:
                     yield chunk
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise self.unreachable(error) from error
+
+    async def open_websocket(self, path: str, close_s: float) -> aiohttp.ClientWebSocketResponse:
+        """Return a WebSocket, whose peer has `close_s` to confirm that it is closed."""
+        timeout = aiohttp.ClientWSTimeout(ws_close=close_s)
+        url = self._base_url + path
+        return await self.session.ws_connect(url, headers=self._headers, timeout=timeout)
 
     async def write(self, request: Write, parse: Parser, backoff: Backoff | None = None) -> Any:
         """Retry a write until its outcome is known. Raise RejectedError or UnknownOutcomeError."""
@@ -189,13 +209,13 @@ class Transport:
                 return _result(response, parse)
             except RejectedError as error:
                 if is_in_doubt and error.code not in DECISIONS:
-                    raise _unknown_outcome("", error) from error
+                    raise unknown_outcome("", error) from error
                 raise
             except UnavailableError as error:
                 if error.status == HTTPStatus.TOO_MANY_REQUESTS:
                     backoff.rate_limited(retry_after_s)
                 elif request.method == "PATCH":  # a retry could undo someone else's later change
-                    raise _unknown_outcome("", error) from error
+                    raise unknown_outcome("", error) from error
                 else:
                     is_in_doubt = True
                 # A timeout at the deadline says less than the failure before it.
@@ -203,16 +223,18 @@ class Transport:
                     failure = error
             await backoff.wait(retry_after_s)
             if self.is_closed:
-                raise _unknown_outcome(", and the client was closed", failure) from failure
+                raise unknown_outcome(", and the client was closed", failure) from failure
         failure = failure or UnavailableError("no response arrived")
-        raise _unknown_outcome(f" after {self.timeout_s:g} s", failure) from failure
+        raise unknown_outcome(f" after {self.timeout_s:g} s", failure) from failure
 
     async def _attempt(self, request: Write, timeout_s: float) -> Response:
         headers = {"Content-Type": request.content_type, "Prefer": f"wait={wait_s(timeout_s)}"}
         if request.coordination is not None:
+            if not is_header_value(request.coordination):
+                raise invalid_request(f"{request.coordination!r} is not a commit protocol.")
             headers["Wallet-Coordination"] = request.coordination
         body = BytesIO(request.body)  # aiohttp warns about large bodies of plain bytes
-        options = {"data": body, "headers": headers, "middlewares": (_send_once,)}
+        options = {"data": body, "headers": self._headers | headers, "middlewares": _WRITE_RULES}
         return await self._send(request.method, request.path, timeout_s, **options)
 
     async def _send(self, method: str, path: str, timeout_s: float, **options: Any) -> Response:
@@ -220,7 +242,7 @@ class Transport:
         timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_s)
         try:
             async with self.session.request(
-                method, self.url + path, timeout=timeout, **options
+                method, self._base_url + path, timeout=timeout, **options
             ) as response:
                 retry_after = response.headers.get("Retry-After", "")
                 return Response(
@@ -244,7 +266,31 @@ class Transport:
                 f"The certificate of {self.url} is not trusted ({cause.certificate_error}). Give"
                 " the client a CA file with its authority"
             )
+        if self._proxy and isinstance(
+            cause, aiohttp.ClientProxyConnectionError | aiohttp.ClientHttpProxyError
+        ):
+            # The text of a response error would quote the proxy's password.
+            why = f"HTTP status {cause.status}" if hasattr(cause, "status") else cause
+            return UnavailableError(
+                f"The proxy {public_url(self._proxy)} did not connect to {self.url} ({why}). Check"
+                " https_proxy, http_proxy and no_proxy"
+            )
         return UnavailableError(f"No wallet responds at {self.url} ({cause})")
+
+
+async def _no_redirects(
+    request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Fail on a redirect, which could turn a write into a GET. `ws_connect` has no such option."""
+    response = await send(request)
+    if HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
+        response.close()
+        raise UnavailableError(
+            f"The response is a redirect (HTTP status {response.status}), which the client does not"
+            " follow. Check the URL",
+            status=response.status,
+        )
+    return response
 
 
 async def _send_once(
@@ -257,6 +303,9 @@ async def _send_once(
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
         raise aiohttp.ClientConnectionError(str(error)) from error
+
+
+_WRITE_RULES: Final = (_no_redirects, _send_once)
 
 
 def wait_s(timeout_s: float) -> int:
@@ -284,12 +333,13 @@ def _result(response: Response, parse: Parser) -> Any:
         if problem := document_with("code")(response):
             raise kind(describe_problem(problem), problem=cast("Problem", problem), **origin)
         raise kind(f"HTTP status {status}, without a problem document", **origin)
-    if (document := parse(response)) is None:
+    if status not in {HTTPStatus.OK, HTTPStatus.CREATED} or (document := parse(response)) is None:
         raise UnavailableError("The response does not come from a wallet. Check the URL", **origin)
     return document
 
 
-def _unknown_outcome(when: str, last: RejectedError | UnavailableError) -> UnknownOutcomeError:
+def unknown_outcome(when: str, last: RejectedError | UnavailableError) -> UnknownOutcomeError:
+    """Return the error for a write that may have taken effect, with the details of `last`."""
     return UnknownOutcomeError(
         f"The outcome is not known{when}: {last}",
         status=last.status,

@@ -1,6 +1,16 @@
 """Python values as the strings that the API expects."""
 
+import re
+from collections.abc import Mapping
+from datetime import date
 from decimal import Decimal
+from numbers import Integral
+from typing import Final
+from uuid import UUID
+
+from ewallet_client.errors import invalid_request
+
+ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
 
 Amount = str | Decimal
 """An amount in the currency's major unit, such as "10.50"."""
@@ -20,3 +30,41 @@ def amount_text(amount: Amount) -> str:
             f'An amount must be a string such as "10.50" or a Decimal, not {type(amount).__name__}.'
         )
     return amount
+
+
+def exact_text(value: object) -> str | None:
+    """Return the text that a value stands for, or None if it has none.
+
+    `str` would turn None, NaN, pandas' NaT, True and 1e20 into ids or references that look valid.
+    """
+    if isinstance(value, str):
+        return str.__str__(value)  # for a member of an enum, its value and not its name
+    if isinstance(value, Integral) and not isinstance(value, bool):
+        return str(int(value))
+    if isinstance(value, Decimal):
+        return str(value) if value.is_finite() else None
+    is_exact = isinstance(value, UUID | date) and value == value  # noqa: PLR0124 - false for NaT
+    return str(value) if is_exact else None
+
+
+def text_of(name: str, value: object) -> str:
+    """Return the text of an argument. Raise TypeError if it has none."""
+    if (text := exact_text(value)) is None:
+        raise TypeError(f"{name} must be a string, not {type(value).__name__}.")
+    return text
+
+
+def given(fields: Mapping[str, object]) -> dict[str, str]:
+    """Return the fields that are not None, as text. Raise TypeError like `text_of`."""
+    return {name: text_of(name, value) for name, value in fields.items() if value is not None}
+
+
+def checked_id(name: str, value: object) -> str:
+    """Return an id for a path or a subscription. Raise TypeError, or RejectedError if malformed.
+
+    An empty id or `..` would change a path, and one malformed id fails a whole subscribe message.
+    """
+    text = text_of(name, value)
+    if not re.fullmatch(ID_PATTERN, text):
+        raise invalid_request(f"{name} {text!r} is not an id. Use 1 to 64 of A-Z, a-z, 0-9, _, -.")
+    return text

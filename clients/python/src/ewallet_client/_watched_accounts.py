@@ -1,24 +1,16 @@
 """The accounts of a subscription, and where each resumes after a lost connection."""
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
-from ewallet_client.errors import (
-    RejectedError,
-    UnavailableError,
-    describe_problem,
-    invalid_request,
-)
+from ewallet_client._values import checked_id, text_of
+from ewallet_client.errors import RejectedError, UnavailableError, describe_problem
 from ewallet_client.types import AccountUpdate
 
 MESSAGE_ACCOUNTS_MAX: Final = 200
 """Accounts in one message, a limit of the API."""
-
-ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
-"""Checked here because one malformed id makes the wallet reject a whole message."""
 
 AT_CAPACITY: Final = "too_many_subscriptions"
 NOT_REACHED: Final = "sequence_not_reached"
@@ -29,15 +21,14 @@ class WatchedAccounts:
 
     def __init__(self, account_ids: Iterable[str], cursors: Mapping[str, str]) -> None:
         """Resume accounts after their `cursors`. Raise RejectedError for a malformed id."""
-        self._cursors = {each: cursors.get(each) for each in account_ids}
+        known = {text_of("account_id", each): cursor for each, cursor in cursors.items()}
+        checked = [checked_id("account_id", each) for each in account_ids]
+        self._cursors = {each: known.get(each) for each in checked}
         """Cursor of the latest update about each account. None: no history is wanted."""
         self._started: set[str] = set()
         """Accounts with an update on any connection."""
         self._unconfirmed: set[str] = set()
         """Accounts without an update on this connection."""
-        for account_id in self._cursors:
-            if not re.fullmatch(ID_PATTERN, account_id):
-                raise invalid_request(f"{account_id!r} is not the id of an account")
 
     @property
     def are_all_confirmed(self) -> bool:

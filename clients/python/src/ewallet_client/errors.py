@@ -69,6 +69,6 @@ def describe_problem(problem: Mapping[str, Any]) -> str:
     errors = [f"{error['field']} {error['detail']}" for error in problem.get("errors", ())]
     text = "; ".join(errors) or problem.get("detail") or problem.get("title")
     text = text or "The wallet rejected the request"
-    if "leg" in problem and not errors:
+    if problem.get("leg") is not None and not errors:
         text = f"transfers[{problem['leg']}]: {text}"
     return f"{text} ({problem['code']})" if problem.get("code") else str(text)
