@@ -1,6 +1,7 @@
 """`ewallet accounts open --file`: open the accounts in a CSV file."""
 
 import csv
+import re
 import sys
 from collections import Counter
 from io import BytesIO, StringIO
@@ -55,7 +56,7 @@ def read_accounts(data: bytes) -> dict[int, dict[str, str]]:
     """
     encoding = detect_encoding(BytesIO(data), None)
     try:
-        text = data.decode(encoding).lstrip("\ufeff")
+        text = re.sub("(?m)^\ufeff+", "", data.decode(encoding))
     except UnicodeDecodeError as error:
         raise InvalidFileError(f"The file is not valid {encoding}. Save it as UTF-8.") from error
     delimiter = max(",;\t|", key=text.lstrip().partition("\n")[0].count)

@@ -4,6 +4,7 @@ Nearly all batches are entirely valid, so a fast path decodes them in one pass. 
 slow path, which parses each transfer separately and reports its errors.
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Sequence
 from typing import Final
 
@@ -92,13 +93,17 @@ def _may_have_duplicate_keys(body: bytes, references: Sequence[str]) -> bool:
 
 
 def split_items(body: bytes, *, is_lines: bool) -> list[bytes]:
-    """Return each item's raw JSON. Raise Problem if the batch is malformed or too long."""
+    """Return each item's raw JSON. Raise Problem if the batch is malformed or too long.
+
+    Byte order marks are ignored (RFC 8259, section 8.1). Concatenated files have one on any line.
+    """
     items: Sequence[bytes | msgspec.Raw]
     if is_lines:
-        items = [line for line in body.split(b"\n") if line.strip()]
+        lines = (line.removeprefix(BOM_UTF8) for line in body.split(b"\n"))
+        items = [line for line in lines if line.strip()]
     else:
         try:
-            items = _ARRAYS.decode(body)
+            items = _ARRAYS.decode(body.removeprefix(BOM_UTF8))
         except DECODE_ERRORS as error:
             raise Problem(INVALID_JSON, f"The body is not a JSON array: {error}.") from None
     if len(items) > JSON_BATCH_TRANSFERS_MAX:

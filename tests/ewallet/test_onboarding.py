@@ -32,7 +32,7 @@ async def test_points_are_defined_given_accounts_and_paid_from_files(wallet: Wal
     assert (await run(wallet, "assets define GOLD --decimals 3")).exit_code == 0
     assert (await run(wallet, "assets define GOLD --decimals 2")).exit_code == 1
     assert (await run(wallet, "assets list")).stdout.splitlines()[1].split()[:2] == ["GOLD", "3"]
-    accounts = "\ufeffAccount_Id;currency;overdraft_limit\r\nmint;GOLD;9.5\r\n\r\nann;GOLD;\r\n"
+    accounts = "\ufeffAccount_Id;currency;overdraft_limit\r\nmint;GOLD;9.5\r\n\n\ufeffann;GOLD;\r\n"
     opened = await run(wallet, "accounts open --file -", accounts)
     assert (opened.exit_code, opened.stdout) == (
         0,

@@ -169,6 +169,15 @@ async def test_a_malformed_transfer_is_rejected_alone(
         assert brief([completed]) == [("good", "completed")]
 
 
+async def test_byte_order_marks_cost_no_transfer(wallet: Wallet) -> None:
+    first, second, third = (json.dumps(payment(name)) for name in "abc")
+    lines = f"\ufeff{first}\r\n\ufeff\r\n\ufeff{second}\r\n"
+    _, response = await post(wallet, lines.encode(), "application/x-ndjson")
+    assert brief([*map(json.loads, response.splitlines())]) == [(n, "completed") for n in "ab"]
+    _, response = await post(wallet, f"\ufeff[{third}]".encode(), "application/json")
+    assert brief(json.loads(response)) == [("c", "completed")]
+
+
 async def test_an_invalid_batch_does_not_amplify_the_response(
     wallet: Wallet,
 ) -> None:
