@@ -1,15 +1,16 @@
 """`ewallet transfer` and `ewallet transaction` move money; `ewallet transfers` shows records."""
 
 import secrets
+from collections.abc import Callable
 from typing import IO, Any, Final
 
 import click
 
 from ewallet.cli.escaping import escape_line
-from ewallet.cli.options import CONSISTENCY, COORDINATION, IDENTIFIER, setting
+from ewallet.cli.options import CONSISTENCY, COORDINATION, IDENTIFIER, Function, setting
 from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, wallet_options
-from ewallet.cli.tables import page_text, render_documents
+from ewallet.cli.tables import counted, page_text, render_documents
 from ewallet.cli.transfer_file import FileOptions, transfer_file
 from ewallet_client.types import TransferPage, UnfinishedTransfers
 
@@ -27,10 +28,22 @@ UNFINISHED_FIELDS: Final = (
     *("coordination", "partition", "started_at", "age_ms", "last_step"),
 )
 
-_TRANSACTION_ID: Final = click.option(
+
+def _single_option(flag: str, **attributes: Any) -> Callable[[Function], Function]:
+    """Return an option that can't be repeated. click would silently drop all but the last value."""
+
+    def only(_context: click.Context, _option: click.Parameter, values: tuple[Any, ...]) -> Any:
+        if len(values) > 1:
+            raise click.BadParameter("It applies to the whole payment, so give it only once.")
+        return values[0] if values else None
+
+    return click.option(flag, multiple=True, callback=only, **attributes)
+
+
+_TRANSACTION_ID: Final = _single_option(
     "--transaction-id", type=IDENTIFIER, help="Idempotency key; generated and printed if unset."
 )
-_REFERENCE: Final = click.option(
+_REFERENCE: Final = _single_option(
     "--reference", help="Up to 140 characters, shown on the statements."
 )
 
@@ -80,7 +93,7 @@ _REFERENCE: Final = click.option(
 )
 @_TRANSACTION_ID
 @_REFERENCE
-@click.option("--hold-id", type=IDENTIFIER, help="Capture this hold of the payer.")
+@_single_option("--hold-id", type=IDENTIFIER, help="Capture this hold of the payer.")
 @setting(
     "--coordination",
     type=COORDINATION,
@@ -134,7 +147,7 @@ def transfer(
 )
 @_TRANSACTION_ID
 @_REFERENCE
-@click.option("--hold-id", type=IDENTIFIER, help="Capture this hold of the first payer.")
+@_single_option("--hold-id", type=IDENTIFIER, help="Capture this hold of the first payer.")
 @wallet_options
 def transaction(
     wallet: Wallet,
@@ -216,9 +229,10 @@ def transfer_text(found: Any) -> str:
     where = f"partition {found['partition']}, sequence {found['sequence']}, {at}"
     if "transfers" in found:
         legs = [{"leg": index, **leg} for index, leg in enumerate(found["transfers"])]
-        failed = f" at leg {found['leg']}" if "leg" in found else ""
+        failed = f" at leg {found['leg']}" if found.get("leg") is not None else ""
         table = render_documents(("leg", *LEG_FIELDS), legs)
-        return f"{found['status']}{reason}{failed}: {len(legs)} transfers{hold} ({where})\n{table}"
+        count = counted(len(legs), "transfer")
+        return f"{found['status']}{reason}{failed}: {count}{hold} ({where})\n{table}"
     text = (
         f"{found['status']}{reason}: {found['amount']} {found['currency']} from "
         f"{found['from_account_id']} to {found['to_account_id']}{hold}{balance} ({where}, "

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from ewallet.cli.main import COMMANDS, main
 from ewallet.cli.operator.connection import environment_of
+from ewallet.cli.transfers import transfer_text
 from ewallet.nats.permissions import Role
 
 DOCS: Final = Path(__file__).parents[2] / "docs"
@@ -30,6 +31,9 @@ _SETTING: Final = re.compile(r"`(EWALLET_[A-Z_]+)`")
         ("transaction", "Missing option '--leg'"),
         ("transaction --leg a b 1.00", "requires 4 arguments"),
         ("transfer --file /dev/null --hold-id h", "either one --file or a single transfer"),
+        ("transaction --leg a b 1 USD --reference x --leg a c 1 USD --reference y", "only once"),
+        ("transfer a b 1 USD --hold-id x --hold-id y", "only once"),
+        ("transfer a b 1 USD --transaction-id x --transaction-id y", "only once"),
         ("holds place a h", "Missing argument"),
         ("holds void a x/y", "is not an id"),
         ("transfers show a", "Missing argument"),
@@ -156,3 +160,10 @@ def test_a_key_that_ends_in_a_newline_is_named_and_nothing_is_in_doubt() -> None
     assert result.exit_code == 1
     assert "a line break" in result.output
     assert "EWALLET_KEY" in result.output
+
+
+def test_a_transaction_that_no_leg_made_fail_names_none() -> None:
+    record: dict[str, object]
+    record = {"status": "rejected", "code": "hold_voided", "leg": None, "transfers": [{}]}
+    text = transfer_text(record | {"partition": 0, "sequence": 1, "rejected_at": "noon"})
+    assert text.startswith("rejected (hold_voided): 1 transfer (")
