@@ -12,6 +12,8 @@ const BATCH_ITEMS_MAX = 4_000;
 /** Each item counts as a request, so one batch can make the next wait for the rate limit for minutes. */
 const RATE_LIMIT_WAITS_MAX = 10;
 
+const STATUSES = ["completed", "rejected", "pending"];
+
 type Outcome = Omit<TransferOutcome, "transaction_id">;
 
 /**
@@ -39,12 +41,15 @@ export async function sendBatches<Item, Result extends Outcome>(
         isFirst = false;
         open.forEach((row, index) => (row.outcome = outcomes[index]!));
         open = open.filter((row) => row.outcome.status === "pending");
-      } while (open.length > 0 && (await backoff.wait(write.signal)));
+      } while (open.length > 0 && (await backoff.wait(write.options.signal)));
       if (open.length > 0) break;
     }
   } catch (error) {
     if (isFirst) throw error;
-    const why = error instanceof WalletError ? { code: error.code, detail: error.message } : {};
+    const why =
+      error instanceof WalletError
+        ? { code: error.code, detail: error.message }
+        : { detail: String(error) };
     for (const { outcome } of rows) if (outcome.status === "pending") Object.assign(outcome, why);
   }
   return rows.map((row) => row.outcome);
@@ -54,6 +59,7 @@ export async function sendBatches<Item, Result extends Outcome>(
 function listOf<Result>(items: readonly unknown[]) {
   return (text: string) => {
     const list = parseJson(text);
-    return Array.isArray(list) && list.length === items.length ? (list as Result[]) : undefined;
+    if (!Array.isArray(list) || list.length !== items.length) return undefined;
+    return list.every((each) => STATUSES.includes(each?.status)) ? (list as Result[]) : undefined;
   };
 }

@@ -13,6 +13,9 @@ const PAGE_EVENTS = 500;
 /** Well below the idle timeouts of common load balancers. */
 const LONG_POLL_S = 20;
 
+/** Ends a complete statement. */
+const LAST_LINE = /\n[^,\n]*,closing_balance,.*\r?\n$/;
+
 /**
  * A client for one wallet. Amounts are decimal strings, such as "10.50".
  *
@@ -29,13 +32,13 @@ export class WalletClient {
 
   /** Open an account, or confirm that it exists as requested. By default you own it. */
   async openAccount(accountId: string, body: T.OpenAccountRequest, options: T.CallOptions = {}) {
-    const write: Write = { ...options, method: "PUT", path: accountPath(accountId), body };
+    const write: Write = { options, method: "PUT", path: accountPath(accountId), body };
     return this.#write<T.AccountOpened>(write, "account_id");
   }
 
   /** Open any number of accounts, and return their outcomes in order, as `transferBatch` does. */
   async openAccounts(accounts: Iterable<T.AccountItem>, options: T.CallOptions = {}) {
-    const write: Write = { ...options, method: "POST", path: "/wallet/accounts" };
+    const write: Write = { options, method: "POST", path: "/wallet/accounts" };
     return sendBatches(this.#transport, write, accounts, ({ account_id }): T.AccountOutcome => {
       return { account_id, status: "pending" };
     });
@@ -52,8 +55,8 @@ export class WalletClient {
     body: T.ChangeAccountRequest,
     options: T.CallOptions = {},
   ) {
-    const write: Write = { ...options, method: "PATCH", path: accountPath(accountId), body };
-    return this.#write<T.AccountState>(write, "account_id");
+    const write: Write = { options, method: "PATCH", path: accountPath(accountId), body };
+    return this.#write<T.AccountState>(write, "account_id", body.status);
   }
 
   /** Return an account now, at a timestamp (`at`), or at a `sequence` of its partition. */
@@ -73,7 +76,7 @@ export class WalletClient {
 
   /** Return a statement as CSV, with its opening and closing balance. It must fit in memory. */
   async statementCsv(accountId: string, options: T.QueryOptions<"download_statement"> = {}) {
-    const parse = (text: string) => (text.includes(",closing_balance,") ? text : undefined);
+    const parse = (text: string) => (LAST_LINE.test(text) ? text : undefined);
     return this.#transport.query(`${accountPath(accountId)}/statement`, parse, { ...options });
   }
 
@@ -90,7 +93,7 @@ export class WalletClient {
    */
   async transfer(body: T.SingleTransferRequest, options: T.TransferOptions = {}) {
     const write = payment("/wallet/transfer", body, options);
-    return this.#write<T.TransferCompleted>(write, "transaction_id");
+    return this.#write<T.TransferCompleted>(write, "transaction_id", "completed");
   }
 
   /**
@@ -100,7 +103,7 @@ export class WalletClient {
    */
   async transaction(body: T.TransactionRequest, options: T.CallOptions = {}) {
     const write = payment("/wallet/transactions", body, options);
-    return this.#write<T.TransactionCompleted>(write, "transaction_id");
+    return this.#write<T.TransactionCompleted>(write, "transaction_id", "completed");
   }
 
   /**
@@ -111,7 +114,7 @@ export class WalletClient {
    * without an outcome is `pending`. Send those again in order, or after UnknownOutcomeError, all.
    */
   async transferBatch(transfers: Iterable<T.TransferRequest>, options: T.TransferOptions = {}) {
-    const write: Write = { ...options, method: "POST", path: "/wallet/transfers" };
+    const write: Write = { options, method: "POST", path: "/wallet/transfers" };
     return sendBatches(this.#transport, write, transfers, (transfer): T.TransferOutcome => {
       return { transaction_id: transfer.transaction_id, status: "pending" };
     });
@@ -149,14 +152,14 @@ export class WalletClient {
     body: T.HoldRequest,
     options: T.CallOptions = {},
   ) {
-    const write: Write = { ...options, method: "PUT", path: holdPath(accountId, holdId), body };
+    const write: Write = { options, method: "PUT", path: holdPath(accountId, holdId), body };
     return this.#write<T.Hold>(write, "hold_id");
   }
 
   /** Release a hold's funds. Throw RejectedError if it has been captured or has expired. */
   async voidHold(accountId: string, holdId: string, options: T.CallOptions = {}) {
-    const write: Write = { ...options, method: "DELETE", path: holdPath(accountId, holdId) };
-    return this.#write<T.Hold>(write, "hold_id");
+    const write: Write = { options, method: "DELETE", path: holdPath(accountId, holdId) };
+    return this.#write<T.Hold>(write, "hold_id", "voided");
   }
 
   /** Return a hold, open or not. */
@@ -171,8 +174,8 @@ export class WalletClient {
 
   /** Define a custom asset such as "PTS", or confirm that it exists with these decimals. */
   async defineAsset(code: string, decimals: number, options: T.CallOptions = {}) {
-    const write: Write = { ...options, method: "PUT", path: assetPath(code), body: { decimals } };
-    return this.#write<T.AssetDefinition>(write, "decimals");
+    const write: Write = { options, method: "PUT", path: assetPath(code), body: { decimals } };
+    return this.#write<T.AssetDefinition>(write, "defined_at");
   }
 
   /** Return a custom asset. */
@@ -229,8 +232,8 @@ export class WalletClient {
     return this.#query<T.StatusResponse>("/wallet/status", "partitions", options);
   }
 
-  #write<Result>(write: Write, field: keyof Result & string): Promise<Result> {
-    return this.#transport.write(write, documentWith<Result>(field));
+  #write<Result>(write: Write, field: keyof Result & string, status?: string): Promise<Result> {
+    return this.#transport.write(write, documentWith<Result>(field, status));
   }
 
   #query<Result>(path: string, field: keyof Result & string, options: T.CallOptions) {
@@ -249,7 +252,7 @@ export class WalletClient {
 }
 
 function payment(path: string, body: { transaction_id: string }, options: T.CallOptions): Write {
-  return { ...options, method: "POST", path, body, transactionId: body.transaction_id };
+  return { options, method: "POST", path, body, transactionId: body.transaction_id };
 }
 
 function accountPath(accountId: string): string {

@@ -3,6 +3,7 @@
 import WebSocket from "#websocket";
 
 import { within } from "./retries.js";
+import type { Transport } from "./transport.js";
 import type { Schemas } from "./types.js";
 
 /** After this silence the client pings, and after twice as long it gives the connection up. */
@@ -20,13 +21,14 @@ export class Connection {
 
   /** Connect and send `requests`. Browsers can't set headers, so the key is a subprotocol. */
   constructor(
-    url: string,
+    { url, webSocket = (url, protocols) => new WebSocket(url, protocols) }: Transport,
     key: string | undefined,
     requests: Schemas["ClientMessage"][],
     capacity: number,
   ) {
     const protocols = key ? ["ewallet", `bearer.${key}`] : ["ewallet"];
-    this.#socket = new WebSocket(`${url.replace(/^http/, "ws")}/wallet/subscribe`, protocols);
+    const socket = webSocket(`${url.replace(/^http/, "ws")}/wallet/subscribe`, protocols);
+    this.#socket = socket as InstanceType<typeof WebSocket>;
     this.#socket.onopen = () => {
       this.wasOpen = true;
       for (const request of requests) this.#send(request);

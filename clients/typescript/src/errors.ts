@@ -71,5 +71,16 @@ export function describeProblem({ code, detail, errors, leg }: Problem): string 
 export function checkedId(id: string): string {
   if (typeof id === "string" && /^[\w-]{1,64}$/.test(id)) return id;
   const detail = `${JSON.stringify(id)} is not an id. Use 1 to 64 of A-Z, a-z, 0-9, _ and -.`;
-  throw new RejectedError(detail, { problem: { code: "invalid_request", detail } });
+  throw invalidRequest(detail);
+}
+
+/** Throw RejectedError for options that would be ignored, such as a misplaced `hold_id`. */
+export function checkNoOthers(options: object): void {
+  const [name] = Object.entries(options).find(([, value]) => value !== undefined) ?? [];
+  if (name) throw invalidRequest(`${name} is not an option of this method. Move or remove it.`);
+}
+
+/** Return the error for input that the client rejects without sending it. */
+export function invalidRequest(detail: string): RejectedError {
+  return new RejectedError(detail, { problem: { code: "invalid_request", detail } });
 }

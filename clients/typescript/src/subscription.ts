@@ -7,9 +7,15 @@
  */
 
 import { Connection } from "./connection.js";
-import { RejectedError, UnavailableError, checkedId, describeProblem } from "./errors.js";
+import {
+  RejectedError,
+  UnavailableError,
+  checkNoOthers,
+  checkedId,
+  describeProblem,
+} from "./errors.js";
 import { Backoff, within } from "./retries.js";
-import { checkedKey, documentWith } from "./transport.js";
+import { documentWith, invalidKey } from "./transport.js";
 import type { Transport } from "./transport.js";
 import type { AccountUpdate, Schemas, SubscribeOptions } from "./types.js";
 
@@ -22,8 +28,9 @@ const BUFFER_SIZE = 10_000;
 export async function* subscribe(
   transport: Transport,
   accountIds: readonly string[],
-  { fromCursor = {}, bufferSize = BUFFER_SIZE, onLoss, signal }: SubscribeOptions,
+  { fromCursor = {}, bufferSize = BUFFER_SIZE, onLoss, signal, ...others }: SubscribeOptions,
 ): AsyncGenerator<AccountUpdate, void> {
+  checkNoOthers(others);
   if (!(bufferSize >= 1)) throw new RangeError("bufferSize must be at least 1");
   const accounts = [...new Set(accountIds.map(checkedId))];
   // Every connection starts with a state per account. Without room for them, none would progress.
@@ -42,8 +49,9 @@ export async function* subscribe(
     signal?.addEventListener("abort", close);
     try {
       const key = await within(transport.timeoutMs, signal, () => transport.key());
+      if (key && /[^\w!#$%&'*+.^`|~-]/.test(key)) throw invalidKey("a WebSocket's subprotocol");
       const requests = subscribeMessages(accounts, cursors);
-      connection = new Connection(transport.url, key && checkedKey(key), requests, capacity);
+      connection = new Connection(transport, key, requests, capacity);
       for (;;) {
         const message = await connection.receive(signal);
         if (message.type === "error") throw errorOf(message, started);

@@ -1,6 +1,13 @@
 /** HTTP requests to one wallet: retries, and errors for failed responses. */
 
-import { RejectedError, UnavailableError, UnknownOutcomeError, describeProblem } from "./errors.js";
+import {
+  RejectedError,
+  UnavailableError,
+  UnknownOutcomeError,
+  checkNoOthers,
+  describeProblem,
+  invalidRequest,
+} from "./errors.js";
 import type { WalletError } from "./errors.js";
 import { Backoff, isDecision, isRetryable, within } from "./retries.js";
 import type { CallOptions, ClientOptions, Problem, TransferOptions } from "./types.js";
@@ -10,11 +17,15 @@ const TIMEOUT_MS = 30_000;
 /** The longest `Prefer: wait` that the API accepts. */
 const WAIT_S_MAX = 60;
 
+/** One word of printable ASCII, which a header carries unchanged. */
+const HEADER_VALUE = /^[!-~]+$/;
+
 /** Returns the document in a successful response, or undefined if no wallet would have sent it. */
 export type Parser<T> = (text: string) => T | undefined;
 
 /** A request that changes the wallet. */
-export interface Write extends TransferOptions {
+export interface Write {
+  options: TransferOptions;
   method: "POST" | "PUT" | "PATCH" | "DELETE";
   path: string;
   body?: unknown;
@@ -28,21 +39,37 @@ type Attempt<T> = { document: T } | { error: WalletError; retryAfterMs: number }
 export class Transport {
   readonly url: string;
   readonly timeoutMs: number;
+  readonly webSocket: ClientOptions["webSocket"];
   readonly #key: ClientOptions["key"];
+  readonly #fetch: ClientOptions["fetch"];
+  readonly #cache: RequestInit;
 
-  constructor(url: string | URL, { key, timeoutMs = TIMEOUT_MS }: ClientOptions) {
+  constructor(url: string | URL, { key, timeoutMs = TIMEOUT_MS, fetch, webSocket }: ClientOptions) {
     const { href, protocol, username, password } = new URL(url);
     // fetch rejects such a URL, and every error would quote it.
     if (username || password) throw new TypeError("The URL must not hold credentials. Use `key`.");
+    if (/[?#]/.test(href)) throw new TypeError("The URL must not have a query or a fragment.");
     if (!/^https?:$/.test(protocol)) throw new TypeError(`${url} must start with http(s)://`);
     if (!(timeoutMs > 0)) throw new RangeError("timeoutMs must be above zero");
     this.url = href.replace(/\/+$/, "");
     this.timeoutMs = timeoutMs;
+    this.webSocket = webSocket;
     this.#key = key;
+    this.#fetch = fetch;
+    this.#cache = withoutCache(href);
   }
 
+  /** Return the key. Throw RejectedError if it is malformed, or UnavailableError. */
   async key(): Promise<string | undefined> {
-    return typeof this.#key === "function" ? this.#key() : this.#key;
+    let key;
+    try {
+      key = await (typeof this.#key === "function" ? this.#key() : this.#key);
+    } catch (cause) {
+      if (isNextSignal(cause) || cause instanceof RejectedError) throw cause;
+      throw new UnavailableError(`The function \`key\` failed (${cause})`, { cause });
+    }
+    if (key && !HEADER_VALUE.test(key)) throw invalidKey("a header");
+    return key;
   }
 
   /**
@@ -54,7 +81,10 @@ export class Transport {
     const { signal, ...parameters } = values;
     const search = new URLSearchParams();
     for (const [name, value] of Object.entries(parameters)) {
-      if (value !== undefined) search.set(name, String(value));
+      if (value === undefined || value === null) continue;
+      const isExact = ["string", "bigint"].includes(typeof value) || Number.isSafeInteger(value);
+      if (!isExact) throw invalidRequest(`${name} must be a string or an integer.`);
+      search.set(name, String(value));
     }
     const target = `${path}?${search}`.replace(/\?$/, "");
     const backoff = new Backoff(this.timeoutMs + waitS * 1_000);
@@ -78,7 +108,12 @@ export class Transport {
     parse: Parser<T>,
     backoff = new Backoff(this.timeoutMs),
   ): Promise<T> {
-    const { method, path, coordination, signal } = write;
+    const { method, path } = write;
+    const { coordination, signal, ...others } = write.options;
+    checkNoOthers(others);
+    if (!HEADER_VALUE.test(coordination ?? "none")) {
+      throw invalidRequest(`${JSON.stringify(coordination)} is not a commit protocol.`);
+    }
     signal?.throwIfAborted();
     // Encoded once, so that a retry is the same request even if the caller changes its object.
     const body = JSON.stringify(write.body) ?? null;
@@ -92,7 +127,10 @@ export class Transport {
         ...(coordination && { "Wallet-Coordination": coordination }),
       };
       const request = { method, headers, body };
-      const attempt = await this.attempt(path, request, parse, backoff.remainingMs, signal);
+      const sent = this.attempt(path, request, parse, backoff.remainingMs, signal);
+      const attempt = await sent.catch((cause) => {
+        throw isInDoubt ? unknownOutcome(write, this.unreachable(cause)) : cause;
+      });
       if ("document" in attempt) return attempt.document;
       const { error, retryAfterMs } = attempt;
       if (error instanceof RejectedError) {
@@ -109,7 +147,7 @@ export class Transport {
     }
   }
 
-  /** Send a request once. Failures are returned, not thrown. */
+  /** Send a request once. Failures are returned, and only a signal of Next.js is thrown. */
   async attempt<T>(
     path: string,
     request: RequestInit,
@@ -121,15 +159,18 @@ export class Transport {
       return await within(timeoutMs, signal, async (signal) => {
         const headers = new Headers(request.headers);
         const key = await this.key();
-        if (key) headers.set("Authorization", `Bearer ${checkedKey(key)}`);
+        if (key) headers.set("Authorization", `Bearer ${key}`);
         // Following a redirect could turn a write into a GET.
-        const options = { ...request, headers, signal, redirect: "manual" } as const;
-        const response = await fetch(this.url + path, options);
+        const init = { ...request, ...this.#cache, headers, signal, redirect: "manual" } as const;
+        // Frameworks replace the global late, and platforms reject a call on another object.
+        const send = this.#fetch ?? fetch;
+        const response = await send(this.url + path, init);
         return resultOf(response, await response.text(), parse);
       });
     } catch (cause) {
-      const error = cause instanceof RejectedError ? cause : this.unreachable(cause);
-      return { error, retryAfterMs: 0 };
+      if (isNextSignal(cause)) throw cause;
+      const isOwn = cause instanceof RejectedError || cause instanceof UnavailableError;
+      return { error: isOwn ? cause : this.unreachable(cause), retryAfterMs: 0 };
     }
   }
 
@@ -140,11 +181,37 @@ export class Transport {
   }
 }
 
-/** Return a parser that checks one field only, so that client and wallet versions may differ. */
-export function documentWith<T>(field: keyof T & string): Parser<T> {
+/**
+ * Return the option that bypasses caches. Next.js 14 needs it, since it ignores `Cache-Control`.
+ *
+ * Cloudflare Workers with a compatibility date before 2024-11-11 throw on it, and obey the header.
+ */
+function withoutCache(url: string): RequestInit {
+  const init = { cache: "no-store" } as const;
+  try {
+    new Request(url, init);
+    return init;
+  } catch {
+    return {};
+  }
+}
+
+/** Return whether Next.js threw this to leave static rendering, which a retry would prevent. */
+function isNextSignal(error: unknown): boolean {
+  const { digest, $$typeof } = Object(error);
+  return typeof digest === "string" || $$typeof === Symbol.for("react.postpone");
+}
+
+/**
+ * Return a parser that checks one field only, so that client and wallet versions may differ.
+ *
+ * With `status`, the document must also say that this is what happened.
+ */
+export function documentWith<T>(field: keyof T & string, status?: string): Parser<T> {
   return (text) => {
     const document = parseJson(text);
-    return document instanceof Object && field in document ? (document as T) : undefined;
+    if (!(document instanceof Object && field in document)) return undefined;
+    return !status || Reflect.get(document, "status") === status ? (document as T) : undefined;
   };
 }
 
@@ -156,14 +223,19 @@ export function parseJson(text: string): unknown {
   }
 }
 
-/** Return a key. Throw RejectedError if a header can't hold it, since that error would quote it. */
-export function checkedKey(key: string): string {
-  if (/^[!-~]+$/.test(key)) return key;
-  const detail = "The key has a space, a line break or a character outside ASCII. Check it.";
-  throw new RejectedError(detail, { problem: { code: "unauthenticated", detail } });
+/** Return the error for a key that can't be sent. The platform's own error would quote it. */
+export function invalidKey(place: string): RejectedError {
+  const detail = `The key has a line break or another character that ${place} can't hold. Check it.`;
+  return new RejectedError(detail, { problem: { code: "unauthenticated", detail } });
 }
 
-function resultOf<T>({ status, headers }: Response, text: string, parse: Parser<T>): Attempt<T> {
+function resultOf<T>(response: Response, text: string, parse: Parser<T>): Attempt<T> {
+  const { status, headers, type, redirected } = response;
+  // Browsers hide a redirect's status, and a custom `fetch` may have followed it.
+  if ((status >= 300 && status < 400) || type === "opaqueredirect" || redirected) {
+    const message = "The response is a redirect, which the client does not follow. Check the URL";
+    return { error: new UnavailableError(message, { status }), retryAfterMs: 0 };
+  }
   const document = status === 200 || status === 201 ? parse(text) : undefined;
   if (document !== undefined) return { document };
   const problem = status >= 400 ? documentWith<Problem>("code")(text) : undefined;
@@ -183,7 +255,8 @@ function moreTelling(latest: WalletError, earlier: WalletError | undefined): Wal
   return isTimeout && earlier ? earlier : latest;
 }
 
-function unknownOutcome({ signal, transactionId }: Write, last: WalletError): UnknownOutcomeError {
+function unknownOutcome({ options, transactionId }: Write, last: WalletError): UnknownOutcomeError {
+  const { signal } = options;
   const of = transactionId === undefined ? "" : ` of ${transactionId}`;
   const why = signal?.aborted ? "The call was aborted" : last.message;
   const cause = signal?.aborted ? signal.reason : last;

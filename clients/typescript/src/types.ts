@@ -45,6 +45,10 @@ export interface ClientOptions {
   key?: string | (() => string | Promise<string>) | undefined;
   /** The deadline for a request with all its retries, and for each outage of a stream: 30,000. */
   timeoutMs?: number | undefined;
+  /** Sends HTTP requests instead of the global `fetch`. It must pass on all of `init`. */
+  fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
+  /** Returns a new WebSocket, of the platform or of the package `ws`, for a subscription. */
+  webSocket?: ((url: string, protocols: string[]) => object) | undefined;
 }
 
 export interface CallOptions {

@@ -127,3 +127,78 @@ test("an operator sees totals, transfers and the status", async () => {
   assert.ok(Array.isArray((await wallet.unfinishedTransfers()).transfers));
   assert.equal((await wallet.status()).partitions.length, 2);
 });
+
+test("a fetch that caches by default, as in Next.js 14, shows the current balance", async () => {
+  const { payee, payment } = await twoAccounts();
+  const cache = new Map<string, Response>();
+  const client = clientOf(WALLET_URL, {
+    async fetch(url, init) {
+      assert.equal(this, undefined, "browsers and Workers reject any other receiver");
+      if (Reflect.get(init, "cache") === "no-store" || !cache.has(url)) {
+        cache.set(url, await fetch(url, init));
+      }
+      return cache.get(url)!.clone();
+    },
+    timeoutMs: 30_000,
+  });
+  assert.equal((await client.account(payee)).balance, "0.00");
+  await wallet.transfer(payment("t"));
+  assert.equal((await client.account(payee)).balance, "1.00");
+  assert.equal(cache.size, 1);
+});
+
+test("the error with which Next.js leaves static rendering passes through", async () => {
+  const signal = Object.assign(new Error("Dynamic usage"), { digest: "DYNAMIC_SERVER_USAGE" });
+  const client = clientOf(WALLET_URL, { fetch: () => Promise.reject(signal), timeoutMs: 1_000 });
+  await assert.rejects(client.totals(), (error) => error === signal);
+  const failures = [new TypeError("lost"), signal];
+  const later = clientOf(WALLET_URL, { fetch: () => Promise.reject(failures.shift()) });
+  await assert.rejects(later.voidHold("a", "h"), { name: "UnknownOutcomeError" });
+});
+
+test("a platform that throws on the cache option, as older Workers do, works", async () => {
+  const check = (_url: string, init: RequestInit) => assert.ok(!("cache" in init));
+  const { Request } = globalThis;
+  const construct = (_: unknown, [url, init]: [string, RequestInit]) => (check(url, init), {});
+  Object.assign(globalThis, { Request: new Proxy(Request, { construct }) });
+  const client = clientOf(WALLET_URL, {
+    fetch: (url, init) => (check(url, init), fetch(url, init)),
+    timeoutMs: 30_000,
+  });
+  Object.assign(globalThis, { Request });
+  await client.totals();
+});
+
+test("null is no parameter, and nothing else becomes text by accident", async () => {
+  const { payee } = await twoAccounts();
+  const absent = { prefix: payee, owner: null, page_token: null } as never;
+  assert.equal((await collect(wallet.accounts(absent))).length, 1);
+  for (const prefix of [NaN, true, ["a"]] as never[]) {
+    await assert.rejects(wallet.accounts({ prefix }).next(), { code: "invalid_request" });
+  }
+});
+
+test("a hold or a protocol that can't be sent as given stops the payment", async () => {
+  const { payee, payment } = await twoAccounts();
+  const expected = { name: "RejectedError", code: "invalid_request" };
+  for (const options of [{ hold_id: "h" }, { coordination: "t\ncc" }, { coordination: "" }]) {
+    await assert.rejects(wallet.transfer(payment("t"), options as never), expected);
+  }
+  const [outcome] = await wallet.transferBatch([{ ...payment("t"), hold_id: "h" } as never]);
+  assert.equal(outcome?.errors?.[0]?.field, "hold_id");
+  assert.equal(await balanceOf(payee), "0.00");
+  await assert.rejects(wallet.subscribe([payee], { from_cursor: {} } as never).next(), expected);
+});
+
+test("a subscription uses the caller's WebSocket, and no error quotes its key", async () => {
+  const { payee } = await twoAccounts();
+  const { default: WebSocket } = await import("ws" as string);
+  const webSocket = (_url: string, protocols: string[]) =>
+    new WebSocket(`${WALLET_URL}/wallet/subscribe`, protocols);
+  const elsewhere = clientOf("http://wallet.test", { webSocket, timeoutMs: 30_000 });
+  const live = elsewhere.subscribe([payee]);
+  assert.equal((await live.next()).value?.balance, "0.00");
+  await live.return();
+  const expected = { code: "unauthenticated", message: /^(?!.*sec)/ };
+  await assert.rejects(clientOf(WALLET_URL, { key: "sec,ret" }).subscribe([payee]).next(), expected);
+});

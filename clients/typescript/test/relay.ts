@@ -66,7 +66,7 @@ export class Relay {
     this.bodies.push(body);
     this.onRequest();
     if (typeof fault === "object") {
-      response.writeHead(fault.status, { "Retry-After": fault.retryAfter ?? "0" });
+      response.writeHead(fault.status, { "Retry-After": fault.retryAfter ?? "0", Location: "/" });
       response.end(JSON.stringify(fault.body));
       return;
     }

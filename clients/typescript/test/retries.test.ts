@@ -6,6 +6,8 @@ import { createServer } from "node:net";
 import type { AddressInfo } from "node:net";
 import { test } from "node:test";
 
+import type { WalletClient } from "ewallet-client";
+
 import { Relay } from "./relay.js";
 import { KEY, balanceOf, clientOf, twoAccounts, wallet } from "./wallet.js";
 
@@ -157,4 +159,47 @@ test("a failure hides no known outcome, and no later batch overtakes a pending t
   assert.deepEqual(last, ["completed", "unauthenticated", "unauthenticated"]);
   assert.equal(outcomes[4_000]?.status, "pending");
   assert.deepEqual(relay.bodies.slice(1), [JSON.stringify([payment("t3999")])]);
+});
+
+test("a write returns only if the response says that it happened", async () => {
+  const transfer = { transaction_id: "t" } as never;
+  const followed = Object.defineProperty(Response.json({ hold_id: "h" }), "redirected", {
+    value: true,
+  });
+  const cases: [(client: WalletClient) => Promise<unknown>, Response][] = [
+    [(client) => client.transfer(transfer), Response.json(transfer)],
+    [(client) => client.transaction(transfer), Response.json(transfer)],
+    [(client) => client.transferBatch([transfer]), Response.json([transfer])],
+    [(client) => client.defineAsset("PTS", 0), Response.json({ decimals: 0 })],
+    [(client) => client.voidHold("a", "h"), Response.json({ hold_id: "h", status: "open" })],
+    [(client) => client.placeHold("a", "h", { amount: "1" }), followed],
+    [
+      (client) => client.changeAccount("a", { status: "frozen" }),
+      Response.json({ account_id: "a", status: "open" }),
+    ],
+  ];
+  for (const [call, first] of cases) {
+    const responses = [first, new Response("", { status: 401 })];
+    const client = clientOf("http://wallet.test", { fetch: async () => responses.shift()! });
+    await assert.rejects(call(client), { name: "UnknownOutcomeError" });
+  }
+});
+
+test("a redirect is reported and not followed", async (t) => {
+  const relay = await Relay.start(t, { status: 303 });
+  const change = clientOf(relay.url).changeAccount("a", { status: "frozen" });
+  await assert.rejects(change, { name: "UnknownOutcomeError", status: 303, message: /redirect/ });
+  assert.equal(relay.bodies.length, 1);
+});
+
+test("a key function that fails is named as the reason", async () => {
+  const client = clientOf("http://wallet.test", { key: () => Promise.reject(new Error("down")) });
+  await assert.rejects(client.changeAccount("a", {}), { message: /`key` failed \(Error: down/ });
+});
+
+test("a statement without its last line is no result", async () => {
+  const cut = "at,kind\r\n,transfer,1.00,1.00,USD,closing_balance,t,\r\n";
+  const responses = [new Response(cut), new Response("", { status: 401 })];
+  const client = clientOf("http://wallet.test", { fetch: async () => responses.shift()! });
+  await assert.rejects(client.statementCsv("a"), { status: 401 });
 });

@@ -440,7 +440,7 @@ async def _whole_statement(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[byte
         async for chunk in chunks:
             tail = (tail + chunk)[-_LAST_LINE_BYTES_MAX:]
             yield chunk
-    if not re.search(rb",closing_balance,.*\n\Z", tail):
+    if not re.search(rb"\n[^,\n]*,closing_balance,.*\n\Z", tail):
         raise UnavailableError("The statement is incomplete. Request it again")
 
 
