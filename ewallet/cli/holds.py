@@ -30,6 +30,7 @@ def holds() -> None:
 @_ACCOUNT
 @_HOLD
 @click.argument("amount")
+@click.option("--currency", help="Reject the hold unless the account is in this currency.")
 @click.option("--expires-at", help="Release the funds at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--reference", help="Up to 140 characters that say what the hold is for.")
 @wallet_options

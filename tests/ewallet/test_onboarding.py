@@ -105,3 +105,13 @@ async def test_accounts_are_listed_by_prefix(wallet: Wallet) -> None:
         await wallet.open(account_id)
     page = json.loads((await run(wallet, "accounts list --prefix shop- --json")).stdout)
     assert [each["account_id"] for each in page["accounts"]] == ["shop-1"]
+
+
+async def test_a_hold_in_a_stated_currency_is_captured_by_one_leg(wallet: Wallet) -> None:
+    await wallet.open("shop", overdraft="9.00")
+    await wallet.open("ann")
+    wrong = await run(wallet, "holds place shop h1 8.00 --currency EUR")
+    assert (wrong.exit_code, "currency_mismatch" in wrong.stderr) == (1, True)
+    assert (await run(wallet, "holds place shop h2 8.00 --currency USD")).exit_code == 0
+    paid = await run(wallet, "transaction --leg shop ann 6.50 USD --hold-id h2")
+    assert paid.stdout.startswith("completed: 1 transfer, hold h2 (")

@@ -59,6 +59,16 @@ test("holds are placed, listed, captured and voided", async () => {
   await assert.rejects(wallet.voidHold(payer, "a"), { code: "hold_captured" });
 });
 
+test("a hold in a stated currency is captured by a transaction with one leg", async () => {
+  const { payer, payee, route } = await twoAccounts();
+  const euros = wallet.placeHold(payer, "a", { amount: "8.00", currency: "EUR" });
+  await assert.rejects(euros, { code: "currency_mismatch" });
+  await wallet.placeHold(payer, "b", { amount: "8.00", currency: "USD" });
+  const transfers = [{ ...route, amount: "6.50" }];
+  await wallet.transaction({ transaction_id: "t", hold_id: "b", transfers });
+  assert.equal(await balanceOf(payee), "6.50");
+});
+
 test("accounts are opened in a custom asset, each on its own", async () => {
   const defined = await wallet.defineAsset("PTS", 0);
   assert.deepEqual([await wallet.asset("PTS")], [defined]);

@@ -203,6 +203,7 @@ class AsyncWalletClient:
         hold_id: str,
         amount: Amount,
         *,
+        currency: str | None = None,
         expires_at: str | None = None,
         reference: str | None = None,
     ) -> Hold:
@@ -210,9 +211,15 @@ class AsyncWalletClient:
 
         `hold_id` is the account's idempotency key: calling again with the same arguments reserves
         nothing, and returns the hold as it is now, which need not be `open`. To capture the hold,
-        pass its id to `transfer` or `transaction`.
+        pass its id to `transfer` or `transaction`. With `currency`, the hold is rejected unless the
+        account is in that currency.
         """
-        body = _json(amount=amount_text(amount), expires_at=expires_at, reference=reference)
+        body = _json(
+            amount=amount_text(amount),
+            currency=currency,
+            expires_at=expires_at,
+            reference=reference,
+        )
         request = Write("PUT", _hold_path(account_id, hold_id), body)
         return await self._transport.write(request, document_with("hold_id"))
 
