@@ -20,7 +20,6 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from errno import EACCES, EROFS
 from io import UnsupportedOperation
-from itertools import starmap
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -226,47 +225,44 @@ class CheckedFile(CheckedContent):
         with suppress(AttributeError):  # it was never opened
             os.close(self._descriptor)
 
-    def read_ranges(self, ranges: Sequence[tuple[int, int]]) -> Iterator[bytes]:
-        """Yield the content of small ranges, each an offset and a size. Raise CorruptFileError.
+    def blocks_at(self, offsets: Sequence[int]) -> Iterator[bytearray]:
+        """Yield the verified block that contains each offset. Raise CorruptFileError.
 
-        A range within one cached block takes one system call. When a block is not in the page
-        cache, all remaining ranges are read ahead concurrently.
+        The blocks share one buffer, so each is valid only until the next. A cached block takes one
+        system call, which consecutive offsets share. When a block is not in the page cache, all
+        remaining ones are read ahead concurrently.
         """
-        view = memoryview(bytearray(_BLOCK_BYTES))
-        buffers, descriptor, salt = [view], self._descriptor, self.salt
-        for index, (at, size) in enumerate(ranges):
-            number, start = divmod(at, CONTENT_BYTES)
-            position = number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS
-            try:
-                count = os.preadv(descriptor, buffers, position * _BLOCK_BYTES, _NO_WAIT)
-            except OSError:
-                for each in ranges[index:]:
-                    self._prefetch(*each)
-                yield from starmap(self.read, ranges[index:])
-                return
-            if (
-                count == _BLOCK_BYTES
-                and start + size <= CONTENT_BYTES
-                and number < self._block_count
-                and _is_intact(view, number, salt)
-            ):
-                yield view[start : start + size].tobytes()
-            else:
-                yield self.read(at, size)  # which repairs a damaged block
+        block, current, is_cached = bytearray(_BLOCK_BYTES), -1, True
+        buffers, descriptor, salt = [block], self._descriptor, self.salt
+        for index, at in enumerate(offsets):
+            if (number := at // CONTENT_BYTES) != current:
+                current, count = number, 0
+                position = number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS
+                try:
+                    if is_cached and number < self._block_count:
+                        count = os.preadv(descriptor, buffers, position * _BLOCK_BYTES, _NO_WAIT)
+                except OSError:
+                    is_cached = False
+                    self._prefetch(offsets[index:])
+                if count != _BLOCK_BYTES or not _is_intact(block, number, salt):
+                    # This read may wait for the disk, and repairs a damaged block.
+                    block[:CONTENT_BYTES] = self.read(number * CONTENT_BYTES, CONTENT_BYTES)
+            yield block
 
-    def _prefetch(self, at: int, size: int) -> None:
-        """Advise the kernel to read a range of content ahead, where that is supported."""
+    def _prefetch(self, offsets: Sequence[int]) -> None:
+        """Advise the kernel to read the blocks at these offsets ahead, where that is supported."""
         if hasattr(os, "posix_fadvise"):
-            stripe, position = divmod(at // CONTENT_BYTES, _CONTENT_BLOCKS)
-            start = (stripe * _STRIPE_BLOCKS + position) * _BLOCK_BYTES
-            size = -(-(at % CONTENT_BYTES + size) // CONTENT_BYTES) * _BLOCK_BYTES
-            os.posix_fadvise(self._descriptor, start, size, os.POSIX_FADV_WILLNEED)
+            for number in dict.fromkeys(at // CONTENT_BYTES for at in offsets):
+                start = (number + number // _CONTENT_BLOCKS * _PARITY_BLOCKS) * _BLOCK_BYTES
+                os.posix_fadvise(self._descriptor, start, _BLOCK_BYTES, os.POSIX_FADV_WILLNEED)
 
     def _pread_cached(self, position: int, count: int) -> bytes:
         blocks, at = bytearray(count * _BLOCK_BYTES), position * _BLOCK_BYTES
-        with suppress(OSError):  # also raised if the file system doesn't support the flag
+        try:
             if _NO_WAIT and os.preadv(self._descriptor, [blocks], at, _NO_WAIT) == len(blocks):
                 return bytes(blocks)
+        except OSError:  # also raised if the file system doesn't support the flag
+            pass
         raise NotCachedError
 
     def _pread(self, position: int, count: int) -> bytes:
@@ -353,6 +349,6 @@ def _checksum(content: bytes | memoryview, number: int, salt: int) -> bytes:
     return zlib.crc32(content, seed & 0xFFFF_FFFF).to_bytes(_CHECKSUM_BYTES, "little")
 
 
-def _is_intact(block: bytes | memoryview, number: int, salt: int) -> bool:
+def _is_intact(block: bytes | bytearray | memoryview, number: int, salt: int) -> bool:
     """Return whether a block ends with its `_checksum`."""
     return zlib.crc32(block, (number + salt) & 0xFFFF_FFFF if number else 0) == _CRC_RESIDUE

@@ -1,6 +1,6 @@
 """Serialisation of rows in groups, from which one row can be decoded without the others.
 
-    list     kind, count, the low byte of each sequence, the rows' offsets, rows as MessagePack
+    list     kind, count, the low byte of each sequence, offsets in the group, rows as MessagePack
     table    kind, count, the length of a `struct` format, that format, rows of that fixed size
 
 A table holds consecutive rows that share a timestamp. It is much faster to write than a list,
@@ -14,7 +14,7 @@ import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import accumulate, count, islice, repeat
 from operator import attrgetter
 from typing import Any, Final, TypeVar
@@ -37,8 +37,8 @@ _LIST: Final = 1
 _TABLE: Final = 2
 _HEAD_BYTES: Final = 2
 _BYTE_MAX: Final = 0xFF
-_OFFSET: Final = struct.Struct("<I")
-_LIST_ROW_BYTES: Final = 1 + _OFFSET.size
+_OFFSET_BYTES: Final = 4
+_LIST_ROW_BYTES: Final = 1 + _OFFSET_BYTES
 """What a list stores about each row."""
 _START_AND_END: Final = struct.Struct("<2I")
 _INTEGER_FORMATS: Final = {1: "b", 2: "h", 4: "i", 8: "q"}
@@ -60,7 +60,9 @@ class _RowHead(Struct, array_like=True, gc=False):
     at_ms: int
 
 
-StoredRow = bytes | list[Any]
+_Data = bytes | bytearray
+
+StoredRow = _Data | list[Any]
 """A row as read from a file: a `Row` as MessagePack, or the fields of a table's row."""
 
 _R = TypeVar("_R", bound=Row)
@@ -149,7 +151,7 @@ class RowGroups:
         """Append rows as lists. The sequences in one list differ only in their low byte."""
         encoded, sequences = [*map(_encode, rows)], [*map(_sequence, rows)]
         offsets = [*accumulate(map(len, encoded), initial=0)]
-        packed_offsets = struct.pack(f"<{len(offsets)}I", *offsets)
+        offset_column = np.array(offsets, np.int64)
         low_bytes = struct.pack(f"<{len(rows)}q", *sequences)[::8]
         indexes = range(len(offsets))
 
@@ -160,15 +162,16 @@ class RowGroups:
         while start < len(rows):
             first = sequences[start]
             room = self._make_room(
-                _HEAD_BYTES + _OFFSET.size, len(encoded[start]) + _LIST_ROW_BYTES
+                _HEAD_BYTES + _OFFSET_BYTES, len(encoded[start]) + _LIST_ROW_BYTES
             )
             most = min(start + _BYTE_MAX, bisect_right(sequences, first | _BYTE_MAX, start))
             limit = bytes_before(start) + room
             end = bisect_right(indexes, limit, start + 2, most + 1, key=bytes_before) - 1
+            shift = _HEAD_BYTES + _OFFSET_BYTES + (end - start) * _LIST_ROW_BYTES - offsets[start]
             parts = [
                 bytes([_LIST, end - start]),
                 low_bytes[start:end],
-                packed_offsets[start * _OFFSET.size : (end + 1) * _OFFSET.size],
+                (offset_column[start : end + 1] + shift).astype("<u4").tobytes(),
                 *encoded[start:end],
             ]
             self.positions.append((first, rows[start].at_ms, self.size))
@@ -221,7 +224,7 @@ def _layout(row_format: bytes) -> tuple[struct.Struct, Sequence[int]]:
 
 
 def _table_row(
-    row_format: bytes, rows: bytes | memoryview, index: int, first_sequence: int, at_ms: int
+    row_format: bytes, rows: _Data | memoryview, index: int, first_sequence: int, at_ms: int
 ) -> list[Any]:
     layout, strings = _layout(row_format)
     fields = [first_sequence + index, at_ms, *layout.unpack_from(rows, index * layout.size)]
@@ -230,37 +233,43 @@ def _table_row(
     return fields
 
 
-def row_until(group: bytes, first_sequence: int, first_ms: int, sequence: int) -> StoredRow:
-    """Return a group's last row at or before a sequence, which is at least its first."""
-    if group[0] == _TABLE:
-        index, start = min(sequence - first_sequence, group[1] - 1), _HEAD_BYTES + 1 + group[2]
-        row_format = group[_HEAD_BYTES + 1 : start]
-        return _table_row(row_format, group[start:], index, first_sequence, first_ms)
+def row_until(data: _Data, at: int, first_sequence: int, first_ms: int, sequence: int) -> StoredRow:
+    """Return the last row at or before a sequence, in the group that starts at `data[at]`.
+
+    The sequence is at least the group's first.
+    """
+    start = at + _HEAD_BYTES
+    if data[at] == _TABLE:
+        index, rows_at = min(sequence - first_sequence, data[at + 1] - 1), start + 1 + data[start]
+        row_format = bytes(data[start + 1 : rows_at])
+        return _table_row(row_format, data[rows_at:], index, first_sequence, first_ms)
     low_byte = sequence & _BYTE_MAX if sequence < first_sequence | _BYTE_MAX else _BYTE_MAX
-    after = bisect_right(group, low_byte, _HEAD_BYTES, _HEAD_BYTES + group[1])
-    return _list_row(group, after - _HEAD_BYTES - 1)
+    end = start + data[at + 1]
+    if (found := data.rfind(low_byte, start, end)) < 0:  # that event has no row
+        found = bisect_right(data, low_byte, start, end) - 1
+    return _list_row(data, at, found - start)
 
 
 def first_row(group: bytes, first_sequence: int, first_ms: int) -> StoredRow:
     """Return a group's first row. The next may have the same sequence."""
     if group[0] == _LIST:
-        return _list_row(group, 0)
-    return row_until(group, first_sequence, first_ms, first_sequence)
+        return _list_row(group, 0, 0)
+    return row_until(group, 0, first_sequence, first_ms, first_sequence)
 
 
 def row_after(group: bytes, at_ms: int) -> tuple[int, StoredRow] | None:
     """Return the first row after a time with its sequence, in a group that begins by that time."""
     indexes = range(group[1] if group[0] == _LIST else 0)
-    index = bisect_right(indexes, at_ms, key=lambda at: _decode_head(_list_row(group, at)).at_ms)
+    row_at = partial(_list_row, group, 0)
+    index = bisect_right(indexes, at_ms, key=lambda each: _decode_head(row_at(each)).at_ms)
     if index == len(indexes):
         return None
-    row = _list_row(group, index)
+    row = row_at(index)
     return _decode_head(row).sequence, row
 
 
-def _list_row(group: bytes, index: int) -> bytes:
-    offsets_at = _HEAD_BYTES + group[1]
-    rows_at = offsets_at + _OFFSET.size * (group[1] + 1)
-    shift = rows_at - _OFFSET.unpack_from(group, offsets_at)[0]  # offsets don't start at 0
-    start, end = _START_AND_END.unpack_from(group, offsets_at + _OFFSET.size * index)
-    return group[start + shift : end + shift]
+def _list_row(data: _Data, at: int, index: int) -> _Data:
+    """Return a row of the list that starts at `data[at]`."""
+    offset_at = at + _HEAD_BYTES + data[at + 1] + _OFFSET_BYTES * index
+    start, end = _START_AND_END.unpack_from(data, offset_at)
+    return data[at + start : at + end]

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from contracts.messages.batches import Numbers
-from infra.storage.checked_file import CheckedFile, CorruptFileError, write_file
+from infra.storage.checked_file import CONTENT_BYTES, CheckedFile, CorruptFileError, write_file
 from infra.storage.rows import RowGroups, Rows, StoredRow, first_row, row_after, row_until
 
 KEYS_MAX: Final = 1 << 30
@@ -78,13 +78,15 @@ class Segment:
         self.groups = numbers[: 3 * groups].reshape(3, groups)
         self.marks = numbers[3 * groups :]
         # Single numbers are read from a memoryview several times as fast as from an array.
-        self._firsts, self._times, self._starts = (each.data for each in self.groups)
+        self._firsts, self._times, _ = (each.data for each in self.groups)
+        self._starts = (_HEAD.size + np.append(self.groups[2], self.head.row_bytes)).data
+        """Where each group starts in the file, and where the last one ends."""
         self._marks = self.marks.data
 
     @property
     def memory_bytes(self) -> int:
         """Memory used by the sparse indexes."""
-        return self.groups.nbytes + self.marks.nbytes
+        return self.groups.nbytes + self._starts.nbytes + self.marks.nbytes
 
     def until(self, sequence: int) -> StoredRow | None:
         """Return the last row at or before a sequence, or None. Raise CorruptFileError."""
@@ -96,14 +98,16 @@ class Segment:
         The sequences are sorted in either direction, and none precedes the segment. A row is only
         read when it is needed, and neighbours share a read.
         """
-        firsts, times = self._firsts, self._times
+        firsts, times, starts = self._firsts, self._times, self._starts
         numbers = [bisect_right(firsts, sequence) - 1 for sequence in sequences]
-        groups = self.file.read_ranges([*map(self._byte_range, dict.fromkeys(numbers))])
-        current, group = -1, b""
-        for number, sequence in zip(numbers, sequences, strict=True):
-            if number != current:
-                current, group = number, next(groups)
-            yield row_until(group, firsts[number], times[number], sequence)
+        offsets = [starts[number] for number in numbers]
+        blocks = self.file.blocks_at(offsets)
+        for sequence, number, at, block in zip(sequences, numbers, offsets, blocks, strict=True):
+            start = at % CONTENT_BYTES
+            if start + starts[number + 1] - at <= CONTENT_BYTES:
+                yield row_until(block, start, firsts[number], times[number], sequence)
+            else:
+                yield row_until(self._group(number), 0, firsts[number], times[number], sequence)
 
     def row_after(self, at_ms: int) -> StoredRow | None:
         """Return the first row after `at_ms`, or None. Raise CorruptFileError."""
@@ -127,31 +131,29 @@ class Segment:
         The newest comes first. Raise CorruptFileError.
         """
         low, high = index_range(key, self.first_sequence, after, before)
-        return sequences_of(self.index(low, high, count), self.first_sequence)
+        return sequences_in(self._around(low, high, count), low, high, count, self.first_sequence)
 
-    def index(self, low: int, high: int, count: int) -> memoryview:
-        """Return the last `count` index entries in [low, high). Raise CorruptFileError."""
-        end = bisect_left(self._marks, high) * _MARK_DISTANCE
-        first = (bisect_left(self._marks, low) - 1) * _MARK_DISTANCE
-        first = max(first, end - _MARK_DISTANCE - count, 0)
-        size = max(min(end, self.head.index_count) - first, 0) * _NUMBER_BYTES
-        at = self._index_at + first * _NUMBER_BYTES
-        return newest_in(memoryview(self.file.read(at, size)).cast("q"), low, high, count)
+    def index(self, low: int, high: int) -> Numbers:
+        """Return the index entries in [low, high). Raise CorruptFileError."""
+        entries = self._around(low, high, self.head.index_count)
+        return np.asarray(entries[bisect_left(entries, low) : bisect_left(entries, high)])
 
     def row_bytes(self) -> Iterator[bytes]:
         """Yield the encoded rows in chunks. Raise CorruptFileError."""
         for at in range(_HEAD.size, self._index_at, _PART_BYTES):
             yield self.file.read(at, min(_PART_BYTES, self._index_at - at))
 
-    def _group(self, number: int) -> bytes:
-        return self.file.read(*self._byte_range(number))
+    def _around(self, low: int, high: int, count: int) -> memoryview:
+        """Read a part of the index that includes the last `count` entries in [low, high)."""
+        end = bisect_left(self._marks, high) * _MARK_DISTANCE
+        first = (bisect_left(self._marks, low) - 1) * _MARK_DISTANCE
+        first = max(first, end - _MARK_DISTANCE - count, 0)
+        size = max(min(end, self.head.index_count) - first, 0) * _NUMBER_BYTES
+        return memoryview(self.file.read(self._index_at + first * _NUMBER_BYTES, size)).cast("q")
 
-    def _byte_range(self, group: int) -> tuple[int, int]:
-        """Return the offset of a group in the file, and its size."""
-        starts = self._starts
-        start = starts[group]
-        end = starts[group + 1] if group + 1 < len(starts) else self.head.row_bytes
-        return _HEAD.size + start, end - start
+    def _group(self, number: int) -> bytes:
+        start = self._starts[number]
+        return self.file.read(start, self._starts[number + 1] - start)
 
     def _numbers(self, first: int, count: int) -> Numbers:
         """Read `count` int64 values. `first` is counted from the start of the index."""
@@ -178,15 +180,15 @@ def _distance(events: int) -> int:
     return 0 if events < 0 else min(events, _SEQUENCE_MASK)
 
 
-def newest_in(entries: memoryview, low: int, high: int, count: int) -> memoryview:
-    """Return the last `count` of the sorted index entries in [low, high)."""
+def sequences_in(
+    entries: memoryview, low: int, high: int, count: int, first_sequence: int
+) -> list[int]:
+    """Return the sequences in the last `count` index entries in [low, high), newest first."""
     stop = bisect_left(entries, high)
-    return entries[bisect_left(entries, low, max(stop - count, 0), stop) : stop]
-
-
-def sequences_of(entries: memoryview, first_sequence: int) -> list[int]:
-    """Return the sequences in one key's index entries, newest first."""
-    return [first_sequence + (each & _SEQUENCE_MASK) for each in entries[::-1]]
+    if not stop or entries[stop - 1] < low:
+        return []  # as in most parts of a long history
+    start = bisect_left(entries, low, max(stop - count, 0), stop)
+    return [first_sequence + (each & _SEQUENCE_MASK) for each in entries[start:stop][::-1].tolist()]
 
 
 def write_segment(path: Path, rows: Iterable[Rows], index: Numbers) -> Segment:
@@ -257,10 +259,7 @@ def _merged_index(
     bounds = [0, *marks[_PART_MARKS::_PART_MARKS].tolist(), KEYS_MAX << _KEY_SHIFT]
     for low, high in pairwise(bounds):
         check_interrupt()
-        parts = [
-            np.asarray(segment.index(low - shift, high - shift, segment.head.index_count)) + shift
-            for segment, shift in shifted
-        ]
+        parts = [segment.index(low - shift, high - shift) + shift for segment, shift in shifted]
         yield np.sort(np.concatenate(parts))
 
 

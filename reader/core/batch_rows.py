@@ -31,7 +31,7 @@ from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage.checked_file import check_may_block
 from infra.storage.rows import Rows, Table
-from infra.storage.segments import index_range, newest_in, sequences_of, sorted_index
+from infra.storage.segments import index_range, sequences_in, sorted_index
 from reader.core.fingerprints import (
     NO_RECORDS,
     KeyFingerprints,
@@ -96,7 +96,7 @@ class ColumnarRows(ABC):
         if key >= HOLDS and key != OUTCOMES:
             return []
         low, high = index_range(key, self.first_sequence, after, before)
-        return sequences_of(newest_in(self._index, low, high, count), self.first_sequence)
+        return sequences_in(self._index, low, high, count, self.first_sequence)
 
     @abstractmethod
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:

@@ -69,7 +69,8 @@ class EventRows:
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        found = self.sequences_of.get(key, [])
+        if not (found := self.sequences_of.get(key)):
+            return []
         end = bisect_left(found, before)
         return found[max(bisect_right(found, after), end - count) : end][::-1]
 

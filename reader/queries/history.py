@@ -252,7 +252,7 @@ class History:
         for part in self._parts():
             if part.first_sequence <= sequence and isinstance(part, EventRows | Segment):
                 found = part.row_after(before_ms)
-                row = row_of(found) if isinstance(found, bytes | list) else found
+                row = found if found is None or isinstance(found, Row) else row_of(found)
                 if isinstance(row, TimestampRow) and row.sequence == sequence:
                     return row
         raise CorruptFileError(f"the timestamp row of sequence {sequence} is missing")

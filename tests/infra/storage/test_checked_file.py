@@ -52,25 +52,29 @@ def test_every_flipped_bit_is_repaired_on_read(tmp_path: Path) -> None:
         assert path.read_bytes() == before, "also on the disk"
 
 
-def test_ranges_are_verified_and_repaired_like_any_read(
+def _contents_at(file: CheckedFile, offsets: list[int]) -> Iterator[bytearray]:
+    return (block[:4_092] for block in file.blocks_at(offsets))
+
+
+def test_single_blocks_are_verified_and_repaired_like_any_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "file"
     content = written(path, STRIPE + 5 * 4_092)
     file, reads = CheckedFile(path), counted_reads(monkeypatch)
-    ranges = [(9, 9), (4_092, 4_092), (STRIPE + 9, 9), (4_090, 9), (STRIPE - 2, 9)]
-    expected = [content[at : at + size] for at, size in ranges]
-    assert [*file.read_ranges(ranges[:3])] == expected[:3]
-    assert reads == [BLOCK] * 3
+    offsets = [9, 4_091, 4_092, STRIPE + 9, STRIPE - 2]
+    expected = [content[at - at % 4_092 :][:4_092] for at in offsets]
+    assert [*_contents_at(file, offsets)] == expected
+    assert reads == [BLOCK] * 4
     for at in (10, BLOCK + 10, 1_024 * BLOCK + 10):
         damage(path, at)
-    assert [*file.read_ranges(ranges)] == expected
+    assert [*_contents_at(file, offsets)] == expected
     with pytest.raises(CorruptFileError, match="truncated"):
-        next(file.read_ranges([(len(content) + 5 * 4_092, 9)]))
+        next(file.blocks_at([len(content) + 5 * 4_092]))
 
 
 @pytest.mark.skipif(not hasattr(os, "posix_fadvise"), reason="needs readahead advice")
-def test_ranges_that_are_not_cached_are_read_ahead_together(
+def test_blocks_that_are_not_cached_are_read_ahead_together(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     content, advised = written(tmp_path / "file", 9 * 4_092), list[tuple[int, int]]()
@@ -80,10 +84,11 @@ def test_ranges_that_are_not_cached_are_read_ahead_together(
 
     monkeypatch.setattr(os, "preadv", not_cached)
     monkeypatch.setattr(os, "posix_fadvise", lambda _, at, size, __: advised.append((at, size)))
-    found = CheckedFile(tmp_path / "file").read_ranges([(8 * 4_092, 9), (4_090, 9)])
-    assert next(found) == content[8 * 4_092 :][:9]
-    assert advised == [(8 * BLOCK, BLOCK), (0, 2 * BLOCK)]
-    assert [*found] == [content[4_090:][:9]]
+    found = _contents_at(CheckedFile(tmp_path / "file"), [8 * 4_092, 4_090, 9])
+    assert next(found) == content[8 * 4_092 :]
+    assert advised == [(8 * BLOCK, BLOCK), (0, BLOCK)]
+    assert [*found] == [content[:4_092]] * 2
+    assert len(advised) == 2
 
 
 def test_lost_consecutive_blocks_are_repaired_in_any_stripe(

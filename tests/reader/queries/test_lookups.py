@@ -83,7 +83,7 @@ async def test_only_a_small_lookup_that_need_not_wait_for_the_disk_runs_on_the_l
         return FOUND
 
     def from_disk() -> Response:
-        assert file.read(0, 7) == next(file.read_ranges([(0, 7)])) == b"content"
+        assert file.read(0, 7) == next(file.blocks_at([0]))[:7] == b"content"
         return from_memory()
 
     monkeypatch.setattr(os, "preadv", not_cached)
