@@ -353,10 +353,6 @@ def _expected_account(
         if query.at_sequence is not None:
             sequence = max(query.at_sequence, 0)
         return books.account(query.account_id, sequence, tip=tip)
-    opening = books.opening(query.account_id)
-    assert opening is not None
-    if opening.sequence > sequence:
-        return NotFound(0, sequence, Missing.TIMESTAMP)
     return books.entries(
         query.account_id,
         query.limit,
