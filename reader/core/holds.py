@@ -1,57 +1,74 @@
-"""The open holds of one partition. Closed and rejected holds are rows of its history."""
+"""The open holds of one partition. Closed and rejected holds are rows of its history.
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
-from itertools import chain
-from operator import attrgetter
+A partition may have a million, so each is packed into one `bytes` object:
+
+    account id, a space, hold id, a space, four numbers, the reference in UTF-8
+
+A space sorts before every character of an id, so packed holds sort by account id and hold id.
+"""
+
+import struct
+from collections.abc import Iterable
+from itertools import islice
+from typing import Final
+
+from sortedcontainers import SortedList
 
 from reader.core.rows import Hold
 
-_id = attrgetter("hold_id")
+_NUMBERS: Final = struct.Struct("<4q")
 
 
 class OpenHolds:
     """Open holds by account id and hold id."""
 
-    def __init__(self, holds: Iterable[Hold]) -> None:
-        self._by_account: dict[str, list[Hold]] = {}
-        """Sorted by id. An insertion moves at most ACCOUNT_HOLDS_MAX pointers."""
-        self._count = 0
-        for hold in holds:
-            self.add(hold)
+    def __init__(self, packed: Iterable[bytes] = ()) -> None:
+        """Resume from the result of `packed`."""
+        self._packed = SortedList(packed)
 
     def __len__(self) -> int:
-        return self._count
+        return len(self._packed)
 
-    def __iter__(self) -> Iterator[Hold]:
-        return chain.from_iterable(self._by_account.values())
+    def packed(self) -> list[bytes]:
+        """Return all holds as a snapshot stores them."""
+        return [*self._packed]
 
     def add(self, hold: Hold) -> None:
         """Add a hold that was placed."""
-        holds = self._by_account.setdefault(hold.account_id, [])
-        at = bisect_left(holds, hold.hold_id, key=_id)
-        assert at == len(holds) or holds[at].hold_id != hold.hold_id, "a hold id is used once"
-        holds.insert(at, hold)
-        self._count += 1
+        assert self._find(hold.account_id, hold.hold_id) is None, "a hold id is used once"
+        key = f"{hold.account_id} {hold.hold_id} ".encode()
+        numbers = _NUMBERS.pack(hold.sequence, hold.at_ms, hold.amount_minor, hold.expires_at_ms)
+        self._packed.add(key + numbers + hold.reference.encode())
 
     def pop(self, account_id: str, hold_id: str) -> Hold:
         """Remove and return a hold, which must be open."""
-        holds = self._by_account[account_id]
-        hold = holds.pop(bisect_left(holds, hold_id, key=_id))
-        assert hold.hold_id == hold_id, "only an open hold is closed"
-        if not holds:
-            del self._by_account[account_id]
-        self._count -= 1
-        return hold
+        packed = self._find(account_id, hold_id)
+        assert packed is not None, "only an open hold is closed"
+        self._packed.remove(packed)
+        return _unpacked(packed)
 
     def get(self, account_id: str, hold_id: str) -> Hold | None:
         """Return a hold if it is open."""
-        holds = self._by_account.get(account_id, [])
-        at = bisect_left(holds, hold_id, key=_id)
-        return holds[at] if at < len(holds) and holds[at].hold_id == hold_id else None
+        packed = self._find(account_id, hold_id)
+        return None if packed is None else _unpacked(packed)
 
     def after(self, account_id: str, hold_id: str, limit: int) -> list[Hold]:
         """Return an account's first `limit` holds after an id, in the order of their ids."""
-        holds = self._by_account.get(account_id, [])
-        at = bisect_right(holds, hold_id, key=_id)
-        return holds[at : at + limit]
+        later = self._packed.irange(_after(f"{account_id} {hold_id}"), _after(account_id))
+        return [*map(_unpacked, islice(later, limit))]
+
+    def _find(self, account_id: str, hold_id: str) -> bytes | None:
+        key = f"{account_id} {hold_id}"
+        return next(self._packed.irange(key.encode(), _after(key)), None)
+
+
+def _after(key: str) -> bytes:
+    """Return what sorts after the holds with these leading ids, and before all later ones."""
+    return f"{key}!".encode()
+
+
+def _unpacked(packed: bytes) -> Hold:
+    account_id, hold_id, rest = packed.split(b" ", 2)
+    sequence, at_ms, amount_minor, expires_at_ms = _NUMBERS.unpack_from(rest)
+    content = amount_minor, expires_at_ms, rest[_NUMBERS.size :].decode()
+    return Hold(account_id.decode(), hold_id.decode(), sequence, at_ms, *content)

@@ -340,7 +340,7 @@ class State(Struct, frozen=True, array_like=True, tag=10):
     assets: Mapping[str, Asset] = {}
     transactions: Sequence[TransactionState] = ()
     """The unfinished transactions that this partition drives, oldest first."""
-    holds: Sequence[Hold] = ()
-    """The open holds."""
+    holds: Sequence[bytes] = ()
+    """The open holds: see `OpenHolds.packed`. They and the accounts have chunks of their own."""
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

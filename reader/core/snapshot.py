@@ -1,7 +1,8 @@
 """Serialises a projection's state to snapshot chunks, and back."""
 
 from collections.abc import Iterator
-from itertools import chain
+from itertools import chain, takewhile
+from typing import Final
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -9,6 +10,10 @@ from msgspec.structs import replace
 from contracts.totals import encode_totals
 from reader.core.projection import Projection
 from reader.core.rows import State
+
+_CHUNK_HOLDS: Final = 1_024
+"""Writing or reading a chunk copies it several times, so no chunk may grow with the holds."""
+_decode_holds: Final = msgpack.Decoder(list[bytes]).decode
 
 
 def dump_state(projection: Projection) -> Iterator[bytes]:
@@ -22,13 +27,17 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         projection.outboxes.states,
         assets={**projection.assets},
         transactions=[*projection.transactions.unfinished.values()],
-        holds=[*projection.transactions.holds],
         active_ms=projection.active_ms,
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
     )
-    return chain(map(msgpack.encode, [state]), projection.accounts.dump_state())
+    holds = projection.transactions.holds.packed()
+    starts = range(0, len(holds) + _CHUNK_HOLDS, _CHUNK_HOLDS)  # an empty chunk ends them
+    parts = chain([state], (holds[at : at + _CHUNK_HOLDS] for at in starts))
+    return chain(map(msgpack.encode, parts), projection.accounts.dump_state())
 
 
 def state_in(chunks: Iterator[bytes]) -> State:
     """Decode a snapshot. Raise msgspec.DecodeError if it has another format version."""
-    return replace(msgpack.decode(next(chunks), type=State), accounts=[*chunks])
+    state = msgpack.decode(next(chunks), type=State)
+    holds = [*chain.from_iterable(takewhile(bool, map(_decode_holds, chunks)))]
+    return replace(state, holds=holds, accounts=[*chunks])

@@ -49,16 +49,16 @@ def test_the_event_loop_reads_a_batch_only_once_a_thread_has_indexed_it(tmp_path
 def test_a_page_of_holds_visits_few_of_the_others() -> None:
     comparisons = 0
 
-    class CountedId(str):
-        __slots__ = ()
-
-        def __lt__(self, other: str) -> bool:
+    class Counted(bytes):
+        def __lt__(self, other: bytes) -> bool:
             nonlocal comparisons
             comparisons += 1
-            return str.__lt__(self, other)
+            return bytes.__lt__(self, other)
 
-    ids = [f"h{number}" for number in range(ACCOUNT_HOLDS_MAX)]
-    holds = OpenHolds(Hold("anna", each, 1, 1, 1, 0, "") for each in ids)
-    page = holds.after("anna", CountedId("h5"), 20)
+    ids, placed = [f"h{number}" for number in range(ACCOUNT_HOLDS_MAX)], OpenHolds()
+    for each in ids:
+        placed.add(Hold("anna", each, 1, 1, 1, 0, ""))
+    holds, comparisons = OpenHolds(map(Counted, placed.packed())), 0
+    page = holds.after("anna", "h5", 20)
     assert [hold.hold_id for hold in page] == sorted(each for each in ids if each > "h5")[:20]
-    assert 0 < comparisons <= ACCOUNT_HOLDS_MAX.bit_length()
+    assert 0 < comparisons <= 3 * ACCOUNT_HOLDS_MAX.bit_length()
