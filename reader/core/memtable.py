@@ -116,6 +116,8 @@ class Memtable:
         """Immutable parts, oldest first, starting with those that are being flushed."""
         self.columnar_count = 0
         """Number of transfers in batches that take little memory, excluding those being flushed."""
+        self.extra_events = 0
+        """How many more ordinary events would fit in the memory of large ones, likewise."""
 
     @property
     def parts(self) -> Iterator[AnyRows]:
@@ -140,7 +142,7 @@ class Memtable:
         """Seal and return all parts for a flush. Only one flush may be in progress."""
         assert not self.writing, "one flush at a time"
         self._close()
-        self.writing, self.columnar_count = self._closed, 0
+        self.writing, self.columnar_count, self.extra_events = self._closed, 0, 0
         return self.writing
 
     def finish_flush(self) -> None:

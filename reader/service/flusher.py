@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Final
 
 from contracts.chain import genesis
+from contracts.messages.frames import EventFrame, JournalFrame
 from contracts.partitions import partition_title
 from infra.runtime.process import FatalError
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.integrity import Fault, count_fault
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
-from reader.core.projection import Projection
+from reader.core.projection import COLUMNS_MIN, Projection
 from reader.core.rows import Cursor, State
 from reader.core.snapshot import dump_state, state_in
 from reader.queries.history import store
@@ -31,6 +32,8 @@ _BATCH_TRANSFERS_PER_EVENT: Final = 4
 """How many transfers of a batch take as much memory as one ordinary event. They
 accumulate for longer, which makes compactions less frequent.
 """
+_EVENT_BYTES: Final = 192
+"""Journal bytes that count as one event. Most events are smaller, unless a reference is long."""
 
 
 def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:
@@ -95,12 +98,16 @@ class Flusher:
         self._files.discard()  # from now on lookups that need them fail
         self.is_lost.set()
 
-    async def added(self) -> None:
-        """Start a flush if one is due, after waiting for the previous flush to finish."""
-        sequence, columnar = self._projection.cursor.tip.sequence, self._memtable.columnar_count
-        new_events = (
-            sequence - self._taken_sequence - columnar + columnar // _BATCH_TRANSFERS_PER_EVENT
-        )
+    async def added(self, frame: JournalFrame, frame_bytes: int) -> None:
+        """Note that a frame was projected.
+
+        Start a flush if one is due, after waiting for the previous flush to finish.
+        """
+        sequence, memtable = self._projection.cursor.tip.sequence, self._memtable
+        if isinstance(frame, EventFrame) or frame.count < COLUMNS_MIN:
+            memtable.extra_events += max(frame_bytes // _EVENT_BYTES - frame.count, 0)
+        saved = memtable.columnar_count - memtable.columnar_count // _BATCH_TRANSFERS_PER_EVENT
+        new_events = sequence - self._taken_sequence - saved + memtable.extra_events
         state_size = len(self._projection.accounts) + len(self._projection.transactions.holds)
         if not self._snapshotter.is_due(new_events, state_size):
             return

@@ -188,7 +188,7 @@ class Partition:
         if changes:
             self._changes.push(changes)
         self._projected.advance(tip.sequence)
-        await self.flusher.added()
+        await self.flusher.added(frame, len(message.data))
 
     # --- queries ---
 

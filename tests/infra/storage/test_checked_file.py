@@ -62,7 +62,7 @@ def test_single_blocks_are_verified_and_repaired_like_any_read(
     path = tmp_path / "file"
     content = written(path, STRIPE + 5 * 4_092)
     file, reads = CheckedFile(path), counted_reads(monkeypatch)
-    offsets = [9, 4_091, 4_092, STRIPE + 9, STRIPE - 2]
+    offsets = [9, 4_091, 4_092, STRIPE + 9, STRIPE - 4_092]
     expected = [content[at - at % 4_092 :][:4_092] for at in offsets]
     assert [*_contents_at(file, offsets)] == expected
     assert reads == [BLOCK] * 4
