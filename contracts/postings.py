@@ -17,7 +17,7 @@ import numpy as np
 from msgspec import Struct
 from numpy.typing import NDArray
 
-from contracts.coordination import CREDIT_STEPS, Step
+from contracts.coordination import CREDIT_STEPS, Coordination, Step
 from contracts.messages.batches import Numbers
 from contracts.messages.changes import Kind
 from contracts.messages.events import (
@@ -26,6 +26,7 @@ from contracts.messages.events import (
     HoldExpired,
     HoldPlaced,
     HoldVoided,
+    OutboxSettled,
     Reservation,
     SharePosted,
     ShareReleased,
@@ -44,7 +45,6 @@ from contracts.messages.events import (
 from contracts.messages.steps import TakeStep
 from contracts.protocols import MOVES, PROTOCOLS
 from contracts.protocols.lifecycle import FINAL, LegState, Move
-from contracts.protocols.saga import RECEIVE, RETURN, SEND
 
 IN_TRANSIT: Final = None
 """A partition's clearing account: what it sent to other partitions minus what it received."""
@@ -108,17 +108,23 @@ def net_changes(columns: Iterable[PostingColumn], account_count: int) -> Numbers
 
 OutboxEvent = TransferSent | TransferReturned | CreditApplied
 
+OUTBOX_MOVES: Final[dict[type, Move]] = {
+    TransferSent: PROTOCOLS[Coordination.CHOREOGRAPHY].start,
+    TransferReturned: MOVES[LegState.DEBITED, Step.REFUND],
+    OutboxSettled: MOVES[LegState.DEBITED, Step.COMPLETE],
+    CreditApplied: MOVES[LegState.ABSENT, Step.CREDIT],
+}
+"""The move of the choreographed saga that each event records. Only a credit moves the payee.
+
+`OutboxSettled` names no accounts: it makes its move for each transfer that it completes.
+"""
+
 
 def outbox_postings(event: OutboxEvent) -> Postings:
-    """Return the postings of a debit, refund or credit. The customer's account comes first.
-
-    `OutboxSettled` names no accounts: it makes the move `saga.SETTLE` for each transfer that it
-    completes, which changes no posted balance. For columns, see `Accounts.post_moves`.
-    """
-    if isinstance(event, CreditApplied):
-        return move_postings(RECEIVE, event.to_account_id, event.amount_minor, event.currency)
-    move = SEND if isinstance(event, TransferSent) else RETURN
-    return move_postings(move, event.from_account_id, event.amount_minor, event.currency)
+    """Return the postings of a debit, refund or credit. The customer's account comes first."""
+    move = OUTBOX_MOVES[type(event)]
+    account_id = event.to_account_id if move.receives else event.from_account_id
+    return move_postings(move, account_id, event.amount_minor, event.currency)
 
 
 def move_postings(move: Move, account_id: str, amount_minor: int, currency: str) -> Postings:
