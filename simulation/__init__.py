@@ -7,6 +7,7 @@ skewed and jump.
 All randomness derives from one seed, and the same seed produces byte-identical journals.
 
     loop            virtual time; a hang is an error
+    broker/         the in-memory broker; the tests use it too, so this module imports nothing
     network_model   message delay and loss
     fault_schedule  injected faults
     threads         background file work, with crash points

@@ -17,7 +17,6 @@ from typing import Any, Final, TypeVar
 
 from contracts.slot_map import SlotMap
 from infra.broker.archive import Archive
-from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import retry_until_success, run_until, until_closed
 from infra.runtime.quarantine import Quarantine
@@ -26,6 +25,7 @@ from proxy.gateway.gateway import Gateway
 from proxy.live.watches import Watches
 from reader.bootstrap import serve_on
 from simulation.audit.books import check
+from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.bootstrap import make_writers
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock

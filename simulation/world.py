@@ -23,11 +23,11 @@ from contracts.subjects import (
 )
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
-from infra.broker.memory.broker import MemoryServer
-from infra.broker.memory.jetstream import Stream
 from infra.broker.port import BrokerError, StoredMessage
 from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
+from simulation.broker.broker import MemoryServer
+from simulation.broker.jetstream import Stream
 from simulation.cases import ARCHIVE_READ, REQUIRED_PER_RUN, note_death, note_old_ids
 from simulation.checks.history import damage
 from simulation.loop import VirtualLoop

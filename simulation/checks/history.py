@@ -5,11 +5,11 @@ from pathlib import Path
 from random import Random
 
 from contracts.slot_map import SlotMap
-from infra.broker.memory.jetstream import Stream
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
 from infra.storage.sorted_runs import by_fingerprint
 from simulation.audit.books import check
+from simulation.broker.jetstream import Stream
 from simulation.checks.states import state_of
 from writer.core.machine import Machine
 from writer.core.snapshot import load_state

@@ -16,10 +16,10 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import (
     queue_stream,
 )
-from infra.broker.memory.broker import MemoryServer
 from infra.runtime.settings import JournalSettings
 from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
+from simulation.broker.broker import MemoryServer
 from writer.bootstrap import make_writers, serve_status
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock

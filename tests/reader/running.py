@@ -26,9 +26,9 @@ from contracts.subjects import (
     result_subject,
     status_subject,
 )
-from infra.broker.memory.broker import MemoryServer
 from infra.runtime.settings import JournalSettings
 from reader.bootstrap import serve_on
+from simulation.broker.broker import MemoryServer
 from tests.reader.books import START_MS
 from tests.reader.journal_writer import Writer
 from tests.reader.query_client import response_to, sent

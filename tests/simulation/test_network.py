@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from contracts.subjects import command_subject, journal_stream, journal_subject, queue_stream
-from infra.broker.memory.broker import MemoryServer
 from infra.broker.port import AppendRejectedError, AppendTimeoutError, NoResponseError
+from simulation.broker.broker import MemoryServer
 from simulation.loop import VirtualLoop
 
 JOURNAL, JOURNAL_SUBJECT = journal_stream(0), journal_subject(0)

@@ -23,9 +23,9 @@ from contracts.subjects import (
     step_subject,
 )
 from infra.broker.high_water_mark import HighWaterMarkFile
-from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from infra.storage.partition_store import PartitionStore
+from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock

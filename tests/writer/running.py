@@ -19,10 +19,10 @@ from contracts.subjects import (
     command_subject,
     journal_stream,
 )
-from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.broker.port import BrokerError
 from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
+from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.bootstrap import Writers, make_writers
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock

@@ -19,7 +19,6 @@ from ewallet.backup.cut import WalletHistory
 from ewallet.backup.file import Backup, BackupWriter, Header
 from ewallet.backup.restore import check_restorable, restore_into
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
-from infra.broker.memory.broker import MemoryBroker
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import (
     AppendTimeoutError,
@@ -30,6 +29,7 @@ from infra.broker.port import (
 )
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import FatalError
+from simulation.broker.broker import MemoryBroker
 from tests.connections import connected
 from tests.ewallet.backup.backup_world import (
     HEADER,

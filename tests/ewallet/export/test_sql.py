@@ -33,8 +33,8 @@ from ewallet.cli.main import main
 from ewallet.cli.operator.sql import show
 from ewallet.export.database import DatabaseError, asset_decimals, catch_up, run_query
 from ewallet.export.rows import TABLES
-from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.runtime.process import FatalError
+from simulation.broker.broker import MemoryBroker, MemoryServer
 from tests.ewallet.backup.backup_world import PARTITIONS, history, store
 from tests.journals.recorded import FOLDER, read
 from tests.reader.desk import Desk

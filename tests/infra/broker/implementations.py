@@ -15,9 +15,9 @@ from typing import Final
 from nats.aio.client import Client
 
 from ewallet.embedded.ports import free_loopback_ports
-from infra.broker.memory.broker import MemoryServer
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import Broker
+from simulation.broker.broker import MemoryServer
 from tests.connections import DEADLINE_S, connected
 
 Connect = Callable[[], Awaitable[Broker]]

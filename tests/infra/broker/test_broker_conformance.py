@@ -16,7 +16,6 @@ from contracts.subjects import (
     queue_stream,
     step_subject,
 )
-from infra.broker.memory.broker import MemoryBroker
 from infra.broker.nats.broker import NatsBroker
 from infra.broker.port import (
     AppendRejectedError,
@@ -28,6 +27,7 @@ from infra.broker.port import (
     NotAcceptedError,
 )
 from infra.broker.slot_map import ensure_slot_map
+from simulation.broker.broker import MemoryBroker
 from tests.infra.broker.implementations import Connect
 from tests.infra.broker.sample_journal import JOURNAL, JOURNAL_SUBJECT, append, read, take
 

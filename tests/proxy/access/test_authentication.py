@@ -9,7 +9,6 @@ import aiohttp
 import pytest
 
 from contracts.slot_map import SlotMap
-from infra.broker.memory.broker import MemoryServer
 from infra.broker.slot_map import ensure_slot_map
 from proxy.access import authentication
 from proxy.access.authentication import Authenticator
@@ -18,6 +17,7 @@ from proxy.access.keys import change_keys
 from proxy.http.endpoints.table import ENDPOINTS, GROUPS
 from proxy.http.openapi import describe
 from proxy.problems import Problem
+from simulation.broker.broker import MemoryServer
 from tests.proxy.access.issuer import guarded_wallet, key_for
 from tests.proxy.live.live_wallet import serve_live
 from tests.proxy.world import World, running

@@ -19,7 +19,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from jwt.algorithms import get_default_algorithms
 
-from infra.broker.memory.broker import MemoryServer
 from infra.runtime.settings import read_settings
 from proxy.access import tokens as access_tokens
 from proxy.access.authentication import Authenticator
@@ -27,6 +26,7 @@ from proxy.access.identity import Scope
 from proxy.access.tokens import ALGORITHMS, JwksError, Tokens, keys_in
 from proxy.config import TokenSettings
 from proxy.problems import Problem
+from simulation.broker.broker import MemoryServer
 from tests.certificates import make_certificate
 from tests.proxy.access.issuer import (
     AUDIENCE,

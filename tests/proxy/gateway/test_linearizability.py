@@ -25,8 +25,8 @@ from contracts.messages.queries import (
     TransfersQuery,
 )
 from contracts.subjects import journal_stream
-from infra.broker.memory.jetstream import StreamConsumer
 from proxy.gateway.gateway import Gateway
+from simulation.broker.jetstream import StreamConsumer
 from tests.proxy.world import World, opening, running, submit, transfer, turns
 
 TRANSFERS: Final = 20

@@ -30,9 +30,9 @@ from contracts.messages.queries import (
     encode_response,
 )
 from contracts.subjects import READER_QUEUE, query_all_subject, query_subject
-from infra.broker.memory.broker import MemoryBroker
 from proxy.gateway.readers import CALLER, QUERIES_MAX
 from proxy.problems import Problem
+from simulation.broker.broker import MemoryBroker
 from tests.proxy.world import World, opening, submit, transfer, turns
 
 pytestmark = pytest.mark.virtual_time

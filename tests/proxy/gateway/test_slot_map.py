@@ -7,10 +7,10 @@ import pytest
 
 from contracts.slot_map import SlotMap
 from contracts.subjects import SLOT_MAP_SUBJECT
-from infra.broker.memory.broker import MemoryBroker, MemoryServer
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
 from infra.broker.slot_map import ensure_slot_map, read_slot_map
 from infra.runtime.process import retry_until_success
+from simulation.broker.broker import MemoryBroker, MemoryServer
 
 
 class ObservedConnection(MemoryBroker):

@@ -20,11 +20,11 @@ from contracts.messages.queries import (
     TransfersQuery,
     TransfersResponse,
 )
-from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from reader.core.projection import COLUMNS_MIN
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.journal_cache import JournalCache
+from simulation.broker.broker import MemoryServer
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, transfer, written, written_frames
 from tests.reader.journal_writer import Writer

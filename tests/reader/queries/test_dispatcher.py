@@ -45,12 +45,12 @@ from contracts.messages.queries import (
     UnfinishedQuery,
 )
 from contracts.rejections import Rejection
-from infra.broker.memory.broker import MemoryServer
 from infra.runtime.waits import Progress
 from infra.storage import rows, segments
 from infra.storage.checked_file import CorruptFileError
 from reader.queries.dispatcher import QueryDispatcher
 from reader.queries.journal_cache import JournalCache
+from simulation.broker.broker import MemoryServer
 from tests.infra.storage.reads import counted_reads
 from tests.reader.changed_books import changes_response
 from tests.reader.desk import Desk

@@ -26,11 +26,11 @@ from contracts.messages.queries import Missing, encode_response
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.archive import Archive
 from infra.broker.archive_locations import Folder
-from infra.broker.memory.broker import MemoryServer
 from reader.core.feed import Publisher
 from reader.core.rows import Cursor
 from reader.queries.feed import SLICES_MAX, FeedQueryHandler
 from reader.queries.journal_cache import JournalCache
+from simulation.broker.broker import MemoryServer
 from tests.chained_frames import next_frame
 
 KEY: Final = b"the fingerprint key"

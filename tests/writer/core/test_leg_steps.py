@@ -26,8 +26,8 @@ from contracts.slot_map import SlotMap
 from contracts.subjects import (
     command_subject,
 )
-from infra.broker.memory.broker import MemoryBroker
 from infra.broker.port import AppendTimeoutError
+from simulation.broker.broker import MemoryBroker
 from tests.writer.one_partition import DEADLINE_S, LoneLeadership, World
 from tests.writer.running import PARTITIONS, Wallet
 from writer.leadership.leadership import Leadership

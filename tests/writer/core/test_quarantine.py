@@ -11,8 +11,8 @@ from contracts.messages.frames import EVENT_FRAME, HASH_BYTES, EventFrame, Sourc
 from contracts.partitions import COORDINATOR
 from contracts.subjects import journal_stream, journal_subject
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
-from infra.broker.memory.broker import MemoryBroker
 from infra.broker.port import StoredMessage
+from simulation.broker.broker import MemoryBroker
 from tests.writer.running import ALL, Wallet
 from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
 

@@ -21,9 +21,6 @@ from contracts.subjects import (
     queue_subjects,
 )
 from infra.broker.archived import ArchivedJournals
-from infra.broker.memory.consumer import MemoryConsumer
-from infra.broker.memory.link import TcpConnection
-from infra.broker.memory.messages import Exchange, MemoryMessages
 from infra.broker.port import (
     APPEND_S_MAX,
     AppendTimeoutError,
@@ -32,6 +29,9 @@ from infra.broker.port import (
     NoResponseError,
     StoredMessage,
 )
+from simulation.broker.consumer import MemoryConsumer
+from simulation.broker.link import TcpConnection
+from simulation.broker.messages import Exchange, MemoryMessages
 
 _API_TIMEOUT_S: Final = 5.0
 

@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Final
 
-from infra.broker.memory.jetstream import JetStream, Stream
-from infra.broker.memory.link import TcpConnection
 from infra.broker.port import BrokerError, FatalBrokerError, StoredMessage
+from simulation.broker.jetstream import JetStream, Stream
+from simulation.broker.link import TcpConnection
 
 _RETRY_S: Final = 0.2
 _YIELDED_MESSAGES_MAX: Final = 64

@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from infra.broker.memory.jetstream import JetStream
-from infra.broker.memory.link import NetworkModel, TcpConnection
 from infra.broker.port import DisconnectedError, NoResponseError
+from simulation.broker.jetstream import JetStream
+from simulation.broker.link import NetworkModel, TcpConnection
 
 _log = logging.getLogger(__name__)
 

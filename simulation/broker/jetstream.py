@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from contracts.subjects import JOURNAL_STREAM_PREFIX, SLOT_MAP_SUBJECT, WALLET_STREAM
-from infra.broker.memory.link import DelayedActions, NetworkModel
 from infra.broker.port import (
     AppendRejectedError,
     BrokerError,
@@ -22,6 +21,7 @@ from infra.broker.port import (
     NotedMessage,
     StoredMessage,
 )
+from simulation.broker.link import DelayedActions, NetworkModel
 
 Settle = Callable[[int | BrokerError], None]
 
