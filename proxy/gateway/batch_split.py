@@ -94,12 +94,12 @@ class Lanes:
         """For each transfer, whether a writer keeps its order within a frame."""
         if transfers.coordination is Coordination.TWO_PHASE_COMMIT and not self.is_local.all():
             self.is_ordered[:] = False  # transfers that wait for a lock are overtaken
-        width = slots.partition_count + len(transfers.currency_codes)
-        within = np.where(
+        payee_or_currency = np.where(
             self._is_individual, self._payees, slots.partition_count + transfers.currencies
         )
-        self.keys: Numbers = 2 * (self._payers * width + within)
-        """For each transfer, the number of its lane. It is odd while its debit may be forbidden."""
+        self.keys: Numbers = _composite_keys(self._payers, payee_or_currency)
+        """For each transfer, an opaque key that it shares with the others of its lane."""
+        self._keys_if_owned = self.keys
         self._is_ordered_if_owned = self.is_ordered
         self._splits_by_owner = (
             transfers.owner is not None
@@ -116,7 +116,7 @@ class Lanes:
         """
         if self._splits_by_owner:
             may_be_forbidden = ~is_owned[self._transfers.payers]
-            self.keys = self.keys & ~1 | may_be_forbidden
+            self.keys = _composite_keys(self._keys_if_owned, may_be_forbidden)
             self.is_ordered = self._is_ordered_if_owned & (self.is_local | ~may_be_forbidden)
 
     @property
@@ -168,6 +168,11 @@ class Lanes:
             parts=parts,
             frame_of=partial(frame_of, transfers, sender_id=sender_id),
         )
+
+
+def _composite_keys(first: Numbers, second: Numbers | Mask) -> Numbers:
+    """Return keys that compare like the pairs (first, second). No value is negative."""
+    return first * (int(second.max(initial=0)) + 1) + second
 
 
 def group_by(keys: Numbers, values: Numbers) -> Iterator[tuple[int, Numbers]]:
