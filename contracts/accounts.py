@@ -17,7 +17,14 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import AccountChanged, AccountOpened
-from contracts.postings import IN_TRANSIT, TO_PAYEE, TO_PAYER, Postings, total_minor
+from contracts.postings import (
+    IN_TRANSIT,
+    TO_PAYEE,
+    TO_PAYER,
+    Postings,
+    in_transit_change,
+    total_minor,
+)
 from contracts.protocols.lifecycle import Move
 from contracts.totals import BalanceSums, Totals
 
@@ -230,8 +237,9 @@ class Accounts:
         self.incoming_minor[number] = incoming
         assert held >= 0 <= incoming, "only amounts that were set aside are released"
         if move.posted:
-            self._add(number, move.posted * amount_minor)
-            self._post_in_transit(self.currency(number), -move.posted * amount_minor)
+            change_minor = move.posted * amount_minor
+            self._add(number, change_minor)
+            self._post_in_transit(self.currency(number), -change_minor)
             if self._checks_limits:
                 available, headroom = self.available_minor(number), self.headroom_minor(number)
                 assert available >= 0 <= headroom, "no account passes a limit"
@@ -270,9 +278,9 @@ class Accounts:
             np.add.at(incoming, numbers, move.incoming * amounts_minor)
             assert incoming[numbers].min() >= 0, "only amounts that were set aside are released"
         if move.posted:
-            self._add_columns(numbers, move.posted * amounts_minor)
-            currency = self.currency(int(numbers[0]))
-            self._post_in_transit(currency, -move.posted * total_minor(amounts_minor))
+            changes_minor = move.posted * amounts_minor
+            self._add_columns(numbers, changes_minor)
+            self._post_in_transit(self.currency(int(numbers[0])), in_transit_change(changes_minor))
             assert not self._checks_limits or self._within_limits(numbers, 0, 0).all(), (
                 "no account passes a limit"
             )

@@ -8,6 +8,9 @@ IN_TRANSIT. The tables in `contracts.protocols` say what each step of a leg post
 
 Single events yield rows (`Posting`), and batches yield columns (`PostingColumn`). Amounts are minor
 units. Only the simulation's auditor has postings of its own, so that it can check these.
+
+The fast paths of `Accounts` and of readers take their signs and moves from here, and property tests
+compare each with `Accounts.post` of the postings.
 """
 
 from collections.abc import Iterable
@@ -15,6 +18,7 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 from msgspec import Struct
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
@@ -75,17 +79,19 @@ class PostingColumn(NamedTuple):
 
 # --- transfers within a partition ---
 
-TO_PAYER: Final = -1
-TO_PAYEE: Final = +1
-"""What a completed transfer posts to each of its accounts, in units of its amount."""
-
 
 def transfer_postings(transfer: TransferCompleted) -> Postings:
-    """Return the debit and the credit of a transfer. See also `Accounts.post_transfer`."""
+    """Return the debit and the credit of a transfer."""
     return (
-        Posting(transfer.from_account_id, transfer.currency, TO_PAYER * transfer.amount_minor),
-        Posting(transfer.to_account_id, transfer.currency, TO_PAYEE * transfer.amount_minor),
+        Posting(transfer.from_account_id, transfer.currency, -transfer.amount_minor),
+        Posting(transfer.to_account_id, transfer.currency, +transfer.amount_minor),
     )
+
+
+_UNIT_POSTINGS: Final = transfer_postings(TransferCompleted("payer", "payee", 1, "USD", "unit"))
+TO_PAYER: Final = _UNIT_POSTINGS[0].posted_minor
+TO_PAYEE: Final = _UNIT_POSTINGS[1].posted_minor
+"""`transfer_postings` in units of the amount, for code that can't afford to allocate postings."""
 
 
 def batch_postings(
@@ -119,12 +125,31 @@ OUTBOX_MOVES: Final[dict[type, Move]] = {
 `OutboxSettled` names no accounts: it makes its move for each transfer that it completes.
 """
 
+READER_OUTBOX_MOVES: Final[dict[type, Move]] = {
+    event_type: replace(move, incoming=0) for event_type, move in OUTBOX_MOVES.items()
+}
+"""`OUTBOX_MOVES` without the headroom that is reserved for refunds, which only writers need.
+
+Releasing it would take the payer and the amount of every unsettled transfer.
+"""
+assert READER_OUTBOX_MOVES[OutboxSettled] == Move(LegState.DONE), "a settlement changes no balance"
+
 
 def outbox_postings(event: OutboxEvent) -> Postings:
     """Return the postings of a debit, refund or credit. The customer's account comes first."""
     move = OUTBOX_MOVES[type(event)]
     account_id = event.to_account_id if move.receives else event.from_account_id
     return move_postings(move, account_id, event.amount_minor, event.currency)
+
+
+def outbox_changes(event_type: type[OutboxEvent], amounts_minor: Numbers) -> Numbers:
+    """Return what `outbox_postings` add to the customers' posted balances, as a column."""
+    return OUTBOX_MOVES[event_type].posted * amounts_minor
+
+
+def in_transit_change(changes_minor: Numbers) -> int:
+    """Return the posting to IN_TRANSIT that balances these changes of posted balances."""
+    return -total_minor(changes_minor)
 
 
 def move_postings(move: Move, account_id: str, amount_minor: int, currency: str) -> Postings:

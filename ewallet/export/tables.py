@@ -29,7 +29,6 @@ from contracts.messages.batches import (
 from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus, OfTransaction
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
-from contracts.protocols.saga import RECEIVE, SEND
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from ewallet.export.batches import BatchColumns
 from ewallet.export.rows import (
@@ -123,11 +122,12 @@ def _add_decided(state: State, partition: int, frame: DecidedBatch) -> None:
     debits, credits_ = postings.batch_postings(
         columns.payers, columns.payees, amounts_minor * (codes == COMPLETED)
     )
-    sent_minor = SEND.posted * amounts_minor * (codes == SENT)
+    sent_minor = postings.outbox_changes(events.TransferSent, amounts_minor * (codes == SENT))
     posted = np.column_stack((debits.posted_minor + sent_minor, credits_.posted_minor))
     accounts = _accounts_of(state, partition, batch, frame.outcomes)
     state.entries.add_batch(columns.entries(posted, accounts))
-    state.post_clearing(-postings.total_minor(sent_minor), batch.currency, frame.at_ms, partition)
+    in_transit_minor = postings.in_transit_change(sent_minor)
+    state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
 
 
 def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
@@ -136,11 +136,13 @@ def _add_received(state: State, partition: int, frame: ReceivedBatch) -> None:
         batch, outcomes = received.transfers, received.outcomes
         shared = {"currency": state.currency(batch.currency), "time": frame.at_ms}
         columns = BatchColumns(batch, sequence, partition=partition, **shared)
-        credited = RECEIVE.posted * columns.amounts_minor * (codes_of(batch, outcomes) == COMPLETED)
+        amounts_minor = columns.amounts_minor * (codes_of(batch, outcomes) == COMPLETED)
+        credited = postings.outbox_changes(events.CreditApplied, amounts_minor)
         posted = np.column_stack((np.zeros_like(credited), credited))
         accounts = _accounts_of(state, partition, batch, outcomes)
         state.entries.add_batch(columns.entries(posted, accounts))
-        state.post_clearing(-postings.total_minor(credited), batch.currency, frame.at_ms, partition)
+        in_transit_minor = postings.in_transit_change(credited)
+        state.post_clearing(in_transit_minor, batch.currency, frame.at_ms, partition)
         sequence += batch.count
 
 

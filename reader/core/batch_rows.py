@@ -25,9 +25,9 @@ from contracts.messages.batches import (
     references_of,
     texts_in,
 )
+from contracts.messages.events import CreditApplied, TransferSent
 from contracts.messages.frames import DecidedBatch, ReceivedBatch
-from contracts.postings import PostingColumn, batch_postings, net_changes
-from contracts.protocols.saga import RECEIVE, SEND
+from contracts.postings import PostingColumn, batch_postings, net_changes, outbox_changes
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage.checked_file import check_may_block
 from infra.storage.rows import Rows, Table
@@ -203,7 +203,7 @@ class DecidedRows(ColumnarRows):
         """Return the posted balances after each transfer, shape (2, transfers): payers, payees."""
         postings = debits, _ = self._local_postings()
         if self._receivers:
-            debits.posted_minor[:] += SEND.posted * self._amounts * self._is_sent
+            debits.posted_minor[:] += outbox_changes(TransferSent, self._amounts * self._is_sent)
         changes = net_changes(postings, len(self._numbers))
         # 16 bits are enough for the accounts of a batch, and sort fastest.
         accounts = np.stack([each.accounts for each in postings], axis=1).astype(np.uint16).ravel()
@@ -333,7 +333,7 @@ class ReceivedRows(ColumnarRows):
         # Sorting packed pairs is several times as fast as a stable argsort.
         packed = np.sort(self._payees << 32 | np.arange(len(self._payees)))
         order = packed & 0xFFFF_FFFF
-        moved = (RECEIVE.posted * self._amounts * self._is_posted).take(order)
+        moved = outbox_changes(CreditApplied, self._amounts * self._is_posted).take(order)
         sums = np.cumsum(moved)
         # The running sum does not reset between accounts, so subtract the preceding ones.
         starts = np.flatnonzero(np.diff(packed >> 32, prepend=NO_ACCOUNT - 1))

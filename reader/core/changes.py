@@ -11,6 +11,7 @@ from contracts.accounts import Accounts
 from contracts.coordination import Step
 from contracts.messages.changes import Change, Direction, Kind
 from contracts.messages.queries import Entry
+from contracts.postings import TO_PAYEE, TO_PAYER
 from reader.core.rows import NO_ACCOUNT, EntryRow, Line, LinesRow, StepRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
@@ -23,14 +24,15 @@ _OF_HOLDS: Final = frozenset({Kind.HOLD, Kind.CAPTURE, Kind.VOID, Kind.EXPIRY})
 def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
     """Return the entries that a row added to an account's statement, in order.
 
-    `ids` are the account ids by number. The row must have changed the posted balance.
+    `ids` are the account ids by number. The row must have changed the posted balance. Deriving
+    entries from `changes_to` would make reading a page 1.3 to 3 times as slow.
     """
     if type(row) is TransferRow:
         if account == row.payer:
-            other, amount_minor = row.payee, -row.amount_minor
+            other, amount_minor = row.payee, TO_PAYER * row.amount_minor
             balance_minor = row.payer_balance_minor
         else:
-            other, amount_minor = row.payer, row.amount_minor
+            other, amount_minor = row.payer, TO_PAYEE * row.amount_minor
             balance_minor = row.payee_balance_minor
         return [
             Entry(
@@ -51,7 +53,7 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
                 row.at_ms,
                 row.transaction_id,
                 line.counterparty_id,
-                -line.amount_minor if line.direction is _DEBIT else line.amount_minor,
+                (TO_PAYER if line.direction is _DEBIT else TO_PAYEE) * line.amount_minor,
                 line.balance_minor,
                 line.reference,
                 line.kind,

@@ -14,7 +14,6 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 import numpy as np
-from msgspec.structs import replace
 
 from contracts.accounts import Accounts
 from contracts.coordination import Coordination
@@ -28,8 +27,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.frames import DecidedBatch
 from contracts.messages.results import BatchResult, Result
-from contracts.protocols import saga
-from contracts.protocols.lifecycle import Move
+from contracts.postings import READER_OUTBOX_MOVES
 from contracts.rejections import Rejection
 from reader.core.batch_rows import DecidedRows, ReceivedRows
 from reader.core.changes import changes_of
@@ -46,10 +44,6 @@ from reader.core.rows import (
     TransferRow,
 )
 
-# Only writers need the headroom that is reserved for refunds. Releasing it would take the payer and
-# the amount of every unsettled transfer.
-_SEND: Final = replace(saga.SEND, incoming=0)
-_RETURN: Final = replace(saga.RETURN, incoming=0)
 _CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY
 
 
@@ -156,7 +150,7 @@ class Outboxes:
 
     def send(self, decided: DecidedBatch, rows: DecidedRows) -> None:
         """Debit the payers of a batch's cross-partition transfers, and fill the outboxes."""
-        self._accounts.post_moves(_SEND, *rows.debits())
+        self._accounts.post_moves(READER_OUTBOX_MOVES[TransferSent], *rows.debits())
         for receiver, first_offset, indexes in sent_ranges(decided.outcomes):
             outbox = self._outboxes[receiver]
             assert first_offset == outbox.end_offset, "offsets have no gaps"
@@ -171,7 +165,7 @@ class Outboxes:
     def receive(self, rows: ReceivedRows) -> None:
         """Credit the payees of a received batch."""
         for payees, amounts_minor in rows.credits():
-            self._accounts.post_moves(saga.RECEIVE, payees, amounts_minor)
+            self._accounts.post_moves(READER_OUTBOX_MOVES[CreditApplied], payees, amounts_minor)
 
     # --- one event each: see `Applier` ---
 
@@ -181,7 +175,7 @@ class Outboxes:
         accounts, outbox = self._accounts, self._outboxes[event.receiver]
         assert event.offset == outbox.end_offset, "offsets have no gaps"
         payer = accounts.numbers[event.from_account_id]
-        accounts.post_move(_SEND, payer, event.amount_minor)
+        accounts.post_move(READER_OUTBOX_MOVES[TransferSent], payer, event.amount_minor)
         row = TransferRow(
             sequence,
             context.at_ms,
@@ -209,7 +203,7 @@ class Outboxes:
     def _credit_applied(
         self, event: CreditApplied, sequence: int, _number: int, context: Context
     ) -> None:
-        self._credit(saga.RECEIVE, event, sequence, context)
+        self._credit(event, sequence, context)
 
     def _credit_rejected(
         self, _event: CreditRejected, _sequence: int, _number: int, _context: Context
@@ -219,15 +213,16 @@ class Outboxes:
     def _transfer_returned(
         self, event: TransferReturned, sequence: int, _number: int, context: Context
     ) -> None:
-        row = self._credit(_RETURN, event, sequence, context)
+        row = self._credit(event, sequence, context)
         self._outboxes[event.receiver].refunds[event.debit_sequence] = row, event.reason
 
     def _credit(
-        self, move: Move, event: CreditApplied | TransferReturned, sequence: int, context: Context
+        self, event: CreditApplied | TransferReturned, sequence: int, context: Context
     ) -> TransferRow:
         """Post an amount that arrives from another partition, then add and return its row."""
+        move = READER_OUTBOX_MOVES[type(event)]
         account_id, remote_id = event.to_account_id, event.from_account_id
-        if move is _RETURN:
+        if is_return := not move.receives:
             account_id, remote_id = remote_id, account_id
         accounts = self._accounts
         account = accounts.numbers[account_id]
@@ -243,7 +238,7 @@ class Outboxes:
             0,
             accounts.posted_minor[account],
             remote_id,
-            is_return=move is _RETURN,
+            is_return=is_return,
         )
         pending = self._memtable.pending
         pending.rows.append(row)

@@ -13,22 +13,30 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.events import (
     AccountOpened,
+    CreditApplied,
+    OutboxSettled,
     StepRejected,
     StepTaken,
     TransferCompleted,
     TransferFinished,
+    TransferReturned,
+    TransferSent,
     TransferStarted,
 )
 from contracts.postings import (
     IN_TRANSIT,
+    OUTBOX_MOVES,
     PAYING_STEPS,
     LegEvent,
     OpenLeg,
+    OutboxEvent,
     Posting,
     batch_postings,
     leg_after,
     leg_postings,
+    move_postings,
     net_changes,
+    outbox_postings,
     transfer_postings,
 )
 from contracts.protocols import MOVES
@@ -92,15 +100,38 @@ LEGS: Final = [*(("ann", each) for each in PAYER_LEGS), *(("ben", each) for each
 
 
 def opened(*account_ids: str, limit_minor: int = AMOUNT_MINOR_MAX) -> Accounts:
-    accounts = Accounts()
+    accounts = Accounts(keeps_totals=True)
     for sequence, account_id in enumerate(account_ids, 1):
         accounts.open(AccountOpened(account_id, "USD", limit_minor), sequence, 0)
     return accounts
 
 
+def balances(accounts: Accounts) -> tuple[object, ...]:
+    return accounts.posted_minor, accounts.held_minor, accounts.incoming_minor, accounts.totals()
+
+
 def test_a_transfer_debits_the_payer_and_credits_the_payee() -> None:
     postings = transfer_postings(TransferCompleted(*CONTENT))
     assert postings == (Posting("ann", "USD", -7), Posting("ben", "USD", 7))
+
+
+@pytest.mark.parametrize(
+    ("event", "own", "in_transit_minor"),
+    [
+        (TransferSent(*CONTENT, 1, 0), Posting("ann", "USD", -7, incoming_minor=7), 7),
+        (TransferReturned(*CONTENT, 1, 0, 1, WHY), Posting("ann", "USD", 7, incoming_minor=-7), -7),
+        (CreditApplied(*CONTENT, 0, 0), Posting("ben", "USD", 7), -7),
+    ],
+)
+def test_a_transfer_through_an_outbox_balances_against_money_in_transit(
+    event: OutboxEvent, own: Posting, in_transit_minor: int
+) -> None:
+    assert outbox_postings(event) == (own, Posting(IN_TRANSIT, "USD", in_transit_minor))
+
+
+def test_a_settlement_only_releases_the_headroom_for_a_refund() -> None:
+    postings = move_postings(OUTBOX_MOVES[OutboxSettled], "ann", 7, "USD")
+    assert postings == (Posting("ann", "USD", 0, incoming_minor=-7),)
 
 
 @pytest.mark.parametrize(("account_id", "steps"), LEGS)
@@ -160,8 +191,30 @@ def test_a_batch_posts_what_its_completed_transfers_post_one_by_one(
             by_rows.post(transfer_postings(event))
             by_numbers.post_transfer(payer, payee, amount)
     by_columns.post_net(np.arange(len(ids)), net_changes(columns, len(ids)))
-    assert by_columns.posted_minor == by_rows.posted_minor == by_numbers.posted_minor
+    assert balances(by_columns) == balances(by_rows) == balances(by_numbers)
     assert sum(by_columns.posted_minor) == 0
+
+
+@given(
+    st.lists(
+        st.tuples(st.integers(0, 2), st.integers(1, 2**58), st.sampled_from([*OUTBOX_MOVES])),
+        max_size=12,
+    )
+)
+def test_moves_by_account_number_post_what_their_postings_do(
+    drawn: list[tuple[int, int, type]],
+) -> None:
+    ids = "abc"
+    by_rows, by_numbers, by_columns = opened(*ids), opened(*ids), opened(*ids)
+    for event_type in (TransferSent, CreditApplied, TransferReturned, OutboxSettled):
+        # Whatever is returned or settled was sent first.
+        chosen = [each[:2] for each in drawn if event_type in {each[2], TransferSent}]
+        move = OUTBOX_MOVES[event_type]
+        for number, amount in chosen:
+            by_rows.post(move_postings(move, ids[number], amount, "USD"))
+            by_numbers.post_move(move, number, amount)
+        by_columns.post_moves(move, *np.array(chosen, np.int64).reshape(-1, 2).T)
+        assert balances(by_columns) == balances(by_rows) == balances(by_numbers)
 
 
 @pytest.mark.parametrize(("payee", "amount"), [(1, 8), (1, 0), (1, -1), (0, 1)])

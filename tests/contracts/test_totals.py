@@ -5,10 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.accounts import Accounts
-from contracts.messages.events import AccountOpened
-from contracts.postings import move_postings
-from contracts.protocols.saga import RECEIVE, SEND
+from contracts.messages.events import AccountOpened, CreditApplied, TransferSent
+from contracts.postings import OUTBOX_MOVES, move_postings
 
+SEND, RECEIVE = OUTBOX_MOVES[TransferSent], OUTBOX_MOVES[CreditApplied]
 _numbers = st.integers(0, 3)
 _transfers = st.lists(st.tuples(_numbers, _numbers, st.sampled_from((1, 2, 5, 2**57))), max_size=5)
 _WAYS = ("post", "post_move", "post_transfer", "post_moves", "post_net", "snapshot")

@@ -182,14 +182,20 @@ ranges: Final = st.one_of(
     st.lists(_credits("remote-two", "USD"), min_size=1, max_size=5),
     st.lists(_credits("remote", "EUR"), min_size=1, max_size=5),
 )
+received: Final = st.builds(
+    ReceivedSpec, st.integers(0, 2), st.lists(ranges, min_size=1, max_size=3)
+)
+settling: Final = st.tuples(
+    st.tuples(st.just(""), st.integers(0, 2), st.lists(settlements, min_size=1))
+)
 written_frames: Final = st.lists(
     st.one_of(
         st.lists(sources, min_size=1, max_size=4),
         st.lists(sources, min_size=1, max_size=4),
         batches,
         batches,
-        st.builds(ReceivedSpec, st.integers(0, 2), st.lists(ranges, min_size=1, max_size=3)),
-        st.tuples(st.tuples(st.just(""), st.integers(0, 2), st.lists(settlements, min_size=1))),
+        received,
+        settling,
     ),
     max_size=14,
 )

@@ -1,5 +1,6 @@
 """The effect of single events: results, balances and remembered outcomes."""
 
+from collections import defaultdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -9,19 +10,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from contracts.accounts import Accounts
 from contracts.messages.changes import Change
 from contracts.messages.commands import Command, OpenAccount, Transfer
-from contracts.messages.events import TransferCompleted
+from contracts.messages.events import AccountOpened, TransferCompleted
 from contracts.messages.frames import DECIDED_BATCH, Source
 from contracts.messages.results import Result
+from contracts.postings import OutboxEvent, outbox_postings, transfer_postings
 from contracts.rejections import Rejection
+from reader.core.changes import entries_of
 from reader.core.snapshot import dump_state
 from tests.reader.books import Fact
 from tests.reader.desk import Desk, stored_rows
 from tests.reader.histories import (
     ACCOUNT_IDS,
     OPENED,
+    batches,
     issuer_and_anna,
+    received,
+    settling,
     transfer,
     written,
     written_frames,
@@ -184,3 +191,40 @@ def test_a_columnar_frame_has_the_same_effect_as_its_events_one_by_one(
             state = [*dump_state(desk.projection)]
             left.append((state, changes, stored_rows(Path(folder))))
     assert left[0] == left[1]
+
+
+@examples(30)
+@given(st.lists(st.one_of(batches, received, settling), max_size=8), st.booleans())
+def test_balances_and_statements_follow_the_postings_of_each_transfer(
+    frames: list,  # type: ignore[type-arg] # drawn
+    expands: bool,  # noqa: FBT001  # drawn
+) -> None:
+    writer, accounts = written(frames), Accounts(keeps_totals=True)
+    statements = defaultdict[int, list[tuple[int, int, int]]](list)
+    for fact in writer.facts:
+        if isinstance(event := fact.event, AccountOpened):
+            accounts.open(event, fact.sequence, fact.at_ms)
+        elif isinstance(event, TransferCompleted | OutboxEvent):
+            postings = (
+                transfer_postings(event)
+                if isinstance(event, TransferCompleted)
+                else outbox_postings(event)
+            )
+            accounts.post(postings)
+            for each in postings:
+                if each.account_id is not None:
+                    number = accounts.numbers[each.account_id]
+                    entry = fact.sequence, each.posted_minor, accounts.posted_minor[number]
+                    statements[number].append(entry)
+    with TemporaryDirectory() as folder:
+        desk = Desk(Path(folder), expands=expands)
+        desk.take_all(writer.frames)
+        assert desk.projection.accounts.posted_minor == accounts.posted_minor
+        assert desk.projection.accounts.totals() == accounts.totals()
+        for number in range(len(accounts)):
+            rows = desk.history.entries_after(number, 0, writer.tip.sequence, 1_000)
+            assert statements[number] == [
+                (entry.sequence, entry.amount_minor, entry.balance_minor)
+                for row in rows
+                for entry in entries_of(number, row, accounts.account_ids)
+            ]
