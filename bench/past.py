@@ -28,7 +28,7 @@ from bench.rig.wallet import pids_of, wallet
 from bench.settings import BenchError, Settings, read_settings, take_no_arguments
 from infra.storage.partition_store import PartitionStore, history_folder
 from infra.storage.sorted_runs import Records
-from writer.core.idempotency import RECORD_BYTES
+from writer.core.accounts.idempotency import RECORD_BYTES
 
 DEFAULTS: Final = Settings(connections=(64,))
 PAST: Final = "1000000,10000000,100000000"

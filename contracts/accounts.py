@@ -96,7 +96,7 @@ class Accounts:
         self.opened_at_ms = array("q")
         self.changed: dict[int, AccountSettings] = {}
         """Current settings of the accounts that have changed since they were opened."""
-        self._limit_minor = array("q")
+        self.limit_minor = array("q")
         """Current overdraft limits. With `_statuses`, this is `changed` as columns, for batches."""
         self._statuses = array("B")
         self.in_transit_minor: dict[str, int] = {}
@@ -116,7 +116,7 @@ class Accounts:
         self.held_minor.append(0)
         self.incoming_minor.append(0)
         self.overdraft_limit_minor.append(opened.overdraft_limit_minor)
-        self._limit_minor.append(opened.overdraft_limit_minor)
+        self.limit_minor.append(opened.overdraft_limit_minor)
         self._statuses.append(AccountStatus.OPEN)
         self.opened_sequence.append(sequence)
         self.opened_at_ms.append(at_ms)
@@ -130,7 +130,7 @@ class Accounts:
 
     def _set(self, number: int, settings: AccountSettings) -> None:
         self.changed[number] = settings
-        self._limit_minor[number] = settings.overdraft_limit_minor
+        self.limit_minor[number] = settings.overdraft_limit_minor
         self._statuses[number] = settings.status
 
     def currency(self, number: int) -> str:
@@ -167,38 +167,13 @@ class Accounts:
     def available_minor(self, number: int) -> int:
         """Return the amount an account can pay: posted - held + overdraft limit.
 
-        The funds check (`writer.core.checks`) compares against this. It can be up to 2^64 - 2.
+        It can be up to 2^64 - 2.
         """
-        return self.posted_minor[number] - self.held_minor[number] + self._limit_minor[number]
-
-    def allows_settings(
-        self, number: int, overdraft_limit_minor: int, status: AccountStatus
-    ) -> bool:
-        """Return whether an account's balance, holds and unfinished transfers allow a change."""
-        posted, held, incoming = (
-            self.posted_minor[number],
-            self.held_minor[number],
-            self.incoming_minor[number],
-        )
-        if status is AccountStatus.CLOSED and (posted or held or incoming):
-            return False
-        return posted - held + overdraft_limit_minor >= 0
+        return self.posted_minor[number] - self.held_minor[number] + self.limit_minor[number]
 
     def headroom_minor(self, number: int) -> int:
         """Return the amount an account can receive before its balance overflows 64 bits."""
         return AMOUNT_MINOR_MAX - self.posted_minor[number] - self.incoming_minor[number]
-
-    def fits_columns(self, number: int, amount_minor: int, *, held: int, incoming: int) -> bool:
-        """Return whether the held and incoming amounts would still fit in 64 bits.
-
-        `held` and `incoming` are the multiples of the amount added to each. Sufficient funds and
-        headroom don't guarantee this: they can be almost twice as large when the posted balance is
-        far from 0.
-        """
-        return (
-            self.held_minor[number] + held * amount_minor <= AMOUNT_MINOR_MAX
-            and self.incoming_minor[number] + incoming * amount_minor <= AMOUNT_MINOR_MAX
-        )
 
     def post(self, postings: Postings) -> None:
         """Apply the postings of one event. The writer has checked that they fit."""
@@ -281,26 +256,20 @@ class Accounts:
             changes_minor = move.posted * amounts_minor
             self._add_columns(numbers, changes_minor)
             self._post_in_transit(self.currency(int(numbers[0])), in_transit_change(changes_minor))
-            assert not self._checks_limits or self._within_limits(numbers, 0, 0).all(), (
+            assert not self._checks_limits or self._within_limits(numbers), (
                 "no account passes a limit"
             )
 
-    def are_sufficient(
-        self, numbers: Numbers, currency: str, paid_minor: Numbers, received_minor: Numbers
-    ) -> NDArray[np.bool_]:
-        """Run the vectorised funds check and headroom check for a batch.
-
-        Return a mask of the accounts that can pay and receive these totals, in any parts and any
-        order. It excludes frozen and closed accounts, and those in another currency.
-        """
+    def are_open_in(self, numbers: Numbers, currency: str) -> NDArray[np.bool_]:
+        """Return which accounts have this currency, and are neither frozen nor closed."""
         is_wanted = np.array([code == currency for code in self.currencies], np.bool_)
-        is_usable = is_wanted[np.frombuffer(self.currency_numbers, np.uint16)[numbers]]
-        is_usable &= np.frombuffer(self._statuses, np.uint8)[numbers] == AccountStatus.OPEN.value
-        return self._within_limits(numbers, paid_minor, received_minor) & is_usable
+        are_open = is_wanted[np.frombuffer(self.currency_numbers, np.uint16)[numbers]]
+        are_open &= np.frombuffer(self._statuses, np.uint8)[numbers] == AccountStatus.OPEN.value
+        return are_open
 
     def funds_and_headroom(self, numbers: Numbers) -> tuple[Numbers, Numbers]:
         """Return `available_minor` and `headroom_minor` of many accounts, capped at 2^63 - 1."""
-        posted, held, incoming, limit = self._limit_columns(numbers)
+        posted, held, incoming, limit = self.limit_columns(numbers)
         available = np.minimum(posted - held, AMOUNT_MINOR_MAX - limit) + limit
         return available, AMOUNT_MINOR_MAX - np.maximum(posted + incoming, 0)
 
@@ -312,9 +281,7 @@ class Accounts:
         known = numbers[is_known]
         moved = np.flatnonzero(changes_minor)  # the others may be in another currency
         self._add_columns(numbers[moved], changes_minor[moved])
-        assert not self._checks_limits or self._within_limits(known, 0, 0).all(), (
-            "no account passes a limit"
-        )
+        assert not self._checks_limits or self._within_limits(known), "no account passes a limit"
 
     def _add_columns(self, numbers: Numbers, changes_minor: Numbers) -> None:
         """Apply `_add` for each pair of account and change. The accounts share a currency."""
@@ -342,17 +309,13 @@ class Accounts:
             for number, currency in enumerate(self.currencies)
         }
 
-    def _within_limits(
-        self, numbers: Numbers, paid_minor: Numbers | int, received_minor: Numbers | int
-    ) -> NDArray[np.bool_]:
-        """Return which accounts have the funds to pay and the headroom to receive these totals."""
-        posted, held, incoming, limit = self._limit_columns(numbers)
+    def _within_limits(self, numbers: Numbers) -> bool:
+        """Return whether no account is below its overdraft limit, or lacks reserved headroom."""
+        posted, held, incoming, limit = self.limit_columns(numbers)
         # Both sides of each comparison fit in 64 bits; available funds and headroom may not.
-        has_funds = paid_minor - limit <= posted - held
-        has_capacity = received_minor - (AMOUNT_MINOR_MAX - incoming) <= -posted
-        return has_funds & has_capacity
+        return bool(((-limit <= posted - held) & (incoming - AMOUNT_MINOR_MAX <= -posted)).all())
 
-    def _limit_columns(self, numbers: Numbers) -> tuple[Numbers, Numbers, Numbers, Numbers]:
+    def limit_columns(self, numbers: Numbers) -> tuple[Numbers, Numbers, Numbers, Numbers]:
         """Return the posted, held and incoming amounts, and the current overdraft limits."""
         posted, held, incoming, limit = (
             np.frombuffer(column, np.int64)[numbers]
@@ -360,7 +323,7 @@ class Accounts:
                 self.posted_minor,
                 self.held_minor,
                 self.incoming_minor,
-                self._limit_minor,
+                self.limit_minor,
             )
         )
         return posted, held, incoming, limit
@@ -420,7 +383,7 @@ class Accounts:
             self.opened_sequence.frombytes(columns.opened_sequence)
             self.opened_at_ms.frombytes(columns.opened_at_ms)
             self.owner += columns.owners
-            self._limit_minor.frombytes(columns.overdraft_limit_minor)
+            self.limit_minor.frombytes(columns.overdraft_limit_minor)
             self._statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
             for number, settings in columns.changed.items():
                 self._set(number, settings)

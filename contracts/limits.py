@@ -104,6 +104,11 @@ rejections among this many offsets, so lowering it would lose refunds.
 OUTBOX_BYTES_MAX: Final = 8 * 1_024 * 1_024
 """Size at which an outbox accepts no more transfers. The last batch may exceed it."""
 
+DESTINATION_TRANSFERS_MAX: Final = 4_096
+"""Unfinished coordinated transfers, or transactions, that one partition may have per destination.
+It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography.
+"""
+
 ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255
 """Rejected credits in one acknowledgement. Each becomes an event, so each counts as a step."""
 

@@ -7,8 +7,8 @@ from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from simulation.processes import WriterProcess
-from writer.core.idempotency import IdempotencyStore
-from writer.core.protocols.coordinator import Coordinator
+from writer.core.accounts.idempotency import IdempotencyStore
+from writer.core.coordination.coordinator import Coordinator
 
 EMPTY_CANCEL: Final = "empty cancel"
 SUSPENDED_TRY: Final = "suspended try"

@@ -27,7 +27,7 @@ from reader.bootstrap import serve_on
 from simulation.audit.books import check
 from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.bootstrap import make_writers
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 from writer.service.leader import Leader
 from writer.service.partition_writer import PartitionWriter

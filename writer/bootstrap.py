@@ -47,8 +47,8 @@ from infra.runtime.quarantine import Quarantine
 from infra.runtime.settings import JournalSettings
 from infra.storage.partition_store import FILES_MAX, PartitionStore, history_folder
 from writer.config import WriterSettings, read_writer_settings
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
-from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.election import Election
 from writer.leadership.skew import SkewMonitor
 from writer.service.archiver import Archiver
@@ -255,7 +255,7 @@ def _partition_status(leader: Leader) -> WriterPartition:
         unfinished=rules.unfinished_count,
         oldest_started_at_ms=rules.oldest_started_at_ms,
         tip_hash=leader.durable.hash.hex(),
-        full=rules.full_lanes,
+        full=rules.full_destinations,
     )
 
 

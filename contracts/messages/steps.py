@@ -160,7 +160,9 @@ class ShareResponse(StrictStruct, frozen=True, tag=13):
     transaction_id: Id
     partition: _Partition
     transfer_count: int
-    """Size of the transaction, if this response may cause the driver's decision; otherwise 0."""
+    """Size of the transaction, and so of the driver's decision."""
+    may_decide: bool
+    """Whether it responds to a `ReserveShare`. Only then may it cause the driver's decision."""
     reserved: Sides
     """NONE once the share has ended."""
     end_sequence: int = 0
@@ -192,5 +194,5 @@ def weight_of(step: StepMessage) -> int:
     if isinstance(step, OfTransaction):
         return 1 + len(step.transfers)
     if type(step) is ShareResponse:
-        return 1 + step.transfer_count
+        return 1 + step.transfer_count if step.may_decide else 1
     return 1 + len(step.rejected) if type(step) is Acknowledgement else 1

@@ -4,7 +4,7 @@ While the amount is in transit, the payer's account reserves headroom, so a refu
 Source: Garcia-Molina and Salem, "Sagas" (1987).
 
 With choreography, each partition reacts to the other's event. Whole ranges of transfers make these
-moves through an outbox (`writer.core.protocols.outbox`). CHOREOGRAPHY has them as steps of one
+moves through an outbox (`writer.core.outbox.outbox`). CHOREOGRAPHY has them as steps of one
 transfer, for those that an earlier version left unfinished.
 
 payer   start: debit ──▶ DEBITED ──┬─ credit taken ───▶ complete
@@ -28,12 +28,6 @@ _MOVES: Final[Moves] = {
         LegState.DONE, posted=+1, may_be_rejected=True, receives=True
     ),
 }
-
-SEND: Final = _TAKE_FROM_PAYER
-SETTLE: Final = _MOVES[LegState.DEBITED, Step.COMPLETE]
-RETURN: Final = _MOVES[LegState.DEBITED, Step.REFUND]
-RECEIVE: Final = _MOVES[LegState.ABSENT, Step.CREDIT]
-"""The moves of a transfer that goes through an outbox. RECEIVE is the payee's."""
 
 CHOREOGRAPHY: Final = Protocol(
     start=_TAKE_FROM_PAYER,

@@ -182,7 +182,9 @@ class FinalChecks:
                 has_settings == known_settings,
                 f"{account_id}: {has_settings}, not {known_settings}",
             )
-        check(not rules.legs.locked, f"partition {partition}: an account is still locked")
+        check(
+            not rules.layer.reservations.locks, f"partition {partition}: an account is still locked"
+        )
 
     def _check_high_water_marks(self) -> None:
         """Check that every high-water mark refers to a frame in the journal."""

@@ -19,14 +19,15 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
     {
         "_resends",
         "waits",  # commands that wait for a lock or a settlement count as still queued
-        "released",
+        "unlocked",
         "_uncertain",
         "woken",
         "shortfalls",
-        "_returnable",  # an index, which a snapshot restores without its sequences
+        "outbox_debits",
+        "_sequences",  # an index, which a snapshot restores without its sequences
         "_oldest",  # an index built on demand
         "_indexed",
-        "unsettled",  # the outboxes' entries by key, once for each of their transfers
+        "claims",  # the outboxes' entries by key, once for each of their transfers
         "is_probing",
         "progress",  # the responses that a transaction's driver has seen
         "_expiries",  # a heap with lazy deletion
@@ -48,7 +49,8 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
 )
 
 _SHARED_PARTS: Final = frozenset(
-    {"_accounts", "_outcomes", "_owners", "_legs", "_funds", "_holds", "_inboxes", "_driven"}
+    {"_layer", "_accounts", "_outcomes", "_owners", "_reservations", "_shortfalls", "_claims"}
+    | {"_checks", "_holds", "_legs"}
 )
 """References between the parts of a partition, which are compared once."""
 

@@ -21,7 +21,7 @@ from proxy.gateway.gateway import Gateway
 from reader.bootstrap import serve_on
 from simulation.broker.broker import MemoryServer
 from writer.bootstrap import make_writers, serve_status
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 
 DEADLINE_S = 60.0

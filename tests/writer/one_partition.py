@@ -26,7 +26,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT
 from infra.storage.partition_store import PartitionStore
 from simulation.broker.broker import MemoryBroker, MemoryServer
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit

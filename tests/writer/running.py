@@ -24,7 +24,7 @@ from infra.broker.slot_map import ensure_slot_map
 from infra.runtime.settings import SNAPSHOT_EVENTS_DEFAULT, JournalSettings
 from simulation.broker.broker import MemoryBroker, MemoryServer
 from writer.bootstrap import Writers, make_writers
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.service.clock import Clock
 
 DEADLINE_S = 60.0

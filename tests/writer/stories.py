@@ -38,7 +38,7 @@ from contracts.messages.events import (
     TransferSent,
 )
 from contracts.slot_map import SlotMap
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.partition import Partition
 from writer.core.rules import AwaitsOutcome
 

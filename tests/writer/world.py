@@ -30,12 +30,12 @@ from contracts.protocols import PROTOCOLS
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from tests.transfer_batches import queued
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.keys import key_of
+from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
+from writer.core.coordination.coordinator import Coordinator
 from writer.core.machine import Decision, Machine, QueuedCredits, QueuedFrame
-from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.partition import Partition
-from writer.core.protocols.coordinator import Coordinator
-from writer.core.protocols.legs import key_of
 from writer.core.rules import Outgoing
 from writer.service.queue import queued_steps
 
@@ -230,13 +230,14 @@ class World:
                 assert accounts.available_minor(number) >= 0
                 assert accounts.headroom_minor(number) >= 0
             assert not any(sums.values()), sums
+            partition.layer.reservations.check()
 
     def check_settled(self) -> None:
         """Assert that no amount is in transit, held or reserved, and that no account is locked."""
         self.check_money()
         in_flight: dict[str, int] = {}
         for partition in self.partitions():
-            assert not partition.legs.locked
+            assert not partition.layer.reservations.locks
             assert not any(partition.accounts.held_minor)
             assert not any(partition.accounts.incoming_minor)
             for currency, sent in partition.accounts.in_transit_minor.items():

@@ -12,14 +12,12 @@ other partitions work the same way, but never wait.
 """
 
 from collections.abc import Iterator
-from itertools import chain, starmap
 from typing import Final, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from contracts.accounts import Accounts
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import (
     COMPLETED,
@@ -41,18 +39,22 @@ from contracts.messages.batches import (
     subset_of,
 )
 from contracts.messages.commands import Transfer
+from contracts.messages.events import CreditApplied, TransferSent
 from contracts.messages.frames import DecidedBatch, ReceivedBatch
 from contracts.messages.steps import CreditRange
-from contracts.postings import batch_postings, net_changes
-from contracts.protocols.saga import RECEIVE, SEND
+from contracts.postings import OUTBOX_MOVES, batch_postings, net_changes
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
-from writer.core.checks import check_transfer
-from writer.core.fingerprints import Words
-from writer.core.idempotency import Records
+from writer.core.accounts.fingerprints import Words
+from writer.core.accounts.idempotency import Records
+from writer.core.accounts.reservations import Kind
+from writer.core.accounts.shortfalls import debit_of
+from writer.core.outbox.outbox import Range
 from writer.core.partition import Partition
-from writer.core.protocols.outbox import Range
 
 Codes = NDArray[np.uint8]
+
+_SEND: Final = OUTBOX_MOVES[TransferSent]
+_RECEIVE: Final = OUTBOX_MOVES[CreditApplied]
 
 _INDEXED_PER_BATCH: Final = 65_536
 """Accounts added to `account_table` per batch. After a restart, millions may be waiting."""
@@ -137,12 +139,12 @@ def decide(
     """
     numbers, (_, payers, payees, _, _) = batch.numbers, batch.columns
     known, is_remote = numbers[numbers >= 0], batch.homes != partition.number
-    is_locked = np.isin(known, [*partition.legs.locked]).any()
+    is_locked = np.isin(known, [*partition.layer.reservations.locks]).any()
     if is_locked or _lists_twice(numbers) or is_remote[payers].any():
         return None
     if not _may_be_debited(partition, batch)[payers].all():
         return None
-    is_decided, is_unfinished = _are_used(partition, batch.records)
+    is_decided, is_unfinished = partition.layer.keys.lookup_all(batch.records)
     is_used = is_decided | is_unfinished
     codes, first_sequences, first_codes = _find_duplicates(partition, batch, is_decided)
     codes[is_decided & (codes != DUPLICATE)] = Rejection.IDEMPOTENCY_CONFLICT
@@ -154,7 +156,7 @@ def decide(
     is_independent = is_sufficient[payers] & is_sufficient[payees] & (payers != payees)
     is_independent &= _are_unique(batch.records) & ~is_used
     done = is_independent & ~is_full
-    _post(partition.accounts, batch, done & ~leaves, done & leaves)
+    _post(partition, batch, done & ~leaves, done & leaves)
     codes[done & leaves], codes[is_independent & is_full] = SENT, DEFERRED
     rest = ~(is_independent | is_used)
     if rest.any():
@@ -236,7 +238,7 @@ class _OneByOne:
             decided = self._decide_duplicate(index)
         else:
             sequence = self._sequences.item(index) - self._deferred_count
-            self._partition.latest_sequence = sequence - 1
+            self._partition.layer.reservations.shortfalls.sequence = sequence - 1
             code = self._decide_new(index, command)
             self._firsts[self._keys[index]] = index, sequence, code
             decided = code, 0, 0
@@ -253,35 +255,38 @@ class _OneByOne:
         return DUPLICATE, sequence, code
 
     def _decide_new(self, index: int, command: Transfer) -> int:
-        partition, batch, accounts = self._partition, self._batch, self._partition.accounts
+        batch, layer = self._batch, self._partition.layer
         payer, payee = batch.columns.payers.item(index), batch.columns.payees.item(index)
-        leaves = batch.homes.item(payee) != partition.number
+        leaves = batch.homes.item(payee) != self._partition.number
+        # The payee counts too: crediting it now could fund its deferred debit, which comes first.
+        is_uncertain = payer in self._uncertain or payee in self._uncertain
+        if self._is_full[index] or (is_uncertain and not self._is_invalid(command, leaves=leaves)):
+            return self._defer(payer, payee)
         if leaves:
-            reason = partition.legs.check(command.from_account_id, SEND, command)
+            verdict = layer.checks.debit(debit_of(command), Kind.POSTED_DEBIT)
         else:
-            reason = check_transfer(accounts, command)
-        if (
-            self._is_full[index]
-            or (self._uncertain and self._is_uncertain(payer, payee, reason))
-            or partition.funds.awaits(command, reason)
-        ):
-            self._uncertain.update(at for at in (payer, payee) if not self._is_sufficient[at])
-            return DEFERRED
-        if reason is not None:
-            return reason
+            verdict = layer.checks.transfer(command)
+        if verdict is not None:
+            return verdict if isinstance(verdict, Rejection) else self._defer(payer, payee)
         numbers = batch.numbers
         if leaves:
-            accounts.post_move(SEND, numbers.item(payer), command.amount_minor)
+            layer.reservations.post_sent(_SEND, numbers.item(payer), command.amount_minor)
             return SENT
-        accounts.post_transfer(numbers.item(payer), numbers.item(payee), command.amount_minor)
+        layer.accounts.post_transfer(numbers.item(payer), numbers.item(payee), command.amount_minor)
         return COMPLETED
 
-    def _is_uncertain(self, payer: int, payee: int, reason: Rejection | None) -> bool:
-        """Return whether the order of this transfer and a deferred one may matter."""
-        if reason is not None and reason < Rejection.INSUFFICIENT_FUNDS:
-            return False  # it is rejected whatever the balances are
-        # The payee counts too: crediting it now could fund its deferred debit, which comes first.
-        return payer in self._uncertain or payee in self._uncertain
+    def _defer(self, *accounts: int) -> int:
+        self._uncertain.update(at for at in accounts if not self._is_sufficient[at])
+        return DEFERRED
+
+    def _is_invalid(self, command: Transfer, *, leaves: bool) -> bool:
+        """Return whether a transfer is rejected whatever the balances are."""
+        checks, currency = self._partition.layer.checks, command.currency
+        return bool(
+            command.from_account_id == command.to_account_id
+            or checks.payer(command.from_account_id, currency)
+            or (not leaves and checks.payee(command.to_account_id, currency))
+        )
 
 
 def replay(partition: Partition, decided: DecidedBatch) -> None:
@@ -297,24 +302,8 @@ def replay(partition: Partition, decided: DecidedBatch) -> None:
     assert _may_be_debited(partition, batch)[columns.payers[done | sent]].all(), (
         f"an event from {decided.first_sequence} on was forbidden to {transfers.caller}"
     )
-    _post(partition.accounts, batch, done, sent)
+    _post(partition, batch, done, sent)
     _record(partition, batch, codes, decided.outcomes)
-
-
-def _are_used(partition: Partition, records: Records) -> tuple[Mask, Mask]:
-    """Return which keys have an outcome, and which belong to an unfinished transfer."""
-    outcomes, unsettled = partition.outcomes, partition.outboxes.unsettled
-    started = chain(partition.legs.payers, partition.transactions.driven)
-    unfinished = {*starmap(outcomes.fingerprint, started)}
-    keys = records["key"].tolist() if outcomes.known or unfinished or unsettled else []
-    unfinished |= unsettled.keys() & keys
-    is_decided, is_unfinished = (
-        np.fromiter(map(used.__contains__, keys), np.bool_, len(records))
-        if used
-        else np.zeros(len(records), np.bool_)
-        for used in (outcomes.known, unfinished)
-    )
-    return is_decided, is_unfinished
 
 
 def _exceed_capacity(partition: Partition, receivers: Numbers, leaves: Mask) -> Mask:
@@ -348,12 +337,8 @@ def _find_duplicates(
 
 
 def _are_sufficient(partition: Partition, batch: Batch) -> Mask:
-    """Run the batch funds check: return which accounts cover their transfers in any order."""
-    accounts, numbers, (_, payers, payees, amounts, _) = (
-        partition.accounts,
-        batch.numbers,
-        batch.columns,
-    )
+    """Return which accounts certainly cover their transfers, in any order."""
+    numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
     are_sufficient = np.zeros(len(numbers), np.bool_)
     if _may_overflow(amounts):
         return are_sufficient
@@ -361,15 +346,9 @@ def _are_sufficient(partition: Partition, batch: Batch) -> Mask:
     debits, credits_ = batch_postings(payers, payees, amounts)
     paid = -net_changes([debits], len(numbers))[known]
     received = net_changes([credits_], len(numbers))[known]
-    numbers = numbers[known]
-    found = accounts.are_sufficient(numbers, batch.transfers.currency, paid, received)
-    if len(known) < len(are_sufficient):  # what is sent counts as incoming until it settles
-        found &= (
-            np.frombuffer(accounts.incoming_minor, np.int64)[numbers] <= AMOUNT_MINOR_MAX - paid
-        )
-    if reserved := partition.shortfalls.reserved:
-        found &= ~np.isin(numbers, reserved)
-    are_sufficient[known] = found
+    are_sufficient[known] = partition.layer.checks.certainly_fine(
+        numbers[known], batch.transfers.currency, paid, received, may_send=len(known) < len(numbers)
+    )
     return are_sufficient
 
 
@@ -378,17 +357,17 @@ def _may_overflow(amounts_minor: Numbers) -> bool:
     return int(amounts_minor.max()) > AMOUNT_MINOR_MAX // len(amounts_minor)
 
 
-def _post(accounts: Accounts, batch: Batch, done: Mask, sent: Mask) -> None:
+def _post(partition: Partition, batch: Batch, done: Mask, sent: Mask) -> None:
     numbers, (_, payers, payees, amounts, _) = batch.numbers, batch.columns
     postings = batch_postings(payers, payees, np.where(done, amounts, 0))
-    accounts.post_net(numbers, net_changes(postings, len(numbers)))
+    partition.accounts.post_net(numbers, net_changes(postings, len(numbers)))
     rows = np.flatnonzero(sent)
-    accounts.post_moves(SEND, numbers[payers[rows]], amounts[rows])
+    partition.layer.reservations.post_all_sent(_SEND, numbers[payers[rows]], amounts[rows])
 
 
 def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes) -> list[Range]:
     """Add a posted batch to the idempotency store and the outboxes. Return the outboxes' part."""
-    partition.latest_sequence = batch.first_sequence + len(codes) - 1
+    partition.layer.reservations.shortfalls.sequence = batch.first_sequence + len(codes) - 1
     rows = np.flatnonzero(_HAS_RECORD[codes])
     partition.outcomes.insert_batch(
         batch.records.take(rows), batch.first_sequence + rows, codes[rows]
@@ -416,7 +395,7 @@ def _may_be_debited(partition: Partition, batch: Batch) -> Mask:
     if caller is None or caller.may_debit_any:
         return ~may_be
     for payer in set(batch.columns.payers.tolist()):
-        may_be[payer] = partition.owners.may_debit(caller, ids[payer].decode())
+        may_be[payer] = partition.layer.owners.may_debit(caller, ids[payer].decode())
     return may_be
 
 
@@ -434,22 +413,25 @@ def receive(partition: Partition, credits_: CreditRange, columns: Columns) -> Re
     numbers, here = np.full(len(ids), -1), np.flatnonzero(np.bincount(payees))
     fingerprints = partition.outcomes.fingerprints.of_accounts(ids[here])
     numbers[here], _ = _resolve(partition, ids[here], fingerprints)
+    checks = partition.layer.checks
     has_headroom = np.zeros(len(ids), np.bool_)
     if not (_may_overflow(amounts) or _lists_twice(numbers)):
         known, received = np.flatnonzero(numbers >= 0), np.zeros(len(ids), np.int64)
         np.add.at(received, payees, amounts)
-        has_headroom[known] = accounts.are_sufficient(
-            numbers[known], transfers.currency, np.zeros_like(known), received[known]
+        has_headroom[known] = checks.certainly_fine(
+            numbers[known],
+            transfers.currency,
+            np.zeros_like(known),
+            received[known],
+            may_send=False,
         )
-    if partition.legs.voted_minor:
-        has_headroom &= ~np.isin(numbers, [*partition.legs.voted_minor])
     done, codes = has_headroom[payees], np.zeros(len(payees), np.uint8)
-    accounts.post_moves(RECEIVE, numbers[payees[done]], amounts[done])
+    accounts.post_moves(_RECEIVE, numbers[payees[done]], amounts[done])
     if rest := np.flatnonzero(~done).tolist():
         for index, credit in zip(rest, commands_of(transfers, columns, rest), strict=True):
-            reason = partition.legs.check(credit.to_account_id, RECEIVE, credit)
+            reason = checks.credit(credit.to_account_id, credit.currency, credit.amount_minor)
             if reason is None:
-                accounts.post_move(RECEIVE, numbers.item(payees[index]), credit.amount_minor)
+                accounts.post_move(_RECEIVE, numbers.item(payees[index]), credit.amount_minor)
             codes[index] = reason or COMPLETED
     outcomes = Outcomes(
         codes=codes.tobytes() if codes.any() else b"", accounts=numbers.astype("<i4").tobytes()
@@ -467,7 +449,7 @@ def replay_received(partition: Partition, frame: ReceivedBatch) -> None:
         codes = codes_of(transfers, received.outcomes)
         payees = np.frombuffer(transfers.payees, "<u4")[codes == COMPLETED]
         amounts = np.frombuffer(transfers.amounts_minor, "<i8")[codes == COMPLETED]
-        partition.accounts.post_moves(RECEIVE, numbers[payees], amounts)
+        partition.accounts.post_moves(_RECEIVE, numbers[payees], amounts)
         _advance_inbox(partition, received, codes)
 
 
@@ -475,4 +457,4 @@ def _advance_inbox(partition: Partition, received: ReceivedRange, codes: Codes) 
     rows, first = np.flatnonzero(codes), received.first_offset
     rejected = zip((first + rows).tolist(), map(Rejection, codes[rows].tolist()), strict=True)
     partition.inboxes.advance(received.sender, first, len(codes), rejected)
-    partition.latest_sequence += len(codes)
+    partition.layer.reservations.shortfalls.sequence += len(codes)

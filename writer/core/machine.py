@@ -46,11 +46,11 @@ from contracts.messages.steps import (
 from contracts.partitions import COORDINATOR
 from contracts.slot_map import SlotMap
 from writer.core import batches
+from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
+from writer.core.coordination.coordinator import Coordinator
 from writer.core.draft import Draft
 from writer.core.fencing import FENCING_EVENTS, Fences
-from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.partition import Partition
-from writer.core.protocols.coordinator import Coordinator
 from writer.core.resends import Resends
 from writer.core.rules import (
     Awaits,
@@ -113,6 +113,18 @@ class QueuedCredits(Struct, frozen=True):
     frame: StepFrame
     credits: CreditRange
     columns: Columns
+
+
+class CreditGroup(Struct, frozen=True):
+    """Ranges of credits that share a frame of the journal. They are no larger than a batch."""
+
+    ranges: list[QueuedCredits]
+
+
+class MessageGroup(Struct, frozen=True):
+    """Frames of commands and steps that share a frame of the journal."""
+
+    frames: list[QueuedFrame]
 
 
 class Position(Struct, frozen=True):
@@ -184,7 +196,7 @@ class Machine:
     def may_expire_holds(self, now_ms: int) -> bool:
         """Return whether `decide` may have holds to release, even for an empty group."""
         rules = self.rules
-        return isinstance(rules, Partition) and rules.holds.may_expire(self.timestamp(now_ms))
+        return isinstance(rules, Partition) and rules.layer.holds.may_expire(self.timestamp(now_ms))
 
     @property
     def partition(self) -> Partition:
@@ -260,7 +272,7 @@ class Machine:
             return None
         self.rules.outcomes.gather()
         self.rules.outcomes.prefetch(batch.records["key"], defaultdict(bytes, stored))
-        self.partition.holds.due_ms = batch.at_ms
+        self.partition.layer.holds.due_ms = batch.at_ms
         decided = batches.decide(self.partition, batch)
         if decided is None:
             return None
@@ -370,8 +382,8 @@ class Machine:
             if type(event) in FENCING_EVENTS:
                 self.fences.advance(envelope.sender_id, caller, envelope.number, event, draft.at_ms)
         draft.outgoing += rules.after(message, event)
-        if rules.released:
-            self._decide_released(draft)
+        if rules.unlocked:
+            self._decide_unlocked(draft)
         return None
 
     def _decide_in_order(self, draft: Draft, envelope: Envelope, batch_sequence: int) -> None:
@@ -394,7 +406,7 @@ class Machine:
         rules = self.rules
         match message:
             case Acknowledgement() if isinstance(rules, Partition):
-                for event in rules.outboxes.decide(message):
+                for event in rules.outboxes.decide_settlement(message):
                     self._evolve(draft, event)
             # A tick of an earlier epoch would time out this epoch's requests early.
             case Tick() if message.epoch == self.tip.epoch:
@@ -411,11 +423,11 @@ class Machine:
         draft.add(event, "", 0, None)
         self.rules.evolve(event, draft.sequence, draft.at_ms)
 
-    def _decide_released(self, draft: Draft) -> None:
+    def _decide_unlocked(self, draft: Draft) -> None:
         """Decide the messages that waited for unlocked accounts. Some may have to wait again."""
-        released = self.rules.released
-        while released:
-            for envelope in self.waits.unlocked(released.pop(), draft.now_ms):
+        unlocked = self.rules.unlocked
+        while unlocked:
+            for envelope in self.waits.unlocked(unlocked.pop(), draft.now_ms):
                 self._decide(draft, envelope)
 
     def _resume(self, now_ms: int) -> list[QueuedFrame]:
@@ -442,7 +454,7 @@ class Machine:
                 if type(event) in FENCING_EVENTS:
                     self.fences.advance(source.sender_id, caller, number, event, source.at_ms)
                 sequence += 1
-        rules.released.clear()
+        rules.unlocked.clear()
         if isinstance(rules, Partition):
             rules.woken.clear()
 

@@ -51,5 +51,5 @@ def load_state(machine: Machine, chunks: Iterator[bytes]) -> Head:
     machine.tip, machine.position = head.tip, head.position
     machine.fences = Fences(head.fences)
     if isinstance(machine.rules, Partition):
-        machine.rules.latest_sequence = head.tip.sequence
+        machine.rules.layer.reservations.shortfalls.sequence = head.tip.sequence
     return head

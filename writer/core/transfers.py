@@ -1,92 +1,29 @@
-"""Decides single transfers: within one partition, through an outbox, or by the steps of legs."""
+"""Decides a single transfer within the partition, or passes it to the engine of its protocol."""
 
-from collections import Counter
-from collections.abc import Collection, Iterable
 from typing import Final
 
-from contracts.accounts import Accounts
-from contracts.coordination import COORDINATED, Coordination, Step
-from contracts.identifiers import IdempotencyKey
-from contracts.messages.commands import (
-    Transfer,
-)
-from contracts.messages.events import (
-    CreditApplied,
-    CreditRejected,
-    Event,
-    StepTaken,
-    TransferAwaited,
-    TransferCompleted,
-    TransferDeduplicated,
-    TransferFinished,
-    TransferForbidden,
-    TransferRejected,
-    TransferSent,
-    TransferStarted,
-)
-from contracts.messages.steps import (
-    Coordinate,
-    Credit,
-    TakeStep,
-)
-from contracts.partitions import COORDINATOR
-from contracts.protocols import PROTOCOLS
-from contracts.protocols.lifecycle import LegState
-from contracts.protocols.saga import RECEIVE, SEND
+from contracts.coordination import Coordination
+from contracts.messages.commands import Transfer
+from contracts.messages.events import Event, TransferCompleted, TransferForbidden, TransferRejected
 from contracts.rejections import Rejection
-from writer.core.checks import check_transfer
-from writer.core.funds import Funds
-from writer.core.idempotency import IdempotencyStore
-from writer.core.ownership import Owners
-from writer.core.protocols.inbox import Inboxes
-from writer.core.protocols.legs import (
-    LANE_TRANSFERS_MAX,
-    Lane,
-    Leg,
-    Legs,
-    content_of,
-    key_of,
-)
-from writer.core.protocols.outbox import Outboxes
-from writer.core.rules import (
-    Awaits,
-    AwaitsCapacity,
-    AwaitsOutcome,
-    Blocked,
-    Outgoing,
-)
+from writer.core.accounts.keys import content_of, decide_duplicate, key_of
+from writer.core.accounts.layer import AccountLayer
+from writer.core.coordination.legs import Legs
+from writer.core.outbox.outbox import Outboxes
+from writer.core.rules import Awaits, Blocked
 
 _CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY  # an enum's members cost more to look up
-_FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
 
 
 class Transfers:
     """The rules for one partition's transfers. The parts that it is given hold their state."""
 
-    def __init__(  # noqa: PLR0917  # the parts of a partition
-        self,
-        accounts: Accounts,
-        outcomes: IdempotencyStore,
-        owners: Owners,
-        funds: Funds,
-        legs: Legs,
-        outboxes: Outboxes,
-        inboxes: Inboxes,
-        driven: Collection[IdempotencyKey],
-    ) -> None:
-        """`driven` has the keys of unfinished transactions, which no transfer may use."""
-        self._number = owners.partition
-        self._slots = owners.slots
-        self._accounts = accounts
-        self._outcomes = outcomes
-        self._owners = owners
-        self._funds = funds
-        self._legs = legs
+    def __init__(self, layer: AccountLayer, outboxes: Outboxes, legs: Legs) -> None:
+        self._number = layer.owners.partition
+        self._slots = layer.owners.slots
+        self._layer = layer
         self._outboxes = outboxes
-        self._inboxes = inboxes
-        self._driven = driven
-        self.lanes = Counter[Lane]()
-        """The legs of payers here, counted by destination."""
+        self._legs = legs
 
     def decide(self, command: Transfer) -> Event | Blocked | Awaits | None:
         """See `Partition.decide`."""
@@ -95,133 +32,36 @@ class Transfers:
         # a former owner can only retry its own transfers.
         if self._slots.partition_of(command.from_account_id) != self._number:
             return _rejected(command, Rejection.WRONG_PARTITION)
-        caller = command.caller
-        if caller is not None and not self._owners.may_debit(caller, command.from_account_id):
-            is_own = self._owners.owned_when_made(caller, key_of(command))
+        caller, owners = command.caller, self._layer.owners
+        if caller is not None and not owners.may_debit(caller, command.from_account_id):
+            is_own = owners.owned_when_made(caller, key_of(command))
             return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
-        duplicate = self._decide_duplicate(command)
-        if duplicate is not None:
-            return duplicate
-        receiver = self._slots.partition_of(command.to_account_id)
-        if receiver == self._number:
-            return self._decide_local(command)
-        if command.coordination is _CHOREOGRAPHY:
-            return self._decide_send(command, receiver)
-        return self._decide_start(command)
+        decided = self._decide_duplicate(command) or self._decide_new(command)
+        return _rejected(command, decided) if isinstance(decided, Rejection) else decided
 
-    def _decide_local(self, command: Transfer) -> Event | Blocked | Awaits:
-        """Decide a new transfer between two accounts of this partition."""
-        blocked = self._legs.blocked(command.from_account_id, command.to_account_id)
-        if blocked is not None:
-            return blocked
-        reason = check_transfer(self._accounts, command)
-        if (reason or self._funds.shortfalls.payers) and (
-            awaits := self._funds.awaits(command, reason)
-        ):
-            return awaits
-        if reason is not None:
-            return _rejected(command, reason)
-        return TransferCompleted(  # field by field, because most events are made here
-            command.from_account_id,
-            command.to_account_id,
-            command.amount_minor,
-            command.currency,
-            command.transaction_id,
-            command.reference,
-        )
-
-    def _decide_send(self, command: Transfer, receiver: int) -> Event | Blocked | Awaits:
-        """Decide a new transfer that goes through an outbox."""
-        if self._outboxes.capacity(receiver) <= 0:
-            return AwaitsCapacity(receiver)
-        blocked = self._legs.blocked(command.from_account_id)
-        if blocked is not None:
-            return blocked
-        reason = self._legs.check(command.from_account_id, SEND, command)
-        if awaits := self._funds.awaits(command, reason):
-            return awaits
-        if reason is not None:
-            return _rejected(command, reason)
-        offset = self._outboxes.next_offset(receiver)
-        return TransferSent(*content_of(command), receiver, offset, command.reference)
-
-    def decide_credit(self, credit: Credit) -> Event | None:
-        """Decide a credit from another partition's outbox. Return None unless it is the next."""
-        if credit.offset != self._inboxes.next_offset(credit.sender):
-            return None
-        reason = self._legs.check(credit.to_account_id, RECEIVE, credit)
-        position = (credit.sender, credit.offset)
-        if reason is None:
-            return CreditApplied(*content_of(credit), *position, credit.reference)
-        return CreditRejected(*content_of(credit), *position, reason, credit.reference)
-
-    def decide_step(self, request: TakeStep) -> Event | Blocked | Awaits | None:
-        """Decide a step of a leg. A first debit may wait for funds."""
-        event = self._legs.decide(request)
-        if request.step in _FIRST_DEBITS and isinstance(event, StepTaken | TransferFinished):
-            reason = event.reason if isinstance(event, TransferFinished) else None
-            return self._funds.awaits(request, reason) or event
-        return event
-
-    def _decide_start(self, command: Transfer) -> Event | Blocked | Awaits | None:
-        """Decide a new coordinated transfer. Return None if its lane is full (backpressure)."""
-        if self.lanes[self._lane(command)] >= LANE_TRANSFERS_MAX:
-            return None
-        start = PROTOCOLS[command.coordination].start
-        # The funds check runs although the start moves no money. Otherwise a client could probe
-        # with amounts it does not have, and infer the payee's balance from the rejections.
-        reason = self._legs.check(command.from_account_id, start, command)
-        if awaits := self._funds.awaits(command, reason):
-            return awaits
-        if reason is None:
-            return TransferStarted(*content_of(command), command.coordination, command.reference)
-        return _rejected(command, reason)
-
-    def _decide_duplicate(self, command: Transfer) -> Event | AwaitsOutcome | None:
+    def _decide_duplicate(self, command: Transfer) -> Event | Awaits | None:
         """Return the event for an idempotency key that is already used, or None if it is free."""
         key = key_of(command)
-        leg = self._legs.payers.get(key)
-        if leg is not None:
-            is_same = content_of(leg) == content_of(command)
-            if not is_same or leg.reference != command.reference:
-                return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-            return TransferAwaited(*key)
-        if self._driven and key in self._driven:
-            return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-        outboxes = self._outboxes
-        if outboxes.unsettled and (sent := outboxes.find(self._outcomes.fingerprint(*key))):
-            receiver, content = sent
-            if content != self._outcomes.content(command):
-                return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-            return AwaitsOutcome(receiver)
-        outcome = self._outcomes.find(*key)
-        if outcome is None:
+        state = self._layer.keys.lookup(key)
+        if state is None:
             return None
-        if outcome.content != self._outcomes.content(command):
-            return _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
-        return TransferDeduplicated(*key, outcome.first_sequence)
+        decided = decide_duplicate(key, state, self._layer.outcomes.content(command))
+        return decided or _rejected(command, Rejection.IDEMPOTENCY_CONFLICT)
 
-    def requests_of(self, legs: Iterable[Leg]) -> list[Outgoing]:
-        """Return the requests that these payer legs send in their current states."""
-        requests = []
-        for leg in legs:
-            step = PROTOCOLS[leg.coordination].requests.get(leg.state)
-            if step is not None:
-                payee = self._slots.partition_of(leg.to_account_id)
-                request = TakeStep(step, *content_of(leg), self._number, reference=leg.reference)
-                requests.append(Outgoing(payee, request))
-            elif leg.state is LegState.STARTED:
-                message = Coordinate(*content_of(leg), leg.coordination, leg.reference)
-                requests.append(Outgoing(COORDINATOR, message))
-        return requests
-
-    def count(self, transfer: TransferStarted | Leg, change: int) -> None:
-        """Count a payer's leg that starts (+1) or ends (-1) towards the capacity of its lane."""
-        self.lanes[self._lane(transfer)] += change
-
-    def _lane(self, transfer: Transfer | TransferStarted | Leg) -> Lane:
-        payee = self._slots.partition_of(transfer.to_account_id)
-        return payee, transfer.coordination in COORDINATED
+    def _decide_new(self, command: Transfer) -> Event | Rejection | Blocked | Awaits | None:
+        receiver = self._slots.partition_of(command.to_account_id)
+        if receiver == self._number:
+            return self._layer.checks.transfer(command) or TransferCompleted(
+                command.from_account_id,  # field by field, because most events are made here
+                command.to_account_id,
+                command.amount_minor,
+                command.currency,
+                command.transaction_id,
+                command.reference,
+            )
+        if command.coordination is _CHOREOGRAPHY:
+            return self._outboxes.decide_send(command, receiver)
+        return self._legs.decide_start(command)
 
 
 def _rejected(command: Transfer, reason: Rejection) -> TransferRejected:

@@ -25,10 +25,18 @@ from infra.broker.port import BrokerError, Consumer, FatalBrokerError, StoredMes
 from infra.runtime.waits import yield_for_group_commit
 from infra.runtime.wall_clock import unix_us
 from infra.storage.checked_file import CorruptFileError
-from writer.core.machine import Decision, Machine, Position, QueuedBatch, QueuedFrame
+from writer.core.machine import (
+    CreditGroup,
+    Decision,
+    Machine,
+    MessageGroup,
+    Position,
+    QueuedBatch,
+    QueuedFrame,
+)
 from writer.core.rules import Outgoing
 from writer.service.queue import (
-    Group,
+    CommitGroup,
     Queued,
     next_group,
     parts_of,
@@ -205,7 +213,7 @@ class Leader:
     async def _write(self) -> None:
         """Decide one group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
-        while (group := await self._next_group()) is not None:
+        while group := await self._next_group():
             taken_us, taken_s = unix_us(), perf_counter()
             if queued_ns := queued_since_ns(group):
                 hops["queue"].observe(taken_us - queued_ns // 1_000)
@@ -225,14 +233,14 @@ class Leader:
             self._buffer.extendleft(reversed(decision.resumed))
             await yield_for_group_commit()
             # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
-            if isinstance(group, QueuedBatch) or (group and _is_batch_or_part(group[0])):
+            if _is_from_batch(group):
                 self._buffer = deque(sorted(self._buffer, key=_is_batch_or_part))
 
-    def _decide(self, group: Group) -> Decision:
+    def _decide(self, group: CommitGroup) -> Decision:
         """Decide a group without awaiting, so no key is flushed between lookup and decision."""
         machine, now_ms = self.machine, self._shared.clock.now_ms()
-        if isinstance(group, tuple):
-            return machine.decide_credits(group, now_ms)
+        if isinstance(group, CreditGroup):
+            return machine.decide_credits(group.ranges, now_ms)
         if isinstance(group, QueuedBatch):
             # Like a single transfer, a batch can spend what expired holds release. It waits for
             # them only once, or a steady stream of expiries would starve it.
@@ -246,14 +254,14 @@ class Leader:
             if decision is not None:
                 return decision
             first, *rest = parts_of(group)
-            group = [first]
+            group = MessageGroup([first])
             self._buffer.extendleft(reversed(rest))
-        keys = machine.keys(group)
+        keys = machine.keys(group.frames)
         return machine.decide(
-            group, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
+            group.frames, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
         )
 
-    async def _next_group(self) -> Group | None:
+    async def _next_group(self) -> CommitGroup | None:
         """Wait for messages and return as many as fit in a frame; None if the epoch has ended.
 
         The group is empty if there are only holds to release.
@@ -268,7 +276,7 @@ class Leader:
                 self._taken.set()
                 return group
             if self.machine.may_expire_holds(self._shared.clock.now_ms()):
-                return []
+                return MessageGroup([])
             self._woken.clear()
             await self._woken.wait()
         return None
@@ -296,6 +304,12 @@ def _is_batch(queued: Queued) -> bool:
 
 def _is_batch_or_part(queued: Queued) -> bool:
     return queued.is_part if isinstance(queued, QueuedFrame) else _is_batch(queued)
+
+
+def _is_from_batch(group: CommitGroup) -> bool:
+    if isinstance(group, MessageGroup):
+        return bool(group.frames) and group.frames[0].is_part
+    return isinstance(group, QueuedBatch)
 
 
 def _is_recoverable(error: BaseException) -> bool:

@@ -36,7 +36,7 @@ from contracts.money import is_asset_code, is_currency
 from contracts.partitions import partition_name
 from contracts.subjects import step_subject
 from infra.broker.port import StoredMessage
-from writer.core.machine import QueuedBatch, QueuedCredits, QueuedFrame
+from writer.core.machine import CreditGroup, MessageGroup, QueuedBatch, QueuedCredits, QueuedFrame
 
 _log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ _log.addFilter(OncePerSecond())
 
 
 Queued = QueuedFrame | QueuedBatch | QueuedCredits
-Group = list[QueuedFrame] | QueuedBatch | tuple[QueuedCredits, ...]
+CommitGroup = MessageGroup | QueuedBatch | CreditGroup
 """What is decided into one frame of the journal."""
 
 
@@ -161,7 +161,7 @@ def _lacks_callers(queued: Queued) -> bool:
     )
 
 
-def next_group(frames: deque[Queued]) -> Group:
+def next_group(frames: deque[Queued]) -> CommitGroup:
     """Pop one batch, ranges of credits, or leading frames that weigh at most GROUP_COMMANDS_MAX."""
     first = frames.popleft()
     if isinstance(first, QueuedBatch):
@@ -175,21 +175,21 @@ def next_group(frames: deque[Queued]) -> Group:
             break
         group.append(frame)
         frames.popleft()
-    return group
+    return MessageGroup(group)
 
 
-def queued_since_ns(group: Group) -> int:
+def queued_since_ns(group: CommitGroup) -> int:
     """Return when the queue stored a group's first frame of commands, Unix ns; 0 if it has none."""
     if isinstance(group, QueuedBatch):
         return group.queued_ns
-    if isinstance(group, list):
-        for frame in group:
+    if isinstance(group, MessageGroup):
+        for frame in group.frames:
             if frame.queued_ns:
                 return frame.queued_ns
     return 0
 
 
-def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> tuple[QueuedCredits, ...]:
+def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> CreditGroup:
     """Pop the waiting ranges of all senders, up to the size of a batch, in each sender's order."""
     group, others = [first], list[Queued]()
     count, size = first.credits.transfers.count, first.credits.transfers.size
@@ -211,7 +211,7 @@ def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> tuple[QueuedCr
         others.append(queued)
     frames.clear()
     frames.extend(others)
-    return tuple(group)
+    return CreditGroup(group)
 
 
 def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:

@@ -9,7 +9,7 @@ from contracts.slot_map import SlotMap
 from infra.broker.high_water_mark import HighWaterMarkFile
 from infra.broker.port import Broker
 from infra.runtime.monitor import Monitor
-from writer.core.ownership import NO_OWNER_LIMITS, OwnerLimits
+from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.leadership.leadership import Leadership
 from writer.service.clock import Clock
 from writer.service.group_commit import GroupCommit

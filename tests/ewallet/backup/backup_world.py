@@ -77,7 +77,7 @@ def _make_more(world: History, rng: Random, ids: list[str], number: int) -> None
     payer, kind = rng.choice(ids), rng.choice(["batch", "transaction", "hold"])
     payees = rng.choices([each for each in ids if each != payer], k=rng.randint(1, 4))
     if kind == "batch":
-        if not any(each.legs.locked for each in world.partitions()):
+        if not any(each.layer.reservations.locks for each in world.partitions()):
             ids_ = (f"b{number}-{n}" for n in count())
             batch = [transfer(payer, each, 3, next(ids_), reference=each) for each in payees * 5]
             world.transfer_batch(*batch, batch[0])
@@ -143,7 +143,9 @@ def check_recovers(world: World, transfers: list[Transfer]) -> None:
     before = world.decided()
     world.settle()
     world.pass_time(1)  # holds expire
-    for account_id, hold_id in [key for each in world.partitions() for key in each.holds.open]:
+    for account_id, hold_id in [
+        key for each in world.partitions() for key in each.layer.holds.open
+    ]:
         world.command(VoidHold(account_id, hold_id))
     world.check_settled()
     _check_transactions_are_whole(world)

@@ -12,7 +12,7 @@ import pytest
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
 from infra.storage.snapshotter import Snapshotter, restored
-from writer.core.idempotency import RECORD_BYTES, IdempotencyStore
+from writer.core.accounts.idempotency import RECORD_BYTES, IdempotencyStore
 
 
 class Process:

@@ -118,7 +118,7 @@ def test_a_change_waits_while_its_account_is_locked() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
-    while not world.partitions()[0].legs.locked:
+    while not world.partitions()[0].layer.reservations.locks:
         world.deliver()
     assert world.command(changed(world, ids["alice"], OPEN, limit=0)) == []
     events = world.deliver_all()

@@ -30,7 +30,7 @@ from contracts.partitions import COORDINATOR
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
 from tests.writer.world import COORDINATED, World, opened, outcomes, transfer
-from writer.core.protocols.legs import content_of
+from writer.core.accounts.keys import content_of
 
 
 @pytest.mark.parametrize(
@@ -347,7 +347,7 @@ def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
 
 def test_unfinished_coordinated_transfers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     protocol = Coordination.TCC
-    monkeypatch.setattr("writer.core.transfers.LANE_TRANSFERS_MAX", 10)
+    monkeypatch.setattr("writer.core.coordination.legs.DESTINATION_TRANSFERS_MAX", 10)
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", protocol) for number in range(12)]
@@ -371,7 +371,7 @@ def test_a_duplicate_gets_its_response_while_its_account_is_locked() -> None:
     credit = world.bag[0]
     world.settle()
     world.command(transfer(ids["alice"], ids["bob"], 60, protocol=Coordination.TWO_PHASE_COMMIT))
-    while not world.partitions()[0].legs.locked:
+    while not world.partitions()[0].layer.reservations.locks:
         world.deliver()
     (again,) = world.command(near)
     assert isinstance(again, TransferDeduplicated)

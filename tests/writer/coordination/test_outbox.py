@@ -39,7 +39,7 @@ from tests.strategies import examples
 from tests.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import World, changed, opened, outcomes, shake, transfer
-from writer.core.machine import Machine, QueuedBatch, QueuedFrame
+from writer.core.machine import CreditGroup, Machine, QueuedBatch, QueuedFrame
 from writer.core.snapshot import dump_state, load_state
 from writer.service.queue import Queued, next_group, queued_steps
 
@@ -174,7 +174,7 @@ def test_a_full_outbox_delays_only_the_transfers_to_its_partition() -> None:
         transfer(ids["alice"], ids["carol"], 1, "c"),
     ]
     assert send(world, transfers) == ["sent", "sent", "deferred", "sent"]
-    assert world.partitions()[0].full_lanes == [(1, False)]
+    assert world.partitions()[0].full_destinations == [(1, False)]
     assert world.partitions()[0].unfinished_count == 3
     assert world.command(transfers[2]) == []
     world.deliver_all()
@@ -182,7 +182,7 @@ def test_a_full_outbox_delays_only_the_transfers_to_its_partition() -> None:
 
 
 def test_an_outbox_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("writer.core.protocols.outbox.OUTBOX_BYTES_MAX", 200)
+    monkeypatch.setattr("writer.core.outbox.outbox.OUTBOX_BYTES_MAX", 200)
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     assert send(world, [transfer(ids["alice"], ids["bob"], 1, reference="r" * 140)]) == ["sent"]
@@ -285,8 +285,8 @@ def test_waiting_ranges_of_all_senders_share_a_frame_that_is_dated_after_them() 
     buffer = deque[Queued](queued_steps(0, StepFrame("w", 1, [step], 9_000)) for step in steps)
     buffer.insert(1, queued(payments(ids["carol"], ids["bob"], 1)))
     group = next_group(buffer)
-    assert isinstance(group, tuple)
-    decision = world.machines[2].decide_credits(group, world.now_ms)
+    assert isinstance(group, CreditGroup)
+    decision = world.machines[2].decide_credits(group.ranges, world.now_ms)
     frame = decode_events(decision.data or b"")
     assert isinstance(frame, ReceivedBatch)
     assert ([received.sender for received in frame.ranges], frame.at_ms) == ([0, 1], 9_000)
@@ -315,10 +315,8 @@ def check_recoverable(world: World, partition: int) -> None:
     for data in world.journals[partition]:
         replayed.replay(data)
     assert state_of(live.rules) == state_of(replayed.rules) == state_of(restored.rules)
-    unsettled = live.partition.outboxes.unsettled
-    assert (
-        unsettled == replayed.partition.outboxes.unsettled == restored.partition.outboxes.unsettled
-    )
+    unsettled = live.partition.layer.keys.claims
+    assert unsettled == replayed.partition.layer.keys.claims == restored.partition.layer.keys.claims
 
 
 @examples(60)

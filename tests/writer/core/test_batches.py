@@ -38,7 +38,7 @@ from tests.transfer_batches import batch_frame_of, outcomes_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import World, opened, transfer
 from writer.core import batches
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedBatch, QueuedFrame
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
@@ -159,7 +159,7 @@ def test_a_batch_has_the_same_outcomes_as_its_transfers_in_order(
             every = [event for data in plain.journal for event in decode_event_frame(data).events]
             decided, may_debit = (
                 decode_events(quick.journal[-1]),
-                quick.machine.partition.owners.may_debit,
+                quick.machine.partition.layer.owners.may_debit,
             )
             if caller is None or all(may_debit(caller, each.from_account_id) for each in transfers):
                 assert isinstance(decided, DecidedBatch)

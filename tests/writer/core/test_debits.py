@@ -10,7 +10,7 @@ from contracts.messages.commands import Caller, ChangeAccount, Command, OpenAcco
 from contracts.messages.frames import EVENT_FRAME, CommandFrame
 from contracts.slot_map import SlotMap
 from tests.writer.stories import check
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Machine, QueuedFrame
 from writer.core.partition import Partition
 

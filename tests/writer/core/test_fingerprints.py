@@ -9,7 +9,7 @@ from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
 from contracts.messages.batches import columns_of
 from contracts.messages.commands import Transfer
 from tests.transfer_batches import batch_frame_of
-from writer.core.fingerprints import CONTENT_BYTES, Fingerprints, TransferFingerprints
+from writer.core.accounts.fingerprints import CONTENT_BYTES, Fingerprints, TransferFingerprints
 
 KEY = bytes.fromhex("2b7e151628aed2a6abf7158809cf4f3c")
 

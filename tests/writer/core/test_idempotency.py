@@ -5,8 +5,8 @@ import pytest
 from contracts.messages.events import TransferCompleted
 from contracts.rejections import Rejection
 from infra.storage.sorted_runs import by_fingerprint
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES, TransferFingerprints
-from writer.core.idempotency import IdempotencyRecord, IdempotencyStore
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES, TransferFingerprints
+from writer.core.accounts.idempotency import IdempotencyRecord, IdempotencyStore
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES
 FINGERPRINTS = TransferFingerprints(KEY)

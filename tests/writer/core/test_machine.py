@@ -47,7 +47,7 @@ from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
 from tests.strategies import combinations_of, examples
 from tests.writer.stories import outcome
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 from writer.core.machine import Decision, Machine, QueuedFrame
 
 KEY = b"k" * FINGERPRINT_KEY_BYTES

@@ -8,8 +8,8 @@ from contracts.rejections import Rejection
 from tests.writer.core.test_snapshot import frozen
 from tests.writer.transactions.market import Outcome, outcome_of
 from tests.writer.world import World, changed
+from writer.core.accounts.ownership import OwnerLimits
 from writer.core.machine import Machine, QueuedFrame
-from writer.core.ownership import OwnerLimits
 from writer.core.snapshot import load_state
 
 LIMITS = OwnerLimits(accounts=2, holds=3)

@@ -14,7 +14,7 @@ from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import StoredMessage
 from simulation.broker.broker import MemoryBroker
 from tests.writer.running import ALL, Wallet
-from writer.core.fingerprints import FINGERPRINT_KEY_BYTES
+from writer.core.accounts.fingerprints import FINGERPRINT_KEY_BYTES
 
 pytestmark = pytest.mark.virtual_time
 

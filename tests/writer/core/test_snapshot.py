@@ -81,7 +81,7 @@ def test_every_kind_of_state_is_in_a_snapshot() -> None:
     """Otherwise the property above would prove less than it seems to."""
     worlds = [busy_world(seed, 25) for seed in range(12)]
     legs = [rules.legs for world in worlds for rules in world.partitions()]
-    assert any(each.locked for each in legs)
+    assert any(rules.layer.reservations.locks for world in worlds for rules in world.partitions())
     assert any(each.expired(2**62) for each in legs)
     assert any(each.payers for each in legs)
     assert any(each.payees for each in legs)
@@ -163,7 +163,7 @@ def test_accounts_of_many_blocks_and_currencies_come_back_in_their_rows() -> Non
     machine = Machine(0, slots)
     for number in range(5_000):
         event = AccountOpened(f"a{number}", f"C{number % 300}", number, "ann")
-        machine.partition.accounts.open(event, number + 1, at_ms=number + 7)
+        machine.partition.lifecycle.open(event, number + 1, at_ms=number + 7)
     again = restored(list(dump_state(machine, STREAM_SEQUENCE)), 0, slots)
     assert state_of(again) == state_of(machine)
 

@@ -111,7 +111,7 @@ def test_an_account_has_a_limited_number_of_open_holds() -> None:
 
 
 def test_a_partition_has_a_limited_number_of_open_holds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("writer.core.transactions.holds.PARTITION_HOLDS_MAX", 2)
+    monkeypatch.setattr("writer.core.accounts.open_holds.PARTITION_HOLDS_MAX", 2)
     market = Market(1)
     events = market.command(
         market.hold(1, name="ann"),

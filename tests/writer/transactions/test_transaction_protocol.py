@@ -8,6 +8,7 @@ from contracts.limits import (
     AMOUNT_MINOR_MAX,
     CALLER_LENGTH_MAX,
     COMMAND_BYTES_MAX,
+    DESTINATION_TRANSFERS_MAX,
     EVENT_BYTES_MAX,
     ID_LENGTH_MAX,
     REFERENCE_LENGTH_MAX,
@@ -36,8 +37,8 @@ from contracts.rejections import Rejection
 from tests.writer.core.test_snapshot import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
 from tests.writer.world import COORDINATED, World, changed
+from writer.core.accounts.keys import key_of
 from writer.core.machine import Machine
-from writer.core.protocols.legs import LANE_TRANSFERS_MAX, key_of
 from writer.core.rules import Message, weight_of
 
 CONFLICT = Rejection.IDEMPOTENCY_CONFLICT
@@ -196,7 +197,7 @@ def test_a_transaction_and_a_vote_that_waits_for_its_funds_both_end(market: Mark
     market.command(market.transaction("cat nobody 100, ann bob 1"))
     reserve = market.bag.pop()
     market.deliver_all()
-    assert market.partitions()[1].legs.locked
+    assert market.partitions()[1].layer.reservations.locks
     market.bag.append(reserve)
     market.deliver_all()
     assert market.is_settled()
@@ -224,7 +225,9 @@ def test_transactions_that_wait_for_a_lock_count_by_their_size(market: Market) -
 
 
 def test_a_partition_without_a_leader_takes_only_its_own_capacity(market: Market) -> None:
-    commands = [market.transaction("bank bob 1", f"t{at}") for at in range(LANE_TRANSFERS_MAX)]
+    commands = [
+        market.transaction("bank bob 1", f"t{at}") for at in range(DESTINATION_TRANSFERS_MAX)
+    ]
     for at in range(0, len(commands), 256):
         market.command(*commands[at : at + 256])
     assert market.command(market.transaction("bank cat 1, bank bob 1", "over")) == []

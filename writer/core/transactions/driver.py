@@ -15,10 +15,9 @@ from typing import Final
 
 from msgspec import Struct, msgpack
 
-from contracts.accounts import Accounts
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import SHARE_RESEND_TICKS_MAX
+from contracts.limits import DESTINATION_TRANSFERS_MAX, SHARE_RESEND_TICKS_MAX
 from contracts.messages.commands import OfTransaction, Transaction
 from contracts.messages.events import (
     Event,
@@ -30,8 +29,6 @@ from contracts.messages.events import (
     TransactionEvent,
     TransactionFinished,
     TransactionRejected,
-    TransferAwaited,
-    TransferDeduplicated,
     TransferForbidden,
 )
 from contracts.messages.steps import (
@@ -43,11 +40,8 @@ from contracts.messages.steps import (
 )
 from contracts.postings import transaction_postings
 from contracts.rejections import Rejection
-from writer.core.funds import Funds
-from writer.core.idempotency import IdempotencyStore
-from writer.core.ownership import Owners
-from writer.core.protocols.legs import LANE_TRANSFERS_MAX, Legs, key_of
-from writer.core.protocols.outbox import Outboxes
+from writer.core.accounts.keys import decide_duplicate, key_of
+from writer.core.accounts.layer import AccountLayer
 from writer.core.resends import count_tick
 from writer.core.rules import Awaits, Blocked, Outgoing
 from writer.core.transactions.holds import Holds
@@ -90,27 +84,17 @@ class _Snapshot(Struct, frozen=True, array_like=True):
 class Transactions:
     """One partition's part in transactions: as their driver, and through its `shares`."""
 
-    def __init__(  # noqa: PLR0917  # the parts of a partition
-        self,
-        accounts: Accounts,
-        outcomes: IdempotencyStore,
-        owners: Owners,
-        funds: Funds,
-        holds: Holds,
-        legs: Legs,
-        outboxes: Outboxes,
-    ) -> None:
-        self._accounts = accounts
-        self._outcomes = outcomes
-        self._owners = owners
+    def __init__(self, layer: AccountLayer, holds: Holds) -> None:
+        self._layer = layer
+        self._accounts = layer.accounts
+        self._outcomes = layer.outcomes
+        self._owners = layer.owners
         self._holds = holds
-        self._legs = legs
-        self._outboxes = outboxes
-        self._checks = ShareChecks(accounts, owners, funds, holds, self._is_used)
-        self.shares = Shares(accounts, outcomes, owners, funds, self._checks)
+        self._checks = ShareChecks(layer, holds)
+        self.shares = Shares(layer, self._checks)
         self.driven: dict[IdempotencyKey, Driven] = {}
         """The unfinished transactions that began here, oldest first."""
-        self._lanes = Counter[int]()
+        self._counts = Counter[int]()
         """The same transactions, counted for each other partition that has a share."""
 
     # --- keys: see `Partition.keys` ---
@@ -165,24 +149,20 @@ class Transactions:
             return (self._decide_duplicate(command) if is_own else None) or TransferForbidden()
         return self._decide_duplicate(command) or self._decide_new(command)
 
-    def _decide_duplicate(self, command: Transaction) -> Event | None:
+    def _decide_duplicate(self, command: Transaction) -> Event | Awaits | None:
         key = key_of(command)
-        if not self._is_used(key):
+        state = self._layer.keys.lookup(key)
+        if state is None:
             return None
-        driven, outcome = self.driven.get(key), self._outcomes.find(*key)
-        content = self._content(command, command.hold_id)
-        if driven and self._content(driven.begun, driven.begun.hold_id) == content:
-            return TransferAwaited(*key)
-        if outcome and outcome.content == content:
-            return TransferDeduplicated(*key, outcome.first_sequence)
-        return _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
+        decided = decide_duplicate(key, state, self._content(command, command.hold_id))
+        return decided or _rejected(command, Failure(Rejection.IDEMPOTENCY_CONFLICT, 0))
 
     def _decide_new(self, command: Transaction) -> Event | Blocked | Awaits | None:
         """Return None if a partition that has a share is at capacity (backpressure)."""
         rounds = rounds_of(command.transfers, self._owners.slots)
         others = self._others(rounds)
         for other in others:
-            if self._lanes[other] >= LANE_TRANSFERS_MAX:
+            if self._counts[other] >= DESTINATION_TRANSFERS_MAX:
                 return None
         head = (command.transaction_id, command.transfers, command.hold_id, command.caller)
         sides = rounds[0].get(self._owners.partition)
@@ -215,7 +195,7 @@ class Transactions:
             if failure is None:
                 return TransactionFinished(*key, None, None, sequences)
             return TransactionFinished(*key, failure.reason, failure.transfer_index, sequences)
-        if not response.transfer_count:
+        if not response.may_decide:
             return None  # it follows a later leader's decision; its frame has no space for an event
         if response.reason is not None:
             failure = Failure(response.reason, response.transfer_index)
@@ -224,15 +204,6 @@ class Transactions:
         if later or len(current) > 1 or not _confirms(response, current):
             return None
         return self.shares.posted(begun, begun.hold_id)
-
-    def _is_used(self, key: IdempotencyKey) -> bool:
-        """Return whether a key has an outcome, or belongs to something that will have one."""
-        return (
-            key in self.driven
-            or key in self._legs.payers
-            or self._outcomes.fingerprint(*key) in self._outboxes.unsettled
-            or self._outcomes.find(*key) is not None
-        )
 
     def _content(self, transaction: OfTransaction, hold_id: str) -> bytes:
         return self._outcomes.content_of(transaction.transfers, hold_id)
@@ -336,21 +307,22 @@ class Transactions:
         progress = _Progress(rounds[1:] if begun.sides else rounds)
         driven = self.driven[key_of(begun)] = Driven(begun, at_ms, self._others(rounds), progress)
         for other in driven.others:
-            self._lanes[other] += 1
+            self._counts[other] += 1
+        self._layer.keys.claim(key_of(begun), self._content(begun, begun.hold_id))
         return driven
 
     def _finish(self, driven: Driven, sequence: int, reason: Rejection | None) -> None:
         assert driven.is_decided, "a transaction finishes after its decision"
         for other in driven.others:
-            self._lanes[other] -= 1
-        self._record(driven.begun, driven.begun.hold_id, sequence, reason)
+            self._counts[other] -= 1
+        self._layer.keys.finish(key_of(driven.begun), sequence, reason)
 
     def _reserve(
         self, key: IdempotencyKey, event: TransactionBegun | ShareReserved, sequence: int
     ) -> None:
         self.shares.reserve(event, sequence)
         if (hold := self._hold_of(key)) and event.sides is not Sides.CREDITS:
-            self._holds.begin_capture(hold)
+            self._layer.holds.begin_capture(hold)
 
     def _end_share(
         self, key: IdempotencyKey, event: SharePosted | ShareReleased, sequence: int
@@ -364,7 +336,7 @@ class Transactions:
         if isinstance(event, ShareReleased):
             driven.failure = Failure(event.reason, event.transfer_index)
             if hold:
-                self._holds.abort_capture(hold)
+                self._layer.holds.abort_capture(hold)
         elif hold:
             self._holds.close(hold, Rejection.HOLD_CAPTURED)
 
@@ -400,7 +372,7 @@ class Transactions:
         for key, share in frozen.shares:
             self.shares.restore(key, share)
             if hold := self._hold_of(key):
-                self._holds.begin_capture(hold)
+                self._layer.holds.begin_capture(hold)
 
 
 def payer_ids_of(event: TransactionEvent) -> tuple[str, ...]:

@@ -7,20 +7,17 @@ The first failure wins. Ownership comes first, so that a caller learns nothing a
 it may not debit. Sums are Python integers, so they can't overflow before they are checked.
 """
 
-from collections.abc import Callable
-
 from msgspec import Struct
 
-from contracts.accounts import Accounts
 from contracts.coordination import Sides
-from contracts.identifiers import IdempotencyKey
-from contracts.messages.commands import AccountStatus, Caller, LinkedTransfer, OfTransaction
+from contracts.messages.commands import Caller, LinkedTransfer, OfTransaction
 from contracts.messages.events import Capture, HoldPlaced, Reservation
 from contracts.rejections import Rejection
-from writer.core.funds import Funds
-from writer.core.ownership import Owners
+from writer.core.accounts.layer import AccountLayer
+from writer.core.accounts.reservations import Kind
+from writer.core.accounts.shortfalls import Debit
 from writer.core.rules import Awaits, Blocked
-from writer.core.transactions.holds import Holds
+from writer.core.transactions.holds import RESERVATIONS_WAIT_FOR, Holds
 
 
 class Failure(Struct, frozen=True, array_like=True):
@@ -37,30 +34,21 @@ class Passed(Struct, frozen=True):
     reservations: tuple[Reservation, ...]
 
 
-Verdict = Passed | Failure | Blocked | Awaits
+ShareVerdict = Passed | Failure | Blocked | Awaits
 
 
 class ShareChecks:
     """Checks transactions against one partition's state. It changes nothing that events derive."""
 
-    def __init__(
-        self,
-        accounts: Accounts,
-        owners: Owners,
-        funds: Funds,
-        holds: Holds,
-        is_used: Callable[[IdempotencyKey], bool],
-    ) -> None:
-        """`is_used` says whether a key has an outcome, or belongs to something unfinished."""
-        self._accounts = accounts
-        self._owners = owners
-        self._funds = funds
+    def __init__(self, layer: AccountLayer, holds: Holds) -> None:
+        self._layer = layer
+        self._accounts = layer.accounts
+        self._owners = layer.owners
         self._holds = holds
-        self._is_used = is_used
 
     def check(
         self, transaction: OfTransaction, sides: Sides, caller: Caller | None, hold_id: str
-    ) -> Verdict:
+    ) -> ShareVerdict:
         """Check sides of the share. The driver has checked the first payer's key."""
         payer_ids: tuple[str, ...] = ()
         reservations: tuple[Reservation, ...] = ()
@@ -92,7 +80,7 @@ class ShareChecks:
             for payer_id, index in self.payers(transaction).items()
             if index
             and self._owners.may_debit(caller, payer_id)
-            and not self._is_used((payer_id, transaction.transaction_id))
+            and self._layer.keys.lookup((payer_id, transaction.transaction_id)) is None
         )
 
     def capture(self, transaction: OfTransaction, hold_id: str) -> Capture | None:
@@ -100,18 +88,18 @@ class ShareChecks:
         if not hold_id:
             return None
         payer_id = transaction.from_account_id
-        held_minor = self._holds.open[payer_id, hold_id].placed.amount_minor
+        held_minor = self._layer.holds.open[payer_id, hold_id].placed.amount_minor
         return Capture(hold_id, held_minor, _net_debit_minor(transaction.transfers, payer_id))
 
     def _check_debits(
         self, transaction: OfTransaction, caller: Caller | None, hold_id: str
-    ) -> Verdict:
+    ) -> ShareVerdict:
         payers = self.payers(transaction)
         for payer_id, index in payers.items():
             if not self._owners.may_debit(caller, payer_id):
                 return Failure(Rejection.ACCOUNT_NOT_OWNED, index)
         for payer_id, index in payers.items():
-            if index and self._is_used((payer_id, transaction.transaction_id)):
+            if index and self._layer.keys.lookup((payer_id, transaction.transaction_id)):
                 return Failure(Rejection.IDEMPOTENCY_CONFLICT, index)
         for index, transfer in enumerate(transaction.transfers):
             if transfer.from_account_id in payers and (reason := self._check_payer(transfer)):
@@ -121,16 +109,9 @@ class ShareChecks:
         return self._check_funds(transaction, payers, has_hold=bool(hold_id))
 
     def _check_payer(self, transfer: LinkedTransfer) -> Rejection | None:
-        accounts = self._accounts
-        number = accounts.numbers.get(transfer.from_account_id)
         if transfer.from_account_id == transfer.to_account_id:
             return Rejection.SAME_ACCOUNT
-        if number is None:
-            return Rejection.FROM_ACCOUNT_NOT_FOUND
-        if accounts.status(number) is not AccountStatus.OPEN:
-            return Rejection.FROM_ACCOUNT_NOT_OPEN
-        is_same = accounts.currency(number) == transfer.currency
-        return None if is_same else Rejection.CURRENCY_MISMATCH
+        return self._layer.checks.payer(transfer.from_account_id, transfer.currency)
 
     def _check_hold(self, transaction: OfTransaction, hold_id: str) -> Failure | Awaits | None:
         transfers, payer_id = transaction.transfers, transaction.from_account_id
@@ -144,7 +125,7 @@ class ShareChecks:
 
     def _check_funds(
         self, transaction: OfTransaction, payers: dict[str, int], *, has_hold: bool
-    ) -> Verdict:
+    ) -> ShareVerdict:
         """Check every payer even if one must wait, so that no debit queues behind a funded one."""
         accounts, transfers = self._accounts, transaction.transfers
         failures: list[Failure] = []
@@ -153,10 +134,14 @@ class ShareChecks:
         for payer_id, index in payers.items():
             number = accounts.numbers[payer_id]
             net_minor = 0 if has_hold and not index else _net_debit_minor(transfers, payer_id)
-            reservations.append(Reservation(payer_id, transfers[index].currency, net_minor, 0))
+            currency = transfers[index].currency
+            reservations.append(Reservation(payer_id, currency, net_minor, 0))
             if not net_minor:
                 continue
-            found = self._funds.check(number, (transaction.transaction_id, net_minor))
+            debit = Debit(payer_id, currency, net_minor, transaction.transaction_id)
+            found = self._layer.checks.debit(
+                debit, Kind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR
+            )
             if found is Rejection.INSUFFICIENT_FUNDS:
                 uncovered = _first_uncovered(transfers, payer_id, accounts.available_minor(number))
                 failures.append(Failure(found, uncovered))
@@ -171,24 +156,16 @@ class ShareChecks:
     def _check_credits(
         self, transfers: tuple[LinkedTransfer, ...]
     ) -> tuple[Reservation, ...] | Failure:
-        accounts = self._accounts
         found: dict[str, Reservation] = {}
         for index, transfer in enumerate(transfers):
             payee_id, currency = transfer.to_account_id, transfer.currency
             if not self._owners.is_here(payee_id):
                 continue
-            number = accounts.numbers.get(payee_id)
-            if number is None:
-                return Failure(Rejection.TO_ACCOUNT_NOT_FOUND, index)
-            if accounts.status(number) is AccountStatus.CLOSED:
-                return Failure(Rejection.TO_ACCOUNT_CLOSED, index)
-            if accounts.currency(number) != currency:
-                return Failure(Rejection.CURRENCY_MISMATCH, index)
             sum_minor = transfer.amount_minor
             if payee_id in found:
                 sum_minor += found[payee_id].incoming_minor
-            if not self._funds.can_receive(number, sum_minor):
-                return Failure(Rejection.BALANCE_LIMIT_EXCEEDED, index)
+            if reason := self._layer.checks.credit(payee_id, currency, sum_minor, Kind.CREDIT):
+                return Failure(reason, index)
             found[payee_id] = Reservation(payee_id, currency, 0, sum_minor)
         return tuple(found.values())
 

@@ -8,11 +8,10 @@ first payer's key, so a late request reserves nothing and gets the same response
 partition that key holds the transaction's outcome instead.
 """
 
-from typing import Final
+from collections.abc import Iterator
 
 from msgspec import Struct
 
-from contracts.accounts import Accounts
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.commands import Caller, OfTransaction
@@ -31,16 +30,12 @@ from contracts.messages.steps import (
     ShareRequest,
     ShareResponse,
 )
-from writer.core.fingerprints import CONTENT_BYTES
-from writer.core.funds import Funds
-from writer.core.idempotency import IdempotencyStore
-from writer.core.ownership import Owners
-from writer.core.protocols.legs import key_of
+from writer.core.accounts.idempotency import Tombstone
+from writer.core.accounts.keys import key_of
+from writer.core.accounts.layer import AccountLayer
+from writer.core.accounts.reservations import Kind
 from writer.core.rules import Awaits, Blocked
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks, merged
-
-_NO_CONTENT: Final = bytes(CONTENT_BYTES)
-"""A transaction has duplicates only at its first payer. At the others, any reuse is a conflict."""
 
 
 class Share(Struct, frozen=True, array_like=True):
@@ -55,18 +50,11 @@ class Share(Struct, frozen=True, array_like=True):
 class Shares:
     """The reserved shares of one partition, including those of the transactions that it drives."""
 
-    def __init__(
-        self,
-        accounts: Accounts,
-        outcomes: IdempotencyStore,
-        owners: Owners,
-        funds: Funds,
-        checks: ShareChecks,
-    ) -> None:
-        self._accounts = accounts
-        self._outcomes = outcomes
-        self._owners = owners
-        self._funds = funds
+    def __init__(self, layer: AccountLayer, checks: ShareChecks) -> None:
+        self._accounts = layer.accounts
+        self._outcomes = layer.outcomes
+        self._owners = layer.owners
+        self._reservations = layer.reservations
         self.checks = checks
         self.reserved: dict[IdempotencyKey, Share] = {}
         """By the first payer's key, oldest first."""
@@ -77,7 +65,7 @@ class Shares:
         """Return the event that a request causes, or None for a duplicate."""
         key = key_of(request)
         share = self.reserved.get(key)
-        if share is None and self._outcomes.find(*key) is not None:
+        if share is None and self._outcomes.find_tombstone(key) is not None:
             return None
         match request:
             case ReserveShare():
@@ -117,14 +105,14 @@ class Shares:
     def respond(self, request: ShareRequest, partition: int) -> ShareResponse | None:
         """Return the share's state after a request was decided; None if there is none."""
         key = key_of(request)
-        head = (*key, partition, len(request.transfers) if type(request) is ReserveShare else 0)
+        head = (*key, partition, len(request.transfers), type(request) is ReserveShare)
         share = self.reserved.get(key)
         if share is not None:
             return ShareResponse(*head, share.sides)
-        end = self._outcomes.find(*key)
+        end = self._outcomes.find_tombstone(key)
         if end is None:
             return None
-        return ShareResponse(*head, Sides.NONE, end.first_sequence, end.reason, end.content[0])
+        return ShareResponse(*head, Sides.NONE, end.sequence, end.reason, end.transfer_index)
 
     def _reserve(self, request: ReserveShare, hold_id: str) -> Event | Blocked | Awaits:
         verdict = self.checks.check(request, request.sides, request.caller, hold_id)
@@ -155,36 +143,36 @@ class Shares:
         self.consume(key, event.payer_ids, sequence)
 
     def restore(self, key: IdempotencyKey, share: Share) -> None:
-        """Add a share, and index what it sets aside."""
+        """Add a share, and record what it sets aside."""
         self.reserved[key] = share
-        for each in share.reservations:
-            number = self._accounts.numbers[each.account_id]
-            if each.held_minor:
-                self._funds.reserved(number, key, share.sequence)
-            if each.incoming_minor:
-                self._funds.exclude(number, each.incoming_minor)
+        for reservation in self._set_aside(share.reservations):
+            self._reservations.add(*reservation, key, share.sequence)
 
     def end(self, event: SharePosted | ShareReleased, sequence: int, *, is_driver: bool) -> None:
         """Forget a share's reservations, and leave its tombstone."""
-        key, is_posted = key_of(event), isinstance(event, SharePosted)
+        key = key_of(event)
         share = self.reserved.pop(key, None)
         assert event.reservations == (share.reservations if share else ()), "all is released"
-        for each in event.reservations:
-            number = self._accounts.numbers[each.account_id]
-            if each.held_minor:
-                self._funds.ended(number, key, 0 if is_posted else each.held_minor)
-            if each.incoming_minor:
-                self._funds.exclude(number, -each.incoming_minor)
-        reason, content = None, _NO_CONTENT
+        for reservation in self._set_aside(event.reservations):
+            self._reservations.remove(*reservation, key, is_undone=type(event) is ShareReleased)
+        tombstone = Tombstone(sequence, None, 0)
         if isinstance(event, ShareReleased):
             self.consume(key, event.payer_ids, sequence)
-            reason, content = event.reason, bytes((event.transfer_index,)) + _NO_CONTENT[1:]
+            tombstone = Tombstone(sequence, event.reason, event.transfer_index)
         if not is_driver:
-            self._outcomes.put(self._outcomes.fingerprint(*key), sequence, content, reason)
+            self._outcomes.put_tombstone(key, tombstone)
 
     def consume(self, key: IdempotencyKey, payer_ids: tuple[str, ...], sequence: int) -> None:
         """Consume a transaction's id for payers, except for its first payer, whose key is `key`."""
         for payer_id in payer_ids:
             if payer_id != key[0]:
-                fingerprint = self._outcomes.fingerprint(payer_id, key[1])
-                self._outcomes.put(fingerprint, sequence, _NO_CONTENT, None)
+                self._outcomes.consume((payer_id, key[1]), sequence)
+
+    def _set_aside(self, reservations: tuple[Reservation, ...]) -> Iterator[tuple[Kind, int, int]]:
+        """Yield the kind, account and amount of all that a share sets aside."""
+        for each in reservations:
+            number = self._accounts.numbers[each.account_id]
+            if each.held_minor:
+                yield Kind.HELD_DEBIT, number, each.held_minor
+            if each.incoming_minor:
+                yield Kind.CREDIT, number, each.incoming_minor

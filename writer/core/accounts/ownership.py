@@ -14,7 +14,7 @@ from contracts.accounts import Accounts
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.commands import Caller
 from contracts.slot_map import SlotMap
-from writer.core.idempotency import IdempotencyStore
+from writer.core.accounts.idempotency import IdempotencyStore
 
 _OwnerChange = tuple[int, str]
 """(sequence of a change of owner, the owner before it)."""

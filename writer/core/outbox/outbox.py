@@ -7,8 +7,8 @@ There is one outbox per receiving partition, derived from the journal. Each tran
 when its debit is durable. If nothing settles for a while, or a new epoch begins, a small `Probe`
 asks the receiver what it is missing, so a leaderless partition's queue doesn't fill with copies.
 
-A transfer gets its idempotency record when it settles, because records are immutable. Until then,
-`Outboxes.find` knows its key. Source: Richardson, "Microservices Patterns" (2018), section 3.3.7.
+A transfer's key is in flight until it settles.
+Source: Richardson, "Microservices Patterns" (2018), section 3.3.7.
 """
 
 from collections import deque
@@ -19,18 +19,21 @@ from typing import Final
 import numpy as np
 from msgspec import Struct, msgpack
 
-from contracts.accounts import Accounts
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTBOX_BYTES_MAX, OUTBOX_TRANSFERS_MAX
 from contracts.messages.batches import Numbers, TransferBatch, columns_of, commands_of
 from contracts.messages.commands import Transfer
 from contracts.messages.events import Event, OutboxSettled, TransferReturned, TransferSent
 from contracts.messages.steps import Acknowledgement, Credit, CreditRange, Probe, Resend
-from contracts.protocols.saga import RETURN, SEND, SETTLE
-from writer.core.idempotency import IdempotencyStore, Records, records_in
-from writer.core.protocols.legs import content_of, key_of
+from contracts.postings import OUTBOX_MOVES
+from contracts.rejections import Rejection
+from writer.core.accounts.idempotency import Records, records_in
+from writer.core.accounts.keys import InFlight, content_of, key_of
+from writer.core.accounts.layer import AccountLayer
+from writer.core.accounts.reservations import Kind
+from writer.core.accounts.shortfalls import debit_of
 from writer.core.resends import count_tick
-from writer.core.rules import Outgoing
+from writer.core.rules import Awaits, AwaitsCapacity, AwaitsOutcome, Blocked, Outgoing
 
 _COLUMNS_MIN: Final = 16
 """Smaller ranges are sent as single credits, which share a journal frame with other messages."""
@@ -45,6 +48,8 @@ class _Row(Struct, frozen=True, array_like=True, gc=False, tag=0):
     payer: int
     key: bytes
     """Fingerprint of its idempotency key."""
+    content: bytes
+    """Fingerprint of its content."""
     sequence: int
     at_ms: int
 
@@ -63,6 +68,9 @@ class _Row(Struct, frozen=True, array_like=True, gc=False, tag=0):
     @property
     def size(self) -> int:
         return _ROW_BYTES + len(self.event.reference)
+
+    def in_flight(self, _fingerprint: bytes) -> InFlight:
+        return InFlight(self.content, self.receiver)
 
 
 class Range(Struct, frozen=True, array_like=True, tag=1):
@@ -103,6 +111,19 @@ class Range(Struct, frozen=True, array_like=True, tag=1):
     def records(self) -> Records:
         """`record_column` as an array."""
         return records_in(self.record_column)
+
+    @property
+    def amounts_minor(self) -> Numbers:
+        """The amounts of its transfers as an array."""
+        return np.frombuffer(self.transfers.amounts_minor, "<i8")
+
+    def in_flight(self, fingerprint: bytes) -> InFlight:
+        """Return the state of the key of one of its transfers."""
+        records = self.records
+        at = self.record_column.find(fingerprint)
+        while at % records.itemsize:  # skip matches not aligned with a record
+            at = self.record_column.find(fingerprint, at + 1)
+        return InFlight(records["content"][at // records.itemsize].tobytes(), self.receiver)
 
     def select(self, offsets: list[int]) -> list[Transfer]:
         """Return the transfers at these offsets."""
@@ -155,19 +176,18 @@ class _Outbox:
 class Outboxes:
     """A partition's outboxes. They post to its accounts and end in its idempotency store."""
 
-    def __init__(
-        self, number: int, accounts: Accounts, outcomes: IdempotencyStore, transfers_max: int
-    ) -> None:
+    def __init__(self, layer: AccountLayer, transfers_max: int) -> None:
         """`transfers_max` is the capacity of each outbox."""
         assert transfers_max <= OUTBOX_TRANSFERS_MAX, "inboxes remember no more rejections"
         self._transfers_max = transfers_max
-        self._number = number
-        self._accounts = accounts
-        self._outcomes = outcomes
+        self._number = layer.owners.partition
+        self._layer = layer
+        self._accounts = layer.accounts
+        self._outcomes = layer.outcomes
+        self._reservations = layer.reservations
+        self._claims = layer.keys.claims
         self._outboxes: dict[int, _Outbox] = {}
         """Ordered by receiver, so that a restored partition sends what a replayed one would."""
-        self.unsettled: dict[bytes, _Entry] = {}
-        """The key fingerprints of all transfers in the outboxes."""
 
     @property
     def started_at_ms(self) -> list[int]:
@@ -193,25 +213,11 @@ class Outboxes:
         outbox = self._outboxes.get(receiver)
         return 0 if outbox is None else outbox.end
 
-    def find(self, key: bytes) -> tuple[int, bytes] | None:
-        """Return the receiver and content fingerprint of the unsettled transfer with this key."""
-        entry = self.unsettled.get(key)
-        if entry is None:
-            return None
-        if isinstance(entry, _Row):
-            return entry.receiver, self._outcomes.content(entry.event)
-        records = entry.records
-        at = entry.record_column.find(key)
-        while at % records.itemsize:  # skip matches not aligned with a record
-            at = entry.record_column.find(key, at + 1)
-        return entry.receiver, records["content"][at // records.itemsize].tobytes()
-
-    def has_debit(self, payer: int, sequence: int) -> bool:
-        """Return whether an account has an unsettled transfer debited at or before a sequence."""
-        return any(outbox.has_debit(payer, sequence) for outbox in self._outboxes.values())
-
-    def keys_of(self, payer: int) -> Iterator[IdempotencyKey]:
+    def keys_of(self, account_id: str) -> Iterator[IdempotencyKey]:
         """Yield the idempotency keys of an account's unsettled transfers."""
+        payer = self._accounts.numbers[account_id]
+        if not self._reservations.sent_minor[payer]:
+            return
         for outbox in self._outboxes.values():
             for entry in outbox.entries:
                 if isinstance(entry, Range):
@@ -223,7 +229,17 @@ class Outboxes:
 
     # --- decide ---
 
-    def decide(self, ack: Acknowledgement) -> list[Event]:
+    def decide_send(
+        self, command: Transfer, receiver: int
+    ) -> TransferSent | Rejection | Blocked | Awaits:
+        """Decide a new transfer to a payee in another partition."""
+        if self.capacity(receiver) <= 0:
+            return AwaitsCapacity(receiver)
+        return self._layer.checks.debit(debit_of(command), Kind.POSTED_DEBIT) or TransferSent(
+            *content_of(command), receiver, self.next_offset(receiver), command.reference
+        )
+
+    def decide_settlement(self, ack: Acknowledgement) -> list[Event]:
         """Return the events that settle an acknowledged range; none if it is stale or early."""
         outbox = self._outboxes.get(ack.receiver)
         if outbox is None or not ack.first_offset <= outbox.settled < ack.end_offset <= outbox.end:
@@ -242,26 +258,31 @@ class Outboxes:
     def send(self, event: TransferSent, sequence: int, at_ms: int) -> None:
         """Debit the payer of a single transfer, and append the transfer to its outbox."""
         payer = self._accounts.numbers[event.from_account_id]
-        self._accounts.post_move(SEND, payer, event.amount_minor)
+        self._reservations.post_sent(OUTBOX_MOVES[TransferSent], payer, event.amount_minor)
         key = self._outcomes.fingerprint(event.from_account_id, event.transaction_id)
-        self.append(_Row(event, payer, key, sequence, at_ms))
+        self.append(_Row(event, payer, key, self._outcomes.content(event), sequence, at_ms))
 
     def append(self, entry: _Entry) -> None:
         """Append transfers whose payers were debited."""
         outbox = self._outboxes.get(entry.receiver)
         if outbox is None:
-            outbox = _Outbox()
-            self._outboxes = dict(sorted((self._outboxes | {entry.receiver: outbox}).items()))
+            outbox = self._add(entry.receiver, 0)
         assert entry.first_offset == outbox.end, "offsets have no gaps"
         self._index(outbox, entry)
+
+    def _add(self, receiver: int, settled: int) -> _Outbox:
+        outbox = _Outbox(settled)
+        self._outboxes = dict(sorted((self._outboxes | {receiver: outbox}).items()))
+        self._reservations.outbox_debits.append(outbox)
+        return outbox
 
     def _index(self, outbox: _Outbox, entry: _Entry) -> None:
         outbox.append(entry)
         if isinstance(entry, _Row):
-            self.unsettled[entry.key] = entry
+            self._claims[entry.key] = entry
         else:
             keys = entry.records["key"][max(outbox.settled - entry.first_offset, 0) :]
-            self.unsettled.update(dict.fromkeys(keys.tolist(), entry))
+            self._claims.update(dict.fromkeys(keys.tolist(), entry))
 
     def refund(self, event: TransferReturned, sequence: int) -> None:
         """Give the amount of a rejected credit back to its payer."""
@@ -270,12 +291,21 @@ class Outboxes:
         assert previous < event.offset < outbox.end, "an unsettled transfer is returned once"
         outbox.returned.append(event.offset)
         payer = self._accounts.numbers[event.from_account_id]
-        self._accounts.post_move(RETURN, payer, event.amount_minor)
+        self._reservations.post_sent(OUTBOX_MOVES[TransferReturned], payer, event.amount_minor)
+        self._reservations.shortfalls.resolved(payer, event.amount_minor)
         self._outcomes.insert(event, sequence, event.reason)
 
     def settle(self, event: OutboxSettled, sequence: int) -> None:
         """Remove a range from its outbox, and complete the transfers that were not returned."""
-        outbox, end = self._outboxes[event.receiver], event.end_offset
+        shortfalls, sent_minor = self._reservations.shortfalls, self._reservations.sent_minor
+        before = {payer: sent_minor[payer] for payer in shortfalls.payers}
+        self._settle_entries(self._outboxes[event.receiver], event.end_offset, sequence)
+        for payer, before_minor in before.items():
+            if sent_minor[payer] != before_minor:
+                shortfalls.resolved(payer)
+        self._layer.woken += (AwaitsOutcome(event.receiver), AwaitsCapacity(event.receiver))
+
+    def _settle_entries(self, outbox: _Outbox, end: int, sequence: int) -> None:
         assert outbox.settled < end <= outbox.end, "only what was sent is settled, and once"
         returned, entries = set(outbox.returned), outbox.entries
         assert max(returned, default=0) < end, "returns are settled in the same frame"
@@ -285,22 +315,23 @@ class Outboxes:
                 if entry.end_offset > end:
                     break
             else:
-                del self.unsettled[entry.key]
+                del self._claims[entry.key]
                 if entry.event.offset not in returned:
-                    self._accounts.post_move(SETTLE, entry.payer, entry.event.amount_minor)
-                    self._outcomes.insert(entry.event, sequence, None)
+                    move = OUTBOX_MOVES[OutboxSettled]
+                    self._reservations.post_sent(move, entry.payer, entry.event.amount_minor)
+                    self._outcomes.put(entry.key, sequence, entry.content, None)
             outbox.size -= entries.popleft().size
         outbox.advance(end)
 
     def _settle_range(self, outbox: _Outbox, entry: Range, end: int, sequence: int) -> None:
         first = entry.first_offset
         rows: Numbers | slice = slice(max(outbox.settled - first, 0), end - first)
-        deque(map(self.unsettled.pop, entry.records["key"][rows].tolist()), maxlen=0)
+        deque(map(self._claims.pop, entry.records["key"][rows].tolist()), maxlen=0)
         if outbox.returned:
             returned = np.array(outbox.returned) - first
             rows = np.setdiff1d(np.arange(entry.transfers.count)[rows], returned)
-        amounts_minor = np.frombuffer(entry.transfers.amounts_minor, "<i8")
-        self._accounts.post_moves(SETTLE, entry.payers[rows], amounts_minor[rows])
+        move = OUTBOX_MOVES[OutboxSettled]
+        self._reservations.post_all_sent(move, entry.payers[rows], entry.amounts_minor[rows])
         self._outcomes.insert_settled(entry.records[rows], sequence)
 
     # --- messages ---
@@ -357,12 +388,22 @@ class Outboxes:
         return map(msgpack.encode, chunks)
 
     def load_state(self, chunks: Iterator[bytes]) -> None:
-        """Restore the output of `dump_state`."""
+        """Restore the output of `dump_state`. Call `restore_reservations` after the accounts."""
         for receiver, settled, end in msgpack.decode(next(chunks), type=list[tuple[int, int, int]]):
-            outbox = self._outboxes[receiver] = _Outbox(settled)
+            outbox = self._add(receiver, settled)
             while outbox.end < end:
                 for entry in msgpack.decode(next(chunks), type=list[_Entry]):
                     self._index(outbox, entry)
+
+    def restore_reservations(self) -> None:
+        """Record what the transfers of a snapshot have set aside."""
+        for outbox in self._outboxes.values():
+            for entry in outbox.entries:
+                if isinstance(entry, _Row):
+                    self._reservations.sent_minor[entry.payer] += entry.event.amount_minor
+                else:
+                    rows = slice(max(outbox.settled - entry.first_offset, 0), None)
+                    self._reservations.add_sent(entry.payers[rows], entry.amounts_minor[rows])
 
 
 def _transfers_at(

@@ -1,8 +1,8 @@
 """Debits that lack only money which may still come back. They wait, to avoid phantom rejections.
 
 Such a debit waits for the payer's transfers that were unsettled when it arrived: those in an
-outbox, orchestrated debits, TCC holds and transactions' reservations. (A 2PC vote locks the
-account, so debits wait anyway.)
+outbox, orchestrated debits, and the debits that TCC and transactions have reserved. (A 2PC vote
+locks the account, so debits wait anyway.)
 
     enough is available ──────────────────────────────▶ it passes
     not even all unsettled money would be enough ─────▶ it is rejected
@@ -14,11 +14,13 @@ journaled: a waiting debit is undecided, and its sender resends it.
 """
 
 from collections.abc import Callable
+from enum import IntEnum
 from typing import Final
 
 from msgspec import Struct
 
 from contracts.limits import SHARE_RESEND_TICKS_MAX
+from writer.core.accounts.idempotency import HasContent
 from writer.core.rules import AwaitsFunds
 
 _IDLE_TICKS_MAX: Final = SHARE_RESEND_TICKS_MAX + 2
@@ -26,8 +28,29 @@ _IDLE_TICKS_MAX: Final = SHARE_RESEND_TICKS_MAX + 2
 _DEBITS_MAX: Final = 65_536
 """Debits that are remembered. Any more still wait, but count as new each time they arrive."""
 
-Debit = tuple[str, int]
-"""(transaction id, amount in minor units)."""
+
+class Namespace(IntEnum):
+    """The kinds of id that a payer gives its requests. Each has ids of its own."""
+
+    TRANSACTION = 1
+    HOLD = 2
+
+
+class Debit(Struct, frozen=True, gc=False):
+    """What a transfer, a transaction or a hold wants from one account."""
+
+    account_id: str
+    currency: str
+    amount_minor: int
+    request_id: str
+    namespace: Namespace = Namespace.TRANSACTION
+
+
+def debit_of(transfer: HasContent) -> Debit:
+    """Return the debit of a transfer."""
+    return Debit(
+        transfer.from_account_id, transfer.currency, transfer.amount_minor, transfer.transaction_id
+    )
 
 
 class _Wait(Struct):
@@ -58,25 +81,27 @@ class Shortfalls:
         self.payers: dict[int, _Payer] = {}
         """By account number, the payers that have waiting debits."""
         self._count = 0
+        self.sequence = 0
+        """Sequence of the partition's latest event. The partition keeps it up to date."""
 
     @property
-    def reserved(self) -> list[int]:
+    def overtaken(self) -> list[int]:
         """The accounts whose funds are reserved for an overtaken debit."""
         return [number for number, payer in self.payers.items() if payer.overtaken]
 
     def admit(
-        self, account: int, debit: Debit, lacking_minor: int, unsettled_minor: int, sequence: int
+        self, account: int, debit: Debit, lacking_minor: int, returnable_minor: int
     ) -> AwaitsFunds | None:
-        """Return the wait of a debit, or None if the funds check stands.
+        """Queue a debit and return its wait, or dequeue it and let the funds check stand.
 
-        `lacking_minor` is its amount minus the available funds, `unsettled_minor` what may come
-        back to the account, and `sequence` that of the partition's latest event.
+        `lacking_minor` is its amount minus the available funds, and `returnable_minor` what may
+        come back to the account.
         """
         payer = self.payers.get(account) or _Payer()
         wait = payer.waits.get(debit)
         if lacking_minor <= 0 and payer.overtaken not in {None, debit}:
             return AwaitsFunds(account)
-        if not 0 < lacking_minor <= unsettled_minor:
+        if not 0 < lacking_minor <= returnable_minor:
             self._forget(account, debit)
             return None
         if wait is not None:
@@ -89,7 +114,7 @@ class Shortfalls:
             payer.overtaken = payer.overtaken or debit
         if wait is not None or self._count < _DEBITS_MAX:
             self._count += wait is None
-            payer.waits[debit] = _Wait(sequence, payer.returned_minor + lacking_minor)
+            payer.waits[debit] = _Wait(self.sequence, payer.returned_minor + lacking_minor)
             self.payers[account] = payer
         return AwaitsFunds(account, payer.overtaken == debit)
 

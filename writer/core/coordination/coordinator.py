@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import DUE_EVENTS_MAX, STEP_RESPONSE_TICKS_MAX
+from contracts.limits import DESTINATION_TRANSFERS_MAX, DUE_EVENTS_MAX, STEP_RESPONSE_TICKS_MAX
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
@@ -57,12 +57,8 @@ from contracts.protocols import PROTOCOLS
 from contracts.protocols.lifecycle import Phase
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from writer.core.idempotency import HasContent, IdempotencyStore
-from writer.core.protocols.legs import (
-    LANE_TRANSFERS_MAX,
-    content_of,
-    key_of,
-)
+from writer.core.accounts.idempotency import HasContent, IdempotencyStore
+from writer.core.accounts.keys import content_of, key_of
 from writer.core.resends import count_tick
 from writer.core.rules import Message, Outgoing
 
@@ -93,9 +89,9 @@ class Coordinator:
         self.outcomes = IdempotencyStore()
         self.running: dict[IdempotencyKey, CoordinatedTransfer] = {}
         """Unfinished transfers, the oldest first."""
-        self._lanes = Counter[int]()
+        self._counts = Counter[int]()
         """The same transfers, counted by the payee's partition."""
-        self.released: list[int] = []
+        self.unlocked: list[int] = []
         self._overdue: dict[IdempotencyKey, None] = {}
         """Timed-out transfers, to abort once a group has capacity. Not derived from events."""
 
@@ -125,7 +121,7 @@ class Coordinator:
                 key = key_of(message)
                 if key in self.running or self.outcomes.find(*key) is not None:
                     return None
-                if self._lanes[self._payee(message)] >= LANE_TRANSFERS_MAX:
+                if self._counts[self._payee(message)] >= DESTINATION_TRANSFERS_MAX:
                     return None  # the payer's partition will resend it
                 return CoordinationBegun(
                     *content_of(message), message.coordination, message.reference
@@ -199,7 +195,7 @@ class Coordinator:
             *content_of(event), event.reference, event.coordination, at_ms, phase
         )
         self.running[key_of(event)] = running
-        self._lanes[self._payee(event)] += 1
+        self._counts[self._payee(event)] += 1
 
     def _enter(self, running: CoordinatedTransfer, phase: Phase | None, sequence: int) -> None:
         """Go to the next phase. The last one ends the transfer."""
@@ -210,7 +206,7 @@ class Coordinator:
         self._overdue.pop(key, None)
         if not phase.awaited:
             del self.running[key]
-            self._lanes[self._payee(running)] -= 1
+            self._counts[self._payee(running)] -= 1
             self.outcomes.insert(running, sequence, running.reason)
 
     def after(self, _message: Message | None, event: Event | None) -> Iterable[Outgoing]:
@@ -242,7 +238,7 @@ class Coordinator:
         self.outcomes.load_state(next(chunks))
         for running in msgpack.decode(next(chunks), type=list[CoordinatedTransfer]):
             self.running[key_of(running)] = running
-            self._lanes[self._payee(running)] += 1
+            self._counts[self._payee(running)] += 1
 
     def _payee(self, transfer: HasContent) -> int:
         return self._slots.partition_of(transfer.to_account_id)

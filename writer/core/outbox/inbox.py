@@ -13,8 +13,12 @@ from collections.abc import Iterable, Iterator
 from msgspec import Struct, msgpack
 
 from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, OUTBOX_TRANSFERS_MAX
-from contracts.messages.steps import Acknowledgement, Probe, Resend
+from contracts.messages.events import CreditApplied, CreditRejected
+from contracts.messages.steps import Acknowledgement, Credit, Probe, Resend
+from contracts.postings import OUTBOX_MOVES
 from contracts.rejections import Rejection
+from writer.core.accounts.keys import content_of
+from writer.core.accounts.layer import AccountLayer
 from writer.core.rules import Outgoing
 
 
@@ -30,8 +34,9 @@ class _Inbox(Struct, array_like=True):
 class Inboxes:
     """A partition's inboxes, and the acknowledgements that it owes."""
 
-    def __init__(self, number: int) -> None:
-        self._number = number
+    def __init__(self, layer: AccountLayer) -> None:
+        self._number = layer.owners.partition
+        self._layer = layer
         self._inboxes: dict[int, _Inbox] = {}
         self._owed: defaultdict[int, list[int]] = defaultdict(list)
         """Sender → the offsets that its messages in the current group started at."""
@@ -40,6 +45,22 @@ class Inboxes:
         """Return the only offset of a sender that can be applied now."""
         inbox = self._inboxes.get(sender)
         return 0 if inbox is None else inbox.end
+
+    def decide(self, credit: Credit) -> CreditApplied | CreditRejected | None:
+        """Decide a credit, which never waits. Return None unless it is its sender's next."""
+        if credit.offset != self.next_offset(credit.sender):
+            return None
+        checks, position = self._layer.checks, (credit.sender, credit.offset)
+        if reason := checks.credit(credit.to_account_id, credit.currency, credit.amount_minor):
+            return CreditRejected(*content_of(credit), *position, reason, credit.reference)
+        return CreditApplied(*content_of(credit), *position, credit.reference)
+
+    def apply(self, event: CreditApplied) -> None:
+        """Post a credit."""
+        accounts = self._layer.accounts
+        self.advance(event.sender, event.offset, 1)
+        payee = accounts.numbers[event.to_account_id]
+        accounts.post_move(OUTBOX_MOVES[CreditApplied], payee, event.amount_minor)
 
     def advance(
         self, sender: int, offset: int, count: int, rejected: Iterable[tuple[int, Rejection]] = ()

@@ -5,7 +5,8 @@ a sorted run on disk. Before a group is decided, the service looks its keys up i
 passes the records in, so the core does no I/O.
 
 A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
-(6) and outcome (1). Transactions and closed holds have records of the same shape.
+(6) and outcome (1). Transactions and closed holds have records of the same shape. A `Tombstone`
+is a record of the same size, with a transfer index in place of the content fingerprint.
 """
 
 from typing import Any, Final, Protocol
@@ -14,11 +15,12 @@ import numpy as np
 from msgspec import Struct, msgpack
 from numpy.typing import NDArray
 
+from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Columns, Numbers, TransferBatch
 from contracts.rejections import Rejection
 from infra.storage import sorted_runs
 from infra.storage.sorted_runs import FINGERPRINT, FingerprintList, Memtable
-from writer.core.fingerprints import CONTENT_BYTES, TransferFingerprints, Words
+from writer.core.accounts.fingerprints import CONTENT_BYTES, TransferFingerprints, Words
 
 _KEY_FINGERPRINT_BYTES: Final = 16
 _SEQUENCE_BYTES: Final = 6
@@ -50,6 +52,16 @@ class IdempotencyRecord(Struct, frozen=True):
     content: bytes
     reason: Rejection | None
     """Why it was rejected; None if the money moved."""
+
+
+class Tombstone(Struct, frozen=True):
+    """The record of a transaction's share that has ended, in a partition that isn't its driver."""
+
+    sequence: int
+    reason: Rejection | None
+    """Why it was released; None if it was posted."""
+    transfer_index: int
+    """Index of the transfer that failed; 0 if it was posted."""
 
 
 class HasKey(Protocol):
@@ -104,10 +116,7 @@ class IdempotencyStore:
 
     def find(self, from_account_id: str, transaction_id: str) -> IdempotencyRecord | None:
         """Return the record for an idempotency key, or None if it has no outcome here."""
-        fingerprint = self._fingerprints().of_key(from_account_id, transaction_id)
-        # This is `get`, inlined because every single transfer passes here.
-        record = self.recent.get(fingerprint) or self.known[fingerprint]
-        return _decoded(record) if record else None
+        return self.get(self.fingerprint(from_account_id, transaction_id))
 
     def content(self, transfer: HasContent) -> bytes:
         """Return the content fingerprint, which a duplicate must match."""
@@ -143,6 +152,23 @@ class IdempotencyStore:
         outcome = _COMPLETED if reason is None else bytes((reason,))
         position = sequence.to_bytes(_SEQUENCE_BYTES, "big")
         self.recent[fingerprint] = fingerprint + position + content + outcome
+
+    def consume(self, key: IdempotencyKey, sequence: int) -> None:
+        """Use up a key that has no request of its own, so that any reuse is a conflict."""
+        self.put(self.fingerprint(*key), sequence, bytes(CONTENT_BYTES), None)
+
+    def put_tombstone(self, key: IdempotencyKey, tombstone: Tombstone) -> None:
+        """Add a tombstone under a key of another partition's payer."""
+        index = tombstone.transfer_index.to_bytes(CONTENT_BYTES, "little")
+        self.put(self.fingerprint(*key), tombstone.sequence, index, tombstone.reason)
+
+    def find_tombstone(self, key: IdempotencyKey) -> Tombstone | None:
+        """Return the tombstone of a share, or None if it has not ended here."""
+        record = self.find(*key)
+        if record is None:
+            return None
+        index = int.from_bytes(record.content, "little")
+        return Tombstone(record.first_sequence, record.reason, index)
 
     def prefetch(self, keys: FingerprintList, stored: dict[bytes, bytes]) -> None:
         """Prepare lookups of these keys. `stored` holds their records from the sorted runs."""

@@ -1,0 +1,1 @@
+"""The account layer: what every engine needs to know about accounts, stated once."""

@@ -1,0 +1,155 @@
+"""Reservations: what is set aside on each account, by kind.
+
+    kind            column     set aside by
+    HOLD            held       a client's hold
+    HELD_DEBIT      held       an undecided transaction, or a TCC transfer        may come back
+    POSTED_DEBIT    incoming   a saga, which keeps headroom for the refund        may come back
+    CREDIT          incoming   an undecided transaction, or a TCC transfer
+    DEBIT_VOTE      none       2PC, which locks the account instead
+    CREDIT_VOTE     none       2PC
+
+Postings change the two columns (`contracts.postings`), and `check` asserts that they equal the sums
+here. Reservations are not in snapshots: each engine restores its own.
+"""
+
+from array import array
+from collections.abc import Collection
+from enum import IntEnum, auto
+from typing import Final, Protocol
+
+import numpy as np
+
+from contracts.accounts import Accounts
+from contracts.identifiers import IdempotencyKey
+from contracts.messages.batches import Numbers
+from contracts.protocols.lifecycle import Move
+from writer.core.accounts.shortfalls import Shortfalls
+from writer.core.rules import Awaits, Blocked
+
+
+class Kind(IntEnum):
+    """Why an amount is set aside: see the table above."""
+
+    HOLD = auto()
+    HELD_DEBIT = auto()
+    POSTED_DEBIT = auto()
+    CREDIT = auto()
+    DEBIT_VOTE = auto()
+    CREDIT_VOTE = auto()
+
+
+HELD_KINDS: Final = frozenset({Kind.HOLD, Kind.HELD_DEBIT})
+_INCOMING_KINDS: Final = frozenset({Kind.POSTED_DEBIT, Kind.CREDIT})
+_RETURNABLE: Final = frozenset({Kind.HELD_DEBIT, Kind.POSTED_DEBIT})
+VOTES: Final = frozenset({Kind.DEBIT_VOTE, Kind.CREDIT_VOTE})
+_CREDIT_VOTE: Final = Kind.CREDIT_VOTE  # an enum's members cost more to look up
+
+
+class OutboxDebits(Protocol):
+    """An outbox, which keeps its debits in columns."""
+
+    def has_debit(self, payer: int, sequence: int) -> bool:
+        """Return whether an account has an unsettled debit at or before a sequence."""
+
+
+class Reservations:
+    """The reservations of one partition, by account number. Amounts are in minor units."""
+
+    def __init__(self, accounts: Accounts, woken: list[Awaits]) -> None:
+        self._accounts = accounts
+        self._sums: dict[Kind, dict[int, int]] = {kind: {} for kind in Kind}
+        self._sequences: dict[int, dict[IdempotencyKey, int]] = {}
+        """The sequences of the debits that may come back, oldest first."""
+        self.sent_minor = array("q")
+        """A column of the posted debits that are in outboxes. They are too many for the above."""
+        self.outbox_debits: list[OutboxDebits] = []
+        self.locks: dict[int, Kind] = {}
+        """The locked accounts, each with its vote."""
+        self.unlocked: list[int] = []
+        """The accounts that were unlocked. The machine removes them from the list."""
+        self.shortfalls = Shortfalls(self._has_debit, woken.append)
+
+    def blocked(self, account_id: str, votes: Collection[Kind] = VOTES) -> Blocked | None:
+        """Return the wait for an account's lock, if one of these votes has it."""
+        if self.locks:
+            number = self._accounts.numbers.get(account_id)
+            if number is not None and self.locks.get(number) in votes:
+                return Blocked(number)
+        return None
+
+    def voted_credit_minor(self, account: int) -> int:
+        """Return the headroom that a 2PC vote relies on."""
+        return self._sums[_CREDIT_VOTE].get(account, 0)
+
+    def returnable_minor(self, account: int) -> int:
+        """Return the sum of an account's debits that may still come back."""
+        sums = self._sums
+        return self.sent_minor[account] + sum(sums[kind].get(account, 0) for kind in _RETURNABLE)
+
+    def _has_debit(self, payer: int, sequence: int) -> bool:
+        debits = self._sequences.get(payer)
+        if debits is not None and next(iter(debits.values())) <= sequence:
+            return True
+        return any(outbox.has_debit(payer, sequence) for outbox in self.outbox_debits)
+
+    # --- evolve ---
+
+    def add_accounts(self) -> None:
+        """Make room for the accounts that were opened since the last call."""
+        count = len(self._accounts) - len(self.sent_minor)
+        self.sent_minor.frombytes(bytes(count * self.sent_minor.itemsize))
+
+    def add(
+        self, kind: Kind, account: int, amount_minor: int, key: IdempotencyKey, sequence: int
+    ) -> None:
+        """Record what an event at this sequence set aside for the request with this key."""
+        sums = self._sums[kind]
+        sums[account] = sums.get(account, 0) + amount_minor
+        if kind in _RETURNABLE:
+            self._sequences.setdefault(account, {})[key] = sequence
+        elif kind in VOTES:
+            assert account not in self.locks, "one vote at a time"
+            self.locks[account] = kind
+
+    def remove(
+        self, kind: Kind, account: int, amount_minor: int, key: IdempotencyKey, *, is_undone: bool
+    ) -> None:
+        """End a reservation. `is_undone` means that its request moved no money."""
+        sums = self._sums[kind]
+        if rest_minor := sums.pop(account) - amount_minor:
+            sums[account] = rest_minor
+        if kind in _RETURNABLE:
+            del self._sequences[account][key]
+            if not self._sequences[account]:
+                del self._sequences[account]
+            self.shortfalls.resolved(account, amount_minor if is_undone else 0)
+        elif kind in VOTES:
+            del self.locks[account]
+            self.unlocked.append(account)
+
+    def post_sent(self, move: Move, payer: int, amount_minor: int) -> None:
+        """Post the debit, refund or settlement of a transfer in an outbox."""
+        self._accounts.post_move(move, payer, amount_minor)
+        self.sent_minor[payer] += move.incoming * amount_minor
+
+    def post_all_sent(self, move: Move, payers: Numbers, amounts_minor: Numbers) -> None:
+        """Apply `post_sent` for each pair of payer and amount."""
+        self._accounts.post_moves(move, payers, amounts_minor)
+        self.add_sent(payers, move.incoming * amounts_minor)
+
+    def add_sent(self, payers: Numbers, changes_minor: Numbers) -> None:
+        """Change `sent_minor` for transfers that are already posted."""
+        np.add.at(np.frombuffer(self.sent_minor, np.int64), payers, changes_minor)
+
+    def check(self) -> None:
+        """Assert that the accounts' columns hold exactly what is recorded here."""
+        incoming = np.array(self.sent_minor, np.int64)
+        for column, kinds, expected in (
+            (self._accounts.held_minor, HELD_KINDS, np.zeros_like(incoming)),
+            (self._accounts.incoming_minor, _INCOMING_KINDS, incoming),
+        ):
+            for sums in map(self._sums.__getitem__, kinds):
+                expected[np.fromiter(sums, np.int64)] += np.fromiter(sums.values(), np.int64)
+            assert (np.frombuffer(column, np.int64) == expected).all(), (
+                "all that is set aside has a reservation"
+            )

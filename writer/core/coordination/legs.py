@@ -1,0 +1,298 @@
+"""One partition's legs of the cross-partition transfers that take individual steps.
+
+This module owns the unfinished legs; the tables in `contracts.protocols` define what steps do to
+them. Ordering and time are left to the partition and the machine.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from contracts.coordination import COORDINATED, CREDIT_STEPS, Coordination, Step
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import DESTINATION_TRANSFERS_MAX, DUE_EVENTS_MAX, HOLD_MS
+from contracts.messages.commands import Transfer
+from contracts.messages.events import (
+    Event,
+    StepRejected,
+    StepTaken,
+    TransferFinished,
+    TransferStarted,
+)
+from contracts.messages.steps import Coordinate, StepResponse, TakeStep
+from contracts.partitions import COORDINATOR
+from contracts.postings import LegEvent, leg_postings, move_of
+from contracts.protocols import ABORTING_STEPS, ALREADY_TAKEN, MOVES, PROTOCOLS
+from contracts.protocols.lifecycle import FINAL, LegState, Move
+from contracts.rejections import Rejection
+from writer.core.accounts.checks import Verdict
+from writer.core.accounts.keys import content_of, key_of
+from writer.core.accounts.layer import AccountLayer
+from writer.core.accounts.reservations import Kind
+from writer.core.accounts.shortfalls import debit_of
+from writer.core.rules import Awaits, Blocked, Outgoing, Wait
+
+_PAYER_RESERVES: Final = {
+    LegState.DEBITED: Kind.POSTED_DEBIT,
+    LegState.HELD: Kind.HELD_DEBIT,
+    LegState.LOCKED: Kind.DEBIT_VOTE,
+}
+_PAYEE_RESERVES: Final = {LegState.RESERVED: Kind.CREDIT, LegState.LOCKED: Kind.CREDIT_VOTE}
+"""What each leg sets aside on its account, by its state."""
+
+Destination = tuple[int, bool]
+"""The payee's partition, and whether the coordinator is needed."""
+
+
+class Leg(Struct, array_like=True):
+    """One leg of an unfinished transfer. The payee's needs to know no more than this."""
+
+    from_account_id: str
+    to_account_id: str
+    amount_minor: int
+    currency: str
+    transaction_id: str
+    reference: str
+    state: LegState
+
+
+class PayerLeg(Leg):
+    """The leg that claims a transfer's idempotency key, and has its outcome."""
+
+    coordination: Coordination
+    started_at_ms: int
+    ticks: int = 0
+    """Ticks since the last progress. Not derived from events."""
+
+
+class _Snapshot(Struct, frozen=True, array_like=True):
+    """The state in a snapshot."""
+
+    payers: list[PayerLeg]
+    payees: list[Leg]
+    hold_ends_ms: list[tuple[IdempotencyKey, int]]
+
+
+class Legs:
+    """A partition's unfinished legs. They post to its accounts and end in its idempotency store."""
+
+    def __init__(self, layer: AccountLayer) -> None:
+        self._layer = layer
+        self._accounts = layer.accounts
+        self._outcomes = layer.outcomes
+        self._slots = layer.owners.slots
+        self.payers: dict[IdempotencyKey, PayerLeg] = {}
+        """Legs of transfers that started here, oldest first."""
+        self.payees: dict[IdempotencyKey, Leg] = {}
+        """Legs of transfers whose payee is here."""
+        self._counts = Counter[Destination]()
+        """The payers' legs, counted by destination."""
+        self._hold_ends_ms: dict[IdempotencyKey, int] = {}
+        """Hold expiry times, Unix ms. Sorted, because all holds have the same lifetime."""
+
+    @property
+    def full(self) -> list[Destination]:
+        """The destinations to which no more transfers can start."""
+        return [to for to, count in self._counts.items() if count >= DESTINATION_TRANSFERS_MAX]
+
+    def _find(self, key: IdempotencyKey) -> Leg | None:
+        return self.payers.get(key) or self.payees.get(key)
+
+    def _destination(self, transfer: Transfer | PayerLeg) -> Destination:
+        payee = self._slots.partition_of(transfer.to_account_id)
+        return payee, transfer.coordination in COORDINATED
+
+    # --- decide ---
+
+    def expired(self, at_ms: int) -> list[Event]:
+        """Return the events that end expired holds, DUE_EVENTS_MAX at most."""
+        events: list[Event] = []
+        for key, ends_ms in islice(self._hold_ends_ms.items(), DUE_EVENTS_MAX):
+            if ends_ms > at_ms:
+                break
+            events.append(TransferFinished(*key, Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED))
+        return events
+
+    def decide_start(self, command: Transfer) -> TransferStarted | Verdict:
+        """Decide a new coordinated transfer. Return None if its destination is at capacity."""
+        if self._counts[self._destination(command)] >= DESTINATION_TRANSFERS_MAX:
+            return None
+        # The funds check runs although the start moves no money. Otherwise a client could probe
+        # with amounts it does not have, and infer the payee's balance from the rejections.
+        verdict = self._layer.checks.debit(debit_of(command), None, waits_for=())
+        return verdict or TransferStarted(
+            *content_of(command), command.coordination, command.reference
+        )
+
+    def decide(self, request: TakeStep) -> Event | Blocked | Awaits | None:
+        """Return the event that a step causes, or None if it was already taken or rejected."""
+        state = self._state(request)
+        move = MOVES.get((state, request.step))
+        if move is None or (state is LegState.ABSENT and self._outcomes.find(*key_of(request))):
+            return None
+        reason = self._check(request, move) if move.may_be_rejected else None
+        if isinstance(reason, Wait):
+            return reason
+        if request.step in CREDIT_STEPS:
+            if reason is not None:
+                return StepRejected(request.step, *content_of(request), reason, request.reference)
+        elif reason is not None:
+            return TransferFinished(*key_of(request), request.step, reason)
+        elif move.to in FINAL:
+            aborts = move.to is LegState.UNDONE
+            assert aborts == (request.reason is not None), "an abort has a reason"
+            return TransferFinished(*key_of(request), request.step, request.reason)
+        return StepTaken(request.step, *content_of(request), request.reference)
+
+    def _check(self, request: TakeStep, move: Move) -> Verdict:
+        """Check a leg's first step. Later ones take nothing that a 2PC vote could rely on."""
+        checks, payee_id = self._layer.checks, request.to_account_id
+        if not move.receives:
+            return checks.debit(debit_of(request), _PAYER_RESERVES[move.to])
+        reserves = _PAYEE_RESERVES.get(move.to)
+        if reserves is Kind.CREDIT_VOTE and (blocked := self._layer.reservations.blocked(payee_id)):
+            return blocked  # an account has one vote at a time
+        return checks.credit(payee_id, request.currency, request.amount_minor, reserves)
+
+    def decide_response(self, response: StepResponse) -> Event | None:
+        """Return the payer's own next step after a response, or None if the response is stale.
+
+        Only a choreography that an earlier version left unfinished gets responses here.
+        """
+        leg = self.payers.get(key_of(response))
+        if leg is None or PROTOCOLS[leg.coordination].requests.get(leg.state) is not response.step:
+            return None
+        step = PROTOCOLS[leg.coordination].reactions[response.step, response.reason is None]
+        return TransferFinished(*key_of(response), step, response.reason)
+
+    def respond(self, request: TakeStep, event: Event | None) -> StepResponse | None:
+        """Return the response to a step request, or None if the step arrived out of order.
+
+        `event` is the event that the step caused, or None for a duplicate.
+        """
+        if event is None:
+            return self._replay_response(request)
+        reason = None
+        if (
+            isinstance(event, StepRejected | TransferFinished)
+            and request.step not in ABORTING_STEPS
+        ):
+            reason = event.reason
+        return StepResponse(request.step, *key_of(request), reason)
+
+    def _replay_response(self, request: TakeStep) -> StepResponse | None:
+        outcome = self._outcomes.find(*key_of(request))
+        if outcome is None:
+            is_taken = (self._state(request), request.step) in ALREADY_TAKEN
+            return StepResponse(request.step, *key_of(request), None) if is_taken else None
+        if request.step in ABORTING_STEPS:
+            return StepResponse(request.step, *key_of(request), None) if outcome.reason else None
+        return StepResponse(request.step, *key_of(request), outcome.reason)
+
+    def _state(self, request: TakeStep) -> LegState:
+        leg = self._find(key_of(request))
+        return LegState.ABSENT if leg is None else leg.state
+
+    def requests_of(self, legs: Iterable[PayerLeg]) -> list[Outgoing]:
+        """Return the requests that these legs send in their current states."""
+        requests = []
+        for leg in legs:
+            step = PROTOCOLS[leg.coordination].requests.get(leg.state)
+            if step is not None:
+                reply_to = self._layer.owners.partition
+                request = TakeStep(step, *content_of(leg), reply_to, reference=leg.reference)
+                requests.append(Outgoing(self._slots.partition_of(leg.to_account_id), request))
+            elif leg.state is LegState.STARTED:
+                message = Coordinate(*content_of(leg), leg.coordination, leg.reference)
+                requests.append(Outgoing(COORDINATOR, message))
+        return requests
+
+    # --- evolve ---
+
+    def start(self, event: TransferStarted, at_ms: int) -> None:
+        """Begin the payer's leg."""
+        state = self._post(event, None)
+        self._add(PayerLeg(*content_of(event), event.reference, state, event.coordination, at_ms))
+
+    def apply_step(self, event: StepTaken, sequence: int, at_ms: int) -> None:
+        """Apply a step to either leg. The payee's leg may begin or end with it."""
+        key = key_of(event)
+        leg = self._find(key)
+        state = self._post(event, leg)
+        if state in FINAL:
+            assert key not in self.payers, "a payer's leg ends with the transfer"
+            self.payees.pop(key, None)
+            aborted = state is LegState.UNDONE
+            self._outcomes.insert(event, sequence, Rejection.CANCELLED if aborted else None)
+            return
+        if leg is None:
+            leg = self.payees[key] = Leg(*content_of(event), event.reference, state)
+        elif isinstance(leg, PayerLeg):
+            leg.ticks = 0
+        leg.state = state
+        self._reserve(leg, sequence)
+        if state is LegState.HELD:
+            self._hold_ends_ms[key] = at_ms + HOLD_MS
+
+    def finish(self, event: TransferFinished, sequence: int) -> None:
+        """End the payer's leg, and with it the transfer."""
+        key = key_of(event)
+        leg = self.payers.pop(key)
+        state = self._post(event, leg)
+        assert state in FINAL, "a transfer ends with a last step"
+        self._counts[self._destination(leg)] -= 1
+        self._layer.keys.finish(key, sequence, event.reason)
+
+    def _add(self, leg: PayerLeg) -> None:
+        self.payers[key_of(leg)] = leg
+        self._counts[self._destination(leg)] += 1
+        self._layer.keys.claim(key_of(leg), self._outcomes.content(leg))
+        self._reserve(leg, 0)
+
+    def _post(self, event: LegEvent, leg: Leg | None) -> LegState:
+        """Apply an event's postings, end the leg's reservation, and return its new state."""
+        self._accounts.post(leg_postings(event, leg))
+        state = move_of(event, leg).to
+        if leg is not None and (reservation := self._reservation(leg)):
+            self._layer.reservations.remove(*reservation, is_undone=state is LegState.UNDONE)
+            self._hold_ends_ms.pop(key_of(leg), None)
+        return state
+
+    def _reserve(self, leg: Leg, sequence: int) -> None:
+        """Record what a leg sets aside in its current state. `sequence` is 0 if it is long past."""
+        if reservation := self._reservation(leg):
+            self._layer.reservations.add(*reservation, sequence)
+
+    def _reservation(self, leg: Leg) -> tuple[Kind, int, int, IdempotencyKey] | None:
+        """Return the kind, account, amount and key of what a leg sets aside, if anything."""
+        is_payers = isinstance(leg, PayerLeg)
+        kind = (_PAYER_RESERVES if is_payers else _PAYEE_RESERVES).get(leg.state)
+        if kind is None:
+            return None
+        account = self._accounts.numbers[leg.from_account_id if is_payers else leg.to_account_id]
+        return kind, account, leg.amount_minor, key_of(leg)
+
+    # --- snapshots ---
+
+    def dump_state(self) -> Iterator[bytes]:
+        """Return one lazily encoded chunk. Legs are mutable, so they are copied now."""
+        frozen = _Snapshot(
+            payers=[replace(leg, ticks=0) for leg in self.payers.values()],
+            payees=[*map(replace, self.payees.values())],
+            hold_ends_ms=[*self._hold_ends_ms.items()],
+        )
+        return map(msgpack.encode, [frozen])
+
+    def load_state(self, chunk: bytes) -> None:
+        """Restore the output of `dump_state`, after the accounts."""
+        frozen = msgpack.decode(chunk, type=_Snapshot)
+        for payers in frozen.payers:
+            self._add(payers)
+        for leg in frozen.payees:
+            self.payees[key_of(leg)] = leg
+            self._reserve(leg, 0)
+        self._hold_ends_ms.update(frozen.hold_ends_ms)

@@ -1,0 +1,1 @@
+"""The default engine for cross-partition transfers: outboxes and inboxes."""
