@@ -17,7 +17,7 @@ class Coordination(IntEnum):
     ORCHESTRATION = 2
     """Saga: the coordinator requests the debit, then the credit, and a refund if that fails."""
     TCC = 3
-    """Try-confirm-cancel: both legs reserve the amount, then both confirm or both cancel."""
+    """Try-confirm-cancel: both branches reserve the amount, then both confirm or both cancel."""
     TWO_PHASE_COMMIT = 4
     """Both accounts are locked while the coordinator collects votes."""
 
@@ -33,7 +33,7 @@ COORDINATION_NAMES: Final = {
 
 
 class Step(IntEnum):
-    """One action of a transfer's payer leg or payee leg."""
+    """One action of a transfer's payer branch or payee branch."""
 
     DEBIT = 1
     """Take the amount from the payer. It is in transit until the payee has it."""
@@ -44,17 +44,17 @@ class Step(IntEnum):
     REFUND = 4
     """Give the amount back to the payer, because the payee rejected it."""
     TRY_DEBIT = 11
-    """Place a hold on the payer's account."""
+    """Reserve the amount on the payer's account."""
     TRY_CREDIT = 12
     """Reserve headroom for the amount on the payee's account."""
     CONFIRM_DEBIT = 13
-    """Capture the hold. This is the point of no return."""
+    """Spend the reservation. This is the point of no return."""
     CONFIRM_CREDIT = 14
     CANCEL_DEBIT = 15
-    """Release the hold, or make sure that none is placed later."""
+    """Release the reservation, or make sure that none is made later."""
     CANCEL_CREDIT = 16
     EXPIRE_DEBIT = 17
-    """Release a hold that has expired. The partition takes this step on its own."""
+    """Release a reservation that has expired. The partition takes this step on its own."""
     PREPARE_DEBIT = 21
     """Lock the payer's account and vote."""
     PREPARE_CREDIT = 22
@@ -81,4 +81,4 @@ COORDINATED: Final = frozenset(
 """Protocols that need the coordinator."""
 
 CREDIT_STEPS: Final = frozenset(step for step in Step if step.name.endswith("CREDIT"))
-"""Steps of the payee's leg."""
+"""Steps of the payee's branch."""

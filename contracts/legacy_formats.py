@@ -11,7 +11,7 @@ a recording of each format.
     formats 1-6  Choreography takes steps per transfer. Transfers left unfinished complete by those
                  steps; an outbox could credit them twice. This code is elsewhere:
                  `protocols.saga.CHOREOGRAPHY`, `Protocol.requests` and `Protocol.reactions`, and
-                 the writer's `Legs.decide_response`.
+                 the writer's `Branches.decide_response`.
     formats 1-7  An epoch does not record its format, and before format 7 a step could be dated
                  before its cause: `ewallet.backup.restore.check_restorable`.
     any early    `RETIRED_REJECTIONS`, and unchecked account ids: `blank_unchecked_ids`.

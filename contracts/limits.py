@@ -115,8 +115,8 @@ ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255
 STEP_FRAME_STEPS_MAX: Final = 512
 """Steps in one frame from a writer."""
 
-GROUP_COMMANDS_MAX: Final = 512
-"""Commands and steps that a writer decides in one group commit."""
+COMMIT_GROUP_COMMANDS_MAX: Final = 512
+"""Commands and steps that a writer decides in one commit group."""
 
 WAITING_COMMANDS_MAX: Final = 128
 """Commands per partition that may wait for locked accounts. Any more are dropped, and the proxies
@@ -124,9 +124,9 @@ resend them.
 """
 
 DUE_EVENTS_MAX: Final = 512
-"""Time-triggered events, such as hold expiries, per group. The rest go into the next group."""
+"""Time-triggered events, such as hold expiries, per commit group. The rest go into the next one."""
 
-EVENT_FRAME_EVENTS_MAX: Final = GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX + DUE_EVENTS_MAX
+EVENT_FRAME_EVENTS_MAX: Final = COMMIT_GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX + DUE_EVENTS_MAX
 """Events in one frame of a journal."""
 
 RESULT_FRAME_STAGE_TIMES_MAX: Final = 512
@@ -177,12 +177,12 @@ SHARE_RESEND_TICKS_MAX: Final = 16
 """The same for a transaction's requests, which are large, and may wait for funds for long."""
 
 STEP_RESPONSE_TICKS_MAX: Final = 40
-"""Ticks that the coordinator waits for a try or a vote before it aborts both legs. There are no
-ticks while the coordinator is down, so its own downtime never times a leg out.
+"""Ticks that the coordinator waits for a try or a vote before it aborts both branches. There are no
+ticks while the coordinator is down, so its own downtime never times a branch out.
 """
 
-HOLD_MS: Final = 30_000
-"""Time after which a TCC transfer's hold expires, unless it was confirmed or cancelled."""
+RESERVATION_MS: Final = 30_000
+"""Time after which a TCC transfer's reservation expires, unless it was confirmed or cancelled."""
 
 CLOSE_AHEAD_MS_MAX: Final = 24 * 3_600_000
 """How far beyond a writer's own clock a proxy may close a timestamp. A journal's time never goes
@@ -230,17 +230,21 @@ FUNDS_QUERY_ACCOUNTS_MAX: Final = 14_000
 """Accounts in one `FundsQuery`. A reader looks them up in about 2 ms, without yielding."""
 
 assert FUNDS_QUERY_ACCOUNTS_MAX * (ID_LENGTH_MAX + 1) + CALLER_LENGTH_MAX + 64 <= FRAME_BYTES_MAX
-assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= GROUP_COMMANDS_MAX
+assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= COMMIT_GROUP_COMMANDS_MAX
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
 assert TRANSACTION_TRANSFERS_MAX < WAITING_COMMANDS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert SHARE_RESEND_TICKS_MAX * TICK_MS < WAIT_MS_DEFAULT, "a waiting request is resent in time"
 assert min(WAIT_MS_DEFAULT, QUEUE_OUTAGE_MS_MAX, SEQUENCE_WAIT_MS) > ELECTION_MS_MAX
-assert ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS < STEP_RESPONSE_TICKS_MAX * TICK_MS < HOLD_MS
+assert (
+    ELECTION_MS_MAX + RESEND_TICKS_MAX * TICK_MS
+    < STEP_RESPONSE_TICKS_MAX * TICK_MS
+    < RESERVATION_MS
+)
 assert COMMAND_FRAME_COMMANDS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert (
-    (GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX) * EVENT_BYTES_MAX
+    (COMMIT_GROUP_COMMANDS_MAX + WAITING_COMMANDS_MAX) * EVENT_BYTES_MAX
     + DUE_EVENTS_MAX * DUE_EVENT_BYTES_MAX
     + FRAME_OVERHEAD_BYTES_MAX
     <= FRAME_BYTES_MAX

@@ -3,8 +3,8 @@
     event or batch ──▶ postings (account, Δposted, Δheld, Δincoming) ──▶ `Accounts`, SQL, audit
 
 The books are double-entry: the posted amounts of one event sum to zero. A cross-partition transfer
-has a leg in each partition, so each leg balances against that partition's clearing account,
-IN_TRANSIT. The tables in `contracts.protocols` say what each step of a leg posts.
+has a branch in each partition, so each branch balances against that partition's clearing account,
+IN_TRANSIT. The tables in `contracts.protocols` say what each step of a branch posts.
 
 Single events yield rows (`Posting`), and batches yield columns (`PostingColumn`). Amounts are minor
 units. Only the simulation's auditor has postings of its own, so that it can check these.
@@ -48,7 +48,7 @@ from contracts.messages.events import (
 )
 from contracts.messages.steps import TakeStep
 from contracts.protocols import MOVES, PROTOCOLS
-from contracts.protocols.lifecycle import FINAL, LegState, Move
+from contracts.protocols.lifecycle import FINAL, BranchState, Move
 
 IN_TRANSIT: Final = None
 """A partition's clearing account: what it sent to other partitions minus what it received."""
@@ -116,9 +116,9 @@ OutboxEvent = TransferSent | TransferReturned | CreditApplied
 
 OUTBOX_MOVES: Final[dict[type, Move]] = {
     TransferSent: PROTOCOLS[Coordination.CHOREOGRAPHY].start,
-    TransferReturned: MOVES[LegState.DEBITED, Step.REFUND],
-    OutboxSettled: MOVES[LegState.DEBITED, Step.COMPLETE],
-    CreditApplied: MOVES[LegState.ABSENT, Step.CREDIT],
+    TransferReturned: MOVES[BranchState.DEBITED, Step.REFUND],
+    OutboxSettled: MOVES[BranchState.DEBITED, Step.COMPLETE],
+    CreditApplied: MOVES[BranchState.ABSENT, Step.CREDIT],
 }
 """The move of the choreographed saga that each event records. Only a credit moves the payee.
 
@@ -132,7 +132,9 @@ READER_OUTBOX_MOVES: Final[dict[type, Move]] = {
 
 Releasing it would take the payer and the amount of every unsettled transfer.
 """
-assert READER_OUTBOX_MOVES[OutboxSettled] == Move(LegState.DONE), "a settlement changes no balance"
+assert READER_OUTBOX_MOVES[OutboxSettled] == Move(BranchState.DONE), (
+    "a settlement changes no balance"
+)
 
 
 def outbox_postings(event: OutboxEvent) -> Postings:
@@ -165,69 +167,69 @@ def total_minor(amounts_minor: Numbers) -> int:
     return (int((amounts_minor >> 32).sum()) << 32) + int((amounts_minor & 0xFFFF_FFFF).sum())
 
 
-# --- legs of cross-partition transfers ---
+# --- branches of cross-partition transfers ---
 
-LegEvent = TransferStarted | StepTaken | StepRejected | TransferFinished
-
-
-class Leg(Protocol):
-    """What postings need from an unfinished leg, because its later events don't carry it."""
-
-    amount_minor: int
-    currency: str
-    state: LegState
+BranchEvent = TransferStarted | StepTaken | StepRejected | TransferFinished
 
 
-class OpenLeg(Struct, array_like=True):
-    """The smallest `Leg`, for consumers that keep nothing else about it."""
+class Branch(Protocol):
+    """What postings need from an unfinished branch, because its later events don't carry it."""
 
     amount_minor: int
     currency: str
-    state: LegState
+    state: BranchState
 
 
-_REJECTED: Final = Move(LegState.UNDONE)
+class OpenBranch(Struct, array_like=True):
+    """The smallest `Branch`, for consumers that keep nothing else about it."""
+
+    amount_minor: int
+    currency: str
+    state: BranchState
 
 
-def move_of(event: LegEvent, leg: Leg | None) -> Move:
-    """Return the transition that an event records. `leg` is None if the event is its first."""
+_REJECTED: Final = Move(BranchState.UNDONE)
+
+
+def move_of(event: BranchEvent, branch: Branch | None) -> Move:
+    """Return the transition that an event records. `branch` is None if the event is its first."""
     if isinstance(event, TransferStarted):
         return PROTOCOLS[event.coordination].start
-    move = MOVES[LegState.ABSENT if leg is None else leg.state, event.step]
+    move = MOVES[BranchState.ABSENT if branch is None else branch.state, event.step]
     if move.may_be_rejected and not isinstance(event, StepTaken) and event.reason is not None:
         return _REJECTED
     return move
 
 
-def account_of(event: LegEvent | TakeStep) -> str:
-    """Return the id of the leg's account. It may not exist if the step posts nothing."""
+def account_of(event: BranchEvent | TakeStep) -> str:
+    """Return the id of the branch's account. It may not exist if the step posts nothing."""
     if isinstance(event, (TransferStarted, TransferFinished)):
         return event.from_account_id
     return event.to_account_id if event.step in CREDIT_STEPS else event.from_account_id
 
 
-def leg_postings(event: LegEvent, leg: Leg | None) -> Postings:
-    """Return the postings of a leg's event, given the leg as it was before the event.
+def branch_postings(event: BranchEvent, branch: Branch | None) -> Postings:
+    """Return the postings of a branch's event, given the branch as it was before the event.
 
-    The posting to the leg's own account comes first.
+    The posting to the branch's own account comes first.
     """
-    move = move_of(event, leg)
+    move = move_of(event, branch)
     if not (move.posted or move.held or move.incoming):
         return ()
-    return move_postings(move, account_of(event), *_amount_of(event, leg))
+    return move_postings(move, account_of(event), *_amount_of(event, branch))
 
 
-def leg_after(event: LegEvent, leg: Leg | None) -> OpenLeg | None:
-    """Return the leg after an event, or None if the event ends it."""
-    state = move_of(event, leg).to
-    return None if state in FINAL else OpenLeg(*_amount_of(event, leg), state)
+def branch_after(event: BranchEvent, branch: Branch | None) -> OpenBranch | None:
+    """Return the branch after an event, or None if the event ends it."""
+    state = move_of(event, branch).to
+    return None if state in FINAL else OpenBranch(*_amount_of(event, branch), state)
 
 
-def _amount_of(event: LegEvent, leg: Leg | None) -> tuple[int, str]:
+def _amount_of(event: BranchEvent, branch: Branch | None) -> tuple[int, str]:
     if not isinstance(event, TransferFinished):
         return event.amount_minor, event.currency
-    assert leg is not None, "only a started transfer finishes"
-    return leg.amount_minor, leg.currency
+    assert branch is not None, "only a started transfer finishes"
+    return branch.amount_minor, branch.currency
 
 
 # --- transactions and holds: their events are self-contained ---
@@ -320,16 +322,16 @@ def _posted(event: TransactionCompleted | SharePosted) -> Postings:
     return (*postings, *in_transit)
 
 
-# --- for consumers that start in the middle of a journal, and so know no legs ---
+# --- for consumers that start in the middle of a journal, and so know no branches ---
 
 _POSTED: Final = {step: move.posted for (_, step), move in MOVES.items()}
 assert all(_POSTED[step] == move.posted for (_, step), move in MOVES.items()), (
-    "what a step posts does not depend on the state of its leg"
+    "what a step posts does not depend on the state of its branch"
 )
 
 
 def posted_by(step: Step) -> int:
-    """Return what a step that was taken posts to its leg's account, in units of the amount."""
+    """Return what a step that was taken posts to its branch's account, in units of the amount."""
     return _POSTED[step]
 
 

@@ -49,11 +49,11 @@ class Rejection(IntEnum):
     2^63 - 1 minor units.
     """
     HOLD_EXPIRED = 110
-    """The payer's hold was not captured in time, so it was released."""
+    """A hold was not captured in time, or a TCC reservation not confirmed, so it was released."""
     COORDINATION_TIMED_OUT = 120
-    """A leg did not respond in time, so both were aborted."""
+    """A branch did not respond in time, so both were aborted."""
     CANCELLED = 130
-    """The leg was aborted before its first step arrived. Only the coordinator sees this."""
+    """The branch was aborted before its first step arrived. Only the coordinator sees this."""
     HOLD_NOT_FOUND = 140
     """The account has no hold with this id, or the request to place it was rejected."""
     HOLD_CAPTURED = 141

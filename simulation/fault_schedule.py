@@ -9,7 +9,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from contracts.limits import HOLD_MS, STEP_RESPONSE_TICKS_MAX, TICK_MS
+from contracts.limits import RESERVATION_MS, STEP_RESPONSE_TICKS_MAX, TICK_MS
 from contracts.partitions import all_partitions
 from simulation.processes import PARTITION_COUNT, Process, WriterProcess
 from simulation.world import Appended, World
@@ -18,7 +18,7 @@ _SPLIT_S: Final = (0.05, 0.5, 3.0, 9.0)
 _BLIP_S: Final = 0.1
 _BEYOND_TIMEOUT_S: Final = 1.5 * STEP_RESPONSE_TICKS_MAX * TICK_MS / 1_000
 _PAUSE_S: Final = (0.3, 2.0, 6.0, 9.0)
-_BEYOND_HOLD_S: Final = 1.2 * HOLD_MS / 1_000
+_BEYOND_RESERVATION_S: Final = 1.2 * RESERVATION_MS / 1_000
 _JUMP_S: Final = (-3_600.0, -20.0, -0.5, 0.5, 4.0, 40.0)
 
 
@@ -75,7 +75,7 @@ class FaultSchedule:
             return
         kind = self._rng.random()
         if kind < 0.1:
-            self._world.jump_clock(_BEYOND_HOLD_S)
+            self._world.jump_clock(_BEYOND_RESERVATION_S)
             return
         if kind < 0.3:  # while it is busy, so that some of its frames are in flight
             self._depose(self._busiest_writer())

@@ -49,7 +49,7 @@ _LAYOUTS: Final = (
     ((0, 1, 2, 3), (COORDINATOR,)),
     ((0,), (1,), (2,), (3,), (COORDINATOR,)),
 )
-"""Groups of partitions that share a writer process."""
+"""Sets of partitions that share a writer process."""
 _GROUPS: Final = (((0, 1), (2, 3)), ((0, 1, 2), (2, 3)))
 """What the groups serve in runs whose readers are divided too. They overlap during a move."""
 _GROUPS_SHARE: Final = 0.3

@@ -257,7 +257,7 @@ class TransferAwaited(_OfKey, frozen=True, tag=8):
 
 
 class TransferFinished(_OfKey, frozen=True, tag=9):
-    """The payer's leg of a started transfer ended. This is the transfer's outcome.
+    """The payer's branch of a started transfer ended. This is the transfer's outcome.
 
     If `reason` is None the money moved. Otherwise the payer has what it had before.
     """
@@ -271,7 +271,7 @@ class TransferFinished(_OfKey, frozen=True, tag=9):
 
 
 class StepTaken(StrictStruct, frozen=True, tag=10):
-    """One leg of a transfer took a step. On the payer's leg, more steps follow."""
+    """One branch of a transfer took a step. On the payer's branch, more steps follow."""
 
     step: Step
     from_account_id: str
@@ -283,7 +283,7 @@ class StepTaken(StrictStruct, frozen=True, tag=10):
 
 
 class StepRejected(StrictStruct, frozen=True, tag=11):
-    """The payee's leg permanently rejected its first step. Nothing moved there."""
+    """The payee's branch permanently rejected its first step. Nothing moved there."""
 
     step: Step
     from_account_id: str
@@ -313,7 +313,7 @@ class StepResponseRecorded(_OfKey, frozen=True, tag=21):
 
 
 class CoordinationTimedOut(_OfKey, frozen=True, tag=22):
-    """A leg did not respond in time, so the coordinator aborts both."""
+    """A branch did not respond in time, so the coordinator aborts both."""
 
 
 # --- transactions ---

@@ -328,7 +328,7 @@ class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
 
 
 class StepRecord(Struct, frozen=True, array_like=True):
-    """A step that one leg of a transfer took or rejected."""
+    """A step that one branch of a transfer took or rejected."""
 
     step: Step | None
     """The step; None for the start of the transfer, which with choreography is its debit."""
@@ -382,7 +382,7 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     coordination: Coordination
     is_finished: bool
     steps: list[StepRecord]
-    """Steps of the payer's leg, oldest first. Empty for a transfer within one partition, and in
+    """Steps of the payer's branch, oldest first. Empty for a transfer within one partition, and in
     listings. With an outbox they include the credit, as of its acknowledgement.
     """
     reference: str = ""
@@ -404,7 +404,7 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
 
 
 class CreditStepsResponse(Struct, frozen=True, array_like=True, tag=5):
-    """Steps of the payee's leg, oldest first; empty if the partition doesn't know the transfer."""
+    """Steps of the payee's branch, oldest first; empty if the transfer is unknown here."""
 
     partition: int
     sequence: int
@@ -424,7 +424,7 @@ class UnfinishedTransfer(Struct, frozen=True, array_like=True):
     started_sequence: int
     started_at_ms: int
     last_step: Step | None
-    """Latest step of the payer's leg; None if it has only started."""
+    """Latest step of the payer's branch; None if it has only started."""
     reference: str = ""
 
 

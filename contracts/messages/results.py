@@ -77,7 +77,7 @@ class StageTimes(Struct, frozen=True, array_like=True, gc=False):
 
 
 def format_decision_times(taken_us: int, duration_us: int) -> str:
-    """Return when a writer took a group and how long it decided, as a journal message's note."""
+    """Return when a writer took a commit group and how long it decided, as a message's note."""
     return f"{taken_us}+{duration_us}"
 
 

@@ -7,7 +7,7 @@ Postings, partitions, the coordinator, backups and tests all read the same table
 from typing import Final
 
 from contracts.coordination import Coordination
-from contracts.protocols.lifecycle import FINAL, LegState, Moves
+from contracts.protocols.lifecycle import FINAL, BranchState, Moves
 from contracts.protocols.saga import CHOREOGRAPHY, ORCHESTRATION
 from contracts.protocols.tcc import TCC
 from contracts.protocols.two_phase_commit import TWO_PHASE_COMMIT
@@ -27,9 +27,9 @@ MOVES: Final[Moves] = {
 ALREADY_TAKEN: Final = frozenset(
     (move.to, step) for (_, step), move in MOVES.items() if move.to not in FINAL
 )
-"""(leg state, step) pairs where the step led to that state, so a request for it is a duplicate."""
+"""(branch state, step) pairs where the step led to that state, so requesting it is a duplicate."""
 
 ABORTING_STEPS: Final = frozenset(
-    step for (_, step), move in MOVES.items() if move.to is LegState.UNDONE
+    step for (_, step), move in MOVES.items() if move.to is BranchState.UNDONE
 )
 """Steps that undo or prevent another step."""

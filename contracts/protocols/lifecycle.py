@@ -1,9 +1,9 @@
-"""The building blocks of a commit protocol: leg states, moves and stages.
+"""The building blocks of a commit protocol: branch states, moves and stages.
 
-A cross-partition transfer has two legs, the payer's and the payee's, each owned by its own
-partition. A step takes one leg to its next state and changes the account as its `Move` specifies.
-The coordinator requests the steps (`stages`). The payer's partition does so (`requests` and
-`reactions`) only for a choreography that an earlier version left unfinished.
+A cross-partition transfer has two branches, the payer's and the payee's, each owned by its own
+partition. A step takes one branch to its next state and changes the account as its `Move`
+specifies. The coordinator requests the steps (`stages`). The payer's partition does so (`requests`
+and `reactions`) only for a choreography that an earlier version left unfinished.
 """
 
 from collections.abc import Mapping
@@ -15,17 +15,17 @@ from msgspec import Struct
 from contracts.coordination import Step
 
 
-class LegState(IntEnum):
-    """The state of one leg of a transfer."""
+class BranchState(IntEnum):
+    """The state of one branch of a transfer."""
 
     ABSENT = 0
-    """The payee's leg before its first step."""
+    """The payee's branch before its first step."""
     STARTED = 1
-    """The payer's leg before its first step: the idempotency key is consumed, nothing has moved."""
+    """The payer's branch before its first step: the idempotency key is consumed, nothing moved."""
     DEBITED = 2
     """The amount has left the payer, and may still come back."""
     HELD = 3
-    """The amount is on hold in the payer's account."""
+    """The amount is reserved in the payer's account."""
     RESERVED = 4
     """Headroom for the amount is reserved in the payee's account."""
     LOCKED = 5
@@ -33,29 +33,29 @@ class LegState(IntEnum):
     CAPTURED = 6
     """The amount has irrevocably left the payer and will reach the payee."""
     DONE = 7
-    """The leg has committed."""
+    """The branch has committed."""
     UNDONE = 8
-    """The leg has aborted: nothing moved here, or it was refunded."""
+    """The branch has aborted: nothing moved here, or it was refunded."""
 
 
-FINAL: Final = frozenset({LegState.DONE, LegState.UNDONE})
+FINAL: Final = frozenset({BranchState.DONE, BranchState.UNDONE})
 
 
 class Move(Struct, frozen=True):
     """The effect of a step: the next state, and changes of the account in units of the amount."""
 
-    to: LegState
+    to: BranchState
     posted: int = 0
     held: int = 0
     incoming: int = 0
     """Headroom reserved below the maximum balance."""
     may_be_rejected: bool = False
-    """Whether the leg checks its account first. Other steps are never rejected."""
+    """Whether the branch checks its account first. Other steps are never rejected."""
     receives: bool = False
     """Whether that check is for headroom rather than funds."""
 
 
-Moves = Mapping[tuple[LegState, Step], Move]
+Moves = Mapping[tuple[BranchState, Step], Move]
 """The move that a step makes from a state."""
 
 
@@ -87,10 +87,10 @@ class Protocol(Struct, frozen=True):
     """The transition tables of one commit protocol."""
 
     start: Move
-    """The effect of starting the transfer on the payer's leg."""
+    """The effect of starting the transfer on the payer's branch."""
     moves: Moves
-    requests: Mapping[LegState, Step] = {}
-    """State of the payer's leg → the step that it requests from the payee's partition."""
+    requests: Mapping[BranchState, Step] = {}
+    """State of the payer's branch → the step that it requests from the payee's partition."""
     reactions: Mapping[tuple[Step, bool], Step] = {}
     """(requested step, whether it was taken) → the payer's own next step."""
     stages: Mapping[str, Stage] = {}

@@ -17,28 +17,28 @@ With orchestration, the coordinator requests the same steps in sequence.
 from typing import Final
 
 from contracts.coordination import Step
-from contracts.protocols.lifecycle import FINISHED, LegState, Move, Moves, Protocol, Stage
+from contracts.protocols.lifecycle import FINISHED, BranchState, Move, Moves, Protocol, Stage
 
-_TAKE_FROM_PAYER: Final = Move(LegState.DEBITED, posted=-1, incoming=+1, may_be_rejected=True)
+_TAKE_FROM_PAYER: Final = Move(BranchState.DEBITED, posted=-1, incoming=+1, may_be_rejected=True)
 
 _MOVES: Final[Moves] = {
-    (LegState.DEBITED, Step.COMPLETE): Move(LegState.DONE, incoming=-1),
-    (LegState.DEBITED, Step.REFUND): Move(LegState.UNDONE, posted=+1, incoming=-1),
-    (LegState.ABSENT, Step.CREDIT): Move(
-        LegState.DONE, posted=+1, may_be_rejected=True, receives=True
+    (BranchState.DEBITED, Step.COMPLETE): Move(BranchState.DONE, incoming=-1),
+    (BranchState.DEBITED, Step.REFUND): Move(BranchState.UNDONE, posted=+1, incoming=-1),
+    (BranchState.ABSENT, Step.CREDIT): Move(
+        BranchState.DONE, posted=+1, may_be_rejected=True, receives=True
     ),
 }
 
 CHOREOGRAPHY: Final = Protocol(
     start=_TAKE_FROM_PAYER,
     moves=_MOVES,
-    requests={LegState.DEBITED: Step.CREDIT},
+    requests={BranchState.DEBITED: Step.CREDIT},
     reactions={(Step.CREDIT, True): Step.COMPLETE, (Step.CREDIT, False): Step.REFUND},
 )
 
 ORCHESTRATION: Final = Protocol(
-    start=Move(LegState.STARTED),
-    moves={(LegState.STARTED, Step.DEBIT): _TAKE_FROM_PAYER, **_MOVES},
+    start=Move(BranchState.STARTED),
+    moves={(BranchState.STARTED, Step.DEBIT): _TAKE_FROM_PAYER, **_MOVES},
     first=("debiting", "debiting"),
     stages={  # no timeouts: after the debit, only a response can decide the outcome
         "debiting": Stage((Step.DEBIT,), "crediting", FINISHED),

@@ -4,32 +4,32 @@
         └ no, or timed out       └ no, or timed out
                  └────────────────────┴─▶ ABORTING (both) ─▶ FINISHED
 
-The two accounts are locked one at a time in id order, which prevents deadlock. A leg that voted yes
-keeps its lock until it learns the outcome. The payee's leg commits first, so the payee has the
-money by the time the client receives its response.
+The two accounts are locked one at a time in id order, which prevents deadlock. A branch that voted
+yes keeps its lock until it learns the outcome. The payee's branch commits first, so the payee has
+the money by the time the client receives its response.
 """
 
 from typing import Final
 
 from contracts.coordination import Step
-from contracts.protocols.lifecycle import FINISHED, LegState, Move, Protocol, Stage
+from contracts.protocols.lifecycle import FINISHED, BranchState, Move, Protocol, Stage
 
 _DEBIT: Final = (Step.PREPARE_DEBIT,)
 _CREDIT: Final = (Step.PREPARE_CREDIT,)
 
 TWO_PHASE_COMMIT: Final = Protocol(
-    start=Move(LegState.STARTED),
+    start=Move(BranchState.STARTED),
     moves={
-        (LegState.STARTED, Step.PREPARE_DEBIT): Move(LegState.LOCKED, may_be_rejected=True),
-        (LegState.STARTED, Step.ABORT_DEBIT): Move(LegState.UNDONE),
-        (LegState.LOCKED, Step.COMMIT_DEBIT): Move(LegState.DONE, posted=-1),
-        (LegState.LOCKED, Step.ABORT_DEBIT): Move(LegState.UNDONE),
-        (LegState.ABSENT, Step.PREPARE_CREDIT): Move(
-            LegState.LOCKED, may_be_rejected=True, receives=True
+        (BranchState.STARTED, Step.PREPARE_DEBIT): Move(BranchState.LOCKED, may_be_rejected=True),
+        (BranchState.STARTED, Step.ABORT_DEBIT): Move(BranchState.UNDONE),
+        (BranchState.LOCKED, Step.COMMIT_DEBIT): Move(BranchState.DONE, posted=-1),
+        (BranchState.LOCKED, Step.ABORT_DEBIT): Move(BranchState.UNDONE),
+        (BranchState.ABSENT, Step.PREPARE_CREDIT): Move(
+            BranchState.LOCKED, may_be_rejected=True, receives=True
         ),
-        (LegState.ABSENT, Step.ABORT_CREDIT): Move(LegState.UNDONE),
-        (LegState.LOCKED, Step.COMMIT_CREDIT): Move(LegState.DONE, posted=+1),
-        (LegState.LOCKED, Step.ABORT_CREDIT): Move(LegState.UNDONE),
+        (BranchState.ABSENT, Step.ABORT_CREDIT): Move(BranchState.UNDONE),
+        (BranchState.LOCKED, Step.COMMIT_CREDIT): Move(BranchState.DONE, posted=+1),
+        (BranchState.LOCKED, Step.ABORT_CREDIT): Move(BranchState.UNDONE),
     },
     first=("preparing_debit_first", "preparing_credit_first"),
     stages={

@@ -24,12 +24,12 @@ from contracts.messages.events import (
 )
 from contracts.postings import (
     IN_TRANSIT,
-    LegEvent,
-    OpenLeg,
+    BranchEvent,
+    OpenBranch,
     Postings,
     account_of,
-    leg_after,
-    leg_postings,
+    branch_after,
+    branch_postings,
     outbox_postings,
     total_minor,
     transaction_postings,
@@ -73,7 +73,7 @@ class Books:
         self.prepared_minor: dict[int, int] = {}
         """By account number, the debit for which a payer has voted in a two-phase commit."""
         self._ids = bytearray()
-        self._legs: dict[IdempotencyKey, OpenLeg] = {}
+        self._branches: dict[IdempotencyKey, OpenBranch] = {}
 
     def accounts(self) -> Iterator[Account]:
         """Yield all accounts, ordered by id."""
@@ -134,20 +134,20 @@ class Books:
             return transfer_postings(event)
         if isinstance(event, (TransferSent, CreditApplied, TransferReturned)):
             return outbox_postings(event)
-        if isinstance(event, LegEvent):
-            return self._leg_postings(event)
+        if isinstance(event, BranchEvent):
+            return self._branch_postings(event)
         return transaction_postings(event) if isinstance(event, _SelfContained) else ()
 
-    def _leg_postings(self, event: LegEvent) -> Postings:
+    def _branch_postings(self, event: BranchEvent) -> Postings:
         key = event.from_account_id, event.transaction_id
-        leg = self._legs.pop(key, None)
+        branch = self._branches.pop(key, None)
         try:
-            postings, after = leg_postings(event, leg), leg_after(event, leg)
+            postings, after = branch_postings(event, branch), branch_after(event, branch)
         except KeyError:
-            detail = f"the leg of {key[1]} at {account_of(event)} can't take this step now"
+            detail = f"the branch of {key[1]} at {account_of(event)} can't take this step now"
             raise ViolationError("protocol", detail) from None
         if after is not None:
-            self._legs[key] = after
+            self._branches[key] = after
         return postings
 
     def _post(self, postings: Postings) -> None:

@@ -19,11 +19,11 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from ewallet.audit import batches
 from ewallet.audit.books import Books
+from ewallet.audit.branches import FIRST_DEBITS, Branches
 from ewallet.audit.content import content_of
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.holds import Holds
-from ewallet.audit.legs import FIRST_DEBITS, Legs
 from ewallet.audit.outboxes import Debit, Debits, Outboxes
 from ewallet.audit.privileges import Grant
 from ewallet.audit.transactions import Transactions
@@ -83,7 +83,7 @@ class Rules:
         self._currencies: dict[str, str] = {}
         """By code."""
         self._assets: set[str] = set()
-        self._outboxes, self._legs, holds = Outboxes(), Legs(slots), Holds()
+        self._outboxes, self._branches, holds = Outboxes(), Branches(slots), Holds()
         self._transactions = transactions = Transactions(slots, holds)
         self.checks: Mapping[type, Callable[[Context, Any], None]] = {
             events.AccountOpened: self._open,
@@ -100,9 +100,9 @@ class Rules:
             events.StepTaken: self._step,
             events.StepRejected: self._step,
             events.TransferFinished: self._step,
-            events.CoordinationBegun: self._legs.coordinate,
-            events.StepResponseRecorded: self._legs.record,
-            events.CoordinationTimedOut: self._legs.record,
+            events.CoordinationBegun: self._branches.coordinate,
+            events.StepResponseRecorded: self._branches.record,
+            events.CoordinationTimedOut: self._branches.record,
             events.TransactionCompleted: transactions.complete,
             events.TransactionRejected: transactions.reject,
             events.TransactionBegun: transactions.begin,
@@ -120,7 +120,7 @@ class Rules:
     def in_transit_minor(self) -> Counter[str]:
         """Return, by currency, the money in the transfers and transactions that are in flight."""
         sums = Counter[str]()
-        for part in (self._outboxes, self._legs, self._transactions):
+        for part in (self._outboxes, self._branches, self._transactions):
             sums.update(part.in_transit_minor())
         return sums
 
@@ -209,12 +209,12 @@ class Rules:
         self._begin_debit(at, event)
         if self._slots.partition_of(event.to_account_id) == at.partition:
             raise ViolationError("protocol", "a transfer within one partition takes steps")
-        self._legs.start(at, event)
+        self._branches.start(at, event)
 
     def _step(
         self, at: Context, event: events.StepTaken | events.StepRejected | events.TransferFinished
     ) -> None:
-        transfer, books = self._legs.step(at, event), at.books
+        transfer, books = self._branches.step(at, event), at.books
         payer, amount_minor = event.from_account_id, transfer.content.amount_minor
         if isinstance(event, events.StepRejected):
             _check_payee_reason(event.reason)

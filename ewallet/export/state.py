@@ -11,7 +11,7 @@ from msgspec import Struct, structs
 
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
-from contracts.postings import OpenLeg
+from contracts.postings import OpenBranch
 from ewallet.export.outbox import Outbox
 from ewallet.export.rows import (
     AccountRow,
@@ -45,7 +45,7 @@ class Snapshot(Struct, array_like=True, tag=3):
     accounts: list[AccountRow] = []
     holds: dict[Key, HoldRow] = {}
     started: dict[Key, list[TransferRow]] = {}
-    legs: dict[Key, OpenLeg] = {}
+    branches: dict[Key, OpenBranch] = {}
     outboxes: dict[tuple[int, int], tuple[int, list[TransferRow]]] = {}
 
 
@@ -71,7 +71,7 @@ class State:
         """The open holds."""
         self.started = snapshot.started
         """The rows of unfinished transactions, and of unfinished transfers that take steps."""
-        self.legs = snapshot.legs
+        self.branches = snapshot.branches
         self.outboxes = defaultdict[tuple[int, int], Outbox](Outbox)
         """By sender and receiver."""
         for pair, (first_offset, rows) in snapshot.outboxes.items():
@@ -130,7 +130,13 @@ class State:
                 kind = type(chunk[0])
                 sink(kind, finished(kind, batch_of_rows(kind, chunk), currencies))
         return Snapshot(
-            currencies, self.assets, self.accounts, self.holds, self.started, self.legs, outboxes
+            currencies,
+            self.assets,
+            self.accounts,
+            self.holds,
+            self.started,
+            self.branches,
+            outboxes,
         )
 
     def _chunks(self, rows: Sequence[Row]) -> Iterator[Sequence[Row]]:

@@ -209,12 +209,12 @@ def _outbox_settled(state: State, event: events.OutboxSettled, at: _Context) -> 
             state.transfers.add_batch(rows)
 
 
-def _leg_event(state: State, event: postings.LegEvent, at: _Context) -> None:
+def _branch_event(state: State, event: postings.BranchEvent, at: _Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
-    leg = state.legs.pop(key, None)
-    if (after := postings.leg_after(event, leg)) is not None:
-        state.legs[key] = after
-    posted = postings.leg_postings(event, leg)
+    branch = state.branches.pop(key, None)
+    if (after := postings.branch_after(event, branch)) is not None:
+        state.branches[key] = after
+    posted = postings.branch_postings(event, branch)
     if isinstance(event, events.TransferFinished):
         rows = state.started.pop(key)
         _post(state, posted, rows[0], Kind.RETURN if event.step is Step.REFUND else _TRANSFER, at)
@@ -304,7 +304,7 @@ def _transaction_rejected(state: State, event: events.TransactionRejected, at: _
 def _transaction_begun(state: State, event: events.TransactionBegun, at: _Context) -> None:
     key = at.partition, event.from_account_id, event.transaction_id
     state.started[key] = _transaction_rows(state, event, event.hold_id, Coordination.TCC, at)
-    _hold_and_clear(state, event, at)
+    _reserve_and_clear(state, event, at)
 
 
 def _transaction_finished(state: State, event: events.TransactionFinished, at: _Context) -> None:
@@ -352,7 +352,7 @@ def _transaction_rows(
 def _share_posted(
     state: State, event: events.TransactionCompleted | events.SharePosted, at: _Context
 ) -> None:
-    _hold_and_clear(state, event, at)
+    _reserve_and_clear(state, event, at)
     is_single = len(event.transfers) == 1
     for entry in postings.transaction_entries(event):
         row = EntryRow(
@@ -375,7 +375,7 @@ def _share_posted(
         hold.captured_amount, hold.transaction_id = capture.captured_minor, event.transaction_id
 
 
-def _hold_and_clear(
+def _reserve_and_clear(
     state: State, event: events.TransactionEvent | events.HoldEvent, at: _Context
 ) -> None:
     """Apply the postings that make no entries: held funds, and money in transit."""
@@ -387,7 +387,7 @@ def _hold_and_clear(
 
 
 def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
-    _hold_and_clear(state, event, at)
+    _reserve_and_clear(state, event, at)
     state.holds[at.partition, event.account_id, event.hold_id] = HoldRow(
         account_id=event.account_id,
         hold_id=event.hold_id,
@@ -405,7 +405,7 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
 def _hold_released(
     state: State, event: events.HoldVoided | events.HoldExpired, at: _Context
 ) -> None:
-    _hold_and_clear(state, event, at)
+    _reserve_and_clear(state, event, at)
     status = HoldStatus.VOIDED if isinstance(event, events.HoldVoided) else HoldStatus.EXPIRED
     _close_hold(state, event.account_id, event.hold_id, status, at)
 
@@ -429,16 +429,16 @@ HANDLERS: Final[Mapping[type, Callable[[State, Any, _Context], None]]] = {
     events.CreditApplied: _credit_applied,
     events.TransferReturned: _transfer_returned,
     events.OutboxSettled: _outbox_settled,
-    events.TransferStarted: _leg_event,
-    events.StepTaken: _leg_event,
-    events.StepRejected: _leg_event,
-    events.TransferFinished: _leg_event,
+    events.TransferStarted: _branch_event,
+    events.StepTaken: _branch_event,
+    events.StepRejected: _branch_event,
+    events.TransferFinished: _branch_event,
     events.TransactionCompleted: _transaction_completed,
     events.TransactionRejected: _transaction_rejected,
     events.TransactionBegun: _transaction_begun,
-    events.ShareReserved: _hold_and_clear,
+    events.ShareReserved: _reserve_and_clear,
     events.SharePosted: _share_posted,
-    events.ShareReleased: _hold_and_clear,
+    events.ShareReleased: _reserve_and_clear,
     events.TransactionFinished: _transaction_finished,
     events.HoldPlaced: _hold_placed,
     events.HoldVoided: _hold_released,

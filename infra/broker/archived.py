@@ -22,7 +22,7 @@ from infra.broker.port import (
     StoredMessage,
 )
 
-_GROUP_MESSAGES: Final = 64
+_CHUNK_MESSAGES: Final = 64
 _RETRY_S: Final = 1.0
 
 _PIPELINED_MESSAGES: Final = 8
@@ -153,8 +153,8 @@ class _ArchivedConsumer:
                 )
                 if not archived:
                     raise
-                for at in range(0, len(archived), _GROUP_MESSAGES):
-                    messages = list(archived[at : at + _GROUP_MESSAGES])
+                for at in range(0, len(archived), _CHUNK_MESSAGES):
+                    messages = list(archived[at : at + _CHUNK_MESSAGES])
                     self._last = messages[-1]
                     yield messages
                     await asyncio.sleep(0)  # let other tasks run during a long catch-up

@@ -123,7 +123,7 @@ class Consumer(Protocol):
     """An ordered, gapless consumer of one stream that survives reconnects."""
 
     def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
-        """Yield messages in order, in non-empty groups of up to a few dozen.
+        """Yield messages in order, in non-empty chunks of up to a few dozen.
 
         Iteration survives disconnects. After a loop exits, the next one resumes where it stopped.
         """

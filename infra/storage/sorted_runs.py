@@ -29,7 +29,7 @@ FINGERPRINT: Final = np.dtype(f"V{KEY_BYTES}")
 
 _HEAD: Final = struct.Struct("<8sQQ")
 _MAGIC: Final = b"ids\0\0\0\0\4"
-_GROUP_RECORDS: Final = 32
+_STRIPE_RECORDS: Final = 32
 _FILTER_BITS: Final = 22
 _RUNS_PER_TIER: Final = 8
 _PART_RECORDS: Final = 65_536
@@ -90,8 +90,8 @@ class Run:
         if magic != _MAGIC:
             raise CorruptFileError(f"{path} is not a sorted run of ids")
         at = _HEAD.size + self.count * self.width
-        words, groups = _word_count(self.count), -(-self.count // _GROUP_RECORDS)
-        numbers = np.empty(words + groups, np.uint64)
+        words, stripes = _word_count(self.count), -(-self.count // _STRIPE_RECORDS)
+        numbers = np.empty(words + stripes, np.uint64)
         for chunk in _chunks(numbers):
             chunk[:] = np.frombuffer(self.file.read(at, chunk.nbytes), np.uint64)
             at += chunk.nbytes
@@ -105,9 +105,11 @@ class Run:
     def records(self, fingerprints: Sequence[bytes], keys: Keys) -> Iterator[tuple[bytes, bytes]]:
         """Yield (fingerprint, record) for each fingerprint in this run. Raise CorruptFileError."""
         known, records = (0, 0), b""
-        for groups, fingerprint in sorted(zip(self._groups(keys, keys), fingerprints, strict=True)):
-            if groups != known:  # in a large lookup, many fingerprints share their groups
-                known, records = groups, self._read(*groups)
+        for stripes, fingerprint in sorted(
+            zip(self._stripes(keys, keys), fingerprints, strict=True)
+        ):
+            if stripes != known:  # in a large lookup, many fingerprints share their stripes
+                known, records = stripes, self._read(*stripes)
             at = records.find(fingerprint)
             while at % self.width and at >= 0:  # skip matches not aligned with a record
                 at = records.find(fingerprint, at + 1)
@@ -117,22 +119,22 @@ class Run:
     def between(self, low: int, high: int) -> Records:
         """Return the records with low <= key <= high, in order. Raise CorruptFileError."""
         lowest, highest = np.array([[low], [high]], np.uint64)
-        (groups,) = self._groups(lowest, highest)
-        records = _rows(self._read(*groups), self.width)
+        (stripes,) = self._stripes(lowest, highest)
+        records = _rows(self._read(*stripes), self.width)
         keys = _keys(records)
         chosen: Records = records[(keys >= lowest) & (keys <= highest)]
         return chosen
 
-    def _groups(self, low: Keys, high: Keys) -> Iterator[tuple[int, int]]:
-        """Yield for each key range [low, high] the half-open range of groups that may hold it."""
+    def _stripes(self, low: Keys, high: Keys) -> Iterator[tuple[int, int]]:
+        """Yield for each key range [low, high] the half-open range of stripes that may hold it."""
         firsts = np.maximum(self._fence_keys.searchsorted(low) - 1, 0)
         return zip(
             firsts.tolist(), self._fence_keys.searchsorted(high, "right").tolist(), strict=True
         )
 
-    def _read(self, first_group: int, end_group: int) -> bytes:
-        first = first_group * _GROUP_RECORDS
-        count = min(end_group * _GROUP_RECORDS, self.count) - first
+    def _read(self, first_stripe: int, end_stripe: int) -> bytes:
+        first = first_stripe * _STRIPE_RECORDS
+        count = min(end_stripe * _STRIPE_RECORDS, self.count) - first
         return self.file.read(_HEAD.size + first * self.width, max(count, 0) * self.width)
 
 
@@ -195,7 +197,7 @@ def _write(path: Path, parts: Iterable[Records], count: int, width: int) -> Run:
         for records in parts:
             keys = _keys(records)
             _fill(words, keys)
-            firsts.append(keys[-before % _GROUP_RECORDS :: _GROUP_RECORDS].copy())
+            firsts.append(keys[-before % _STRIPE_RECORDS :: _STRIPE_RECORDS].copy())
             before += len(records)
             yield records.tobytes()
         assert before == count, "every record is written once"

@@ -85,9 +85,9 @@ class Planner:
         self._amounts_minor = transfers.amounts_minor
         self._transfers = transfers
         self._lanes = lanes
-        legs = np.bincount(payers, minlength=account_count)
-        legs += np.bincount(payees, minlength=account_count)
-        self.is_contended: Final[Mask] = legs > 1
+        uses = np.bincount(payers, minlength=account_count)
+        uses += np.bincount(payees, minlength=account_count)
+        self.is_contended: Final[Mask] = uses > 1
         """For each account, whether several transfers touch it. Only such accounts are read."""
         self.is_pending: Final = np.ones(count, np.bool_)
         self.is_sent: Final = np.zeros(count, np.bool_)

@@ -42,7 +42,7 @@ Part = tuple[Numbers, Frame]
 """The request indexes of some transfers, and the frame that carries them."""
 
 BATCH_FRAME_TRANSFERS_MIN: Final = 32
-"""Smaller groups are cheaper to send as individual commands."""
+"""Fewer transfers are cheaper to send as individual commands."""
 
 COMMAND_FRAME_TRANSFERS_MAX: Final = COMMAND_FRAME_COMMANDS_MAX // 4
 """Individual commands per frame."""
@@ -228,10 +228,10 @@ def batch_frames_of(
 
 def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> TransferBatch:
     """Build a batch frame of the given transfers. Its first number is assigned when sent."""
-    legs = np.concatenate([transfers.payers[indexes], transfers.payees[indexes]])
+    parties = np.concatenate([transfers.payers[indexes], transfers.payees[indexes]])
     is_involved = np.zeros(len(transfers.account_ids), np.bool_)
-    is_involved[legs] = True
-    legs = (np.cumsum(is_involved) - 1)[legs].astype("<u4")
+    is_involved[parties] = True
+    parties = (np.cumsum(is_involved) - 1)[parties].astype("<u4")
     ids = transfers.transaction_ids.take(indexes)
     references = [] if transfers.references is None else transfers.references[indexes].tolist()
     return TransferBatch(
@@ -240,8 +240,8 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
         caller=transfers.caller,
         currency=transfers.currency_codes[transfers.currencies[indexes[0]]],
         account_ids=" ".join(transfers.account_ids[is_involved].tolist()),
-        payers=legs[: len(indexes)].tobytes(),
-        payees=legs[len(indexes) :].tobytes(),
+        payers=parties[: len(indexes)].tobytes(),
+        payees=parties[len(indexes) :].tobytes(),
         amounts_minor=transfers.amounts_minor[indexes].astype("<i8").tobytes(),
         transaction_ids=ids.tobytes().replace(b"\0", b"").decode(),
         id_ends=np.cumsum(np.strings.str_len(ids)).astype("<u4").tobytes(),

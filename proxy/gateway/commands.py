@@ -68,7 +68,7 @@ class Commands:
             for partition in range(self._slots.partition_count):
                 senders.create_task(self._send_frames(partition))
 
-    def hold(self, command: Command, wait_ms: int, timing: Timing | None = None) -> Held[Waiter]:
+    def enqueue(self, command: Command, wait_ms: int, timing: Timing | None = None) -> Held[Waiter]:
         """Hold a request, and send its command in the next frame.
 
         Raise Problem if the proxy is stopping or at capacity, or if the command is not admitted.

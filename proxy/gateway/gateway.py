@@ -123,7 +123,7 @@ class Gateway:
         self._commands.on_batch_results = delivery.receive
         self._batch_sender = BatchSender(delivery, slots, self.query_partition)
         self._closed_timestamps = ClosedTimestamps(
-            lambda command: self._commands.hold(command, SEQUENCE_WAIT_MS).waiter, slots
+            lambda command: self._commands.enqueue(command, SEQUENCE_WAIT_MS).waiter, slots
         )
         self._status_request: asyncio.Task[GatewayStatus] | None = None
         """The status request in progress."""
@@ -146,10 +146,10 @@ class Gateway:
         timestamps of the stages. Raise Problem if nothing was sent.
         """
         if not isinstance(command, PAYMENTS):
-            return await self._commands.hold(command, wait_ms, timing).waiter
+            return await self._commands.enqueue(command, wait_ms, timing).waiter
         started_s = perf_counter()
         try:
-            held = self._commands.hold(command, wait_ms, timing)
+            held = self._commands.enqueue(command, wait_ms, timing)
             result = await held.waiter
         except Problem:
             self.metrics.failed += 1

@@ -142,7 +142,7 @@ class HeldRequests(Generic[W]):
         self._frames: deque[SentFrame[W]] = deque()
         """Frames not yet due for a resend, oldest first. Finished ones are dropped lazily."""
         self._by_wait_ms: defaultdict[int, dict[Held[W], None]] = defaultdict(dict)
-        """Requests grouped by timeout, so that each group is in deadline order."""
+        """Requests grouped by timeout, so that each queue is in deadline order."""
 
     def __len__(self) -> int:
         return self._count

@@ -36,20 +36,20 @@ class OpeningSender:
     async def submit(self, openings: Sequence[OpenAccount], wait_ms: int) -> list[Opening]:
         """Return what became of each opening within about `wait_ms`, in order."""
         until_s = asyncio.get_running_loop().time() + wait_ms / 1_000
-        lanes = defaultdict[int, list[int]](list)
+        by_partition = defaultdict[int, list[int]](list)
         for index, opening in enumerate(openings):
-            lanes[self._slots.partition_of(opening.account_id)].append(index)
+            by_partition[self._slots.partition_of(opening.account_id)].append(index)
         outcomes: list[Opening] = [None] * len(openings)
 
         async def send(partition: int, indexes: list[int]) -> None:
-            sent = await self._send_lane(partition, [openings[at] for at in indexes], until_s)
+            sent = await self._send_to(partition, [openings[at] for at in indexes], until_s)
             for index, outcome in zip(indexes, sent, strict=False):
                 outcomes[index] = outcome
 
-        await asyncio.gather(*map(send, lanes, lanes.values()))
+        await asyncio.gather(*map(send, by_partition, by_partition.values()))
         return outcomes
 
-    async def _send_lane(
+    async def _send_to(
         self, partition: int, openings: Sequence[OpenAccount], until_s: float
     ) -> list[Opening]:
         """Return the outcomes of one partition's openings, or of the first few if time is up."""
@@ -76,7 +76,7 @@ class OpeningSender:
         waiters, not_admitted = list[Waiter](), list[Opening]()
         for opening in chunk:
             try:
-                waiters.append(self._commands.hold(opening, wait_ms).waiter)
+                waiters.append(self._commands.enqueue(opening, wait_ms).waiter)
             except Problem as problem:
                 not_admitted.append(problem)
                 break

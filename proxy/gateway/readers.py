@@ -123,7 +123,7 @@ class Readers:
             )
         if self._is_stopping:
             raise _timeout(partition)
-        held = self._hold(partition, query, long_poll_s + _RETRY_S)
+        held = self._enqueue(partition, query, long_poll_s + _RETRY_S)
         try:
             encoded = await held.waiter
         finally:
@@ -149,7 +149,7 @@ class Readers:
         for held in self._held.values():
             held.resolve()
 
-    def _hold(self, partition: int, query: Query, pause_s: float) -> _HeldQuery:
+    def _enqueue(self, partition: int, query: Query, pause_s: float) -> _HeldQuery:
         now_s, number = self._loop.time(), next(self._numbers)
         held = self._held[number] = _HeldQuery(
             number,

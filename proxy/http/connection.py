@@ -197,16 +197,16 @@ class Connection(web.RequestHandler):
             super().log_exception(*args, **options)
 
     def pause_writing(self) -> None:
-        """Apply backpressure to the WebSocket outbox, because the client reads too slowly."""
+        """Apply backpressure to the WebSocket's send queue, because the client reads too slowly."""
         super().pause_writing()
         if self.listener is not None:
-            self.listener.outbox.pause()
+            self.listener.send_queue.pause()
 
     def resume_writing(self) -> None:
-        """Resume the WebSocket outbox, because the write buffer has drained."""
+        """Resume the WebSocket's send queue, because the write buffer has drained."""
         super().resume_writing()
         if self.listener is not None:
-            self.listener.outbox.resume()
+            self.listener.send_queue.resume()
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Cancel a read whose client has disconnected. Writes run to completion."""

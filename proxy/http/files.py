@@ -15,7 +15,7 @@ from aiohttp import hdrs
 from msgspec import Struct
 
 from proxy.http.app import App, Request
-from proxy.http.endpoints.table import GROUPS
+from proxy.http.endpoints.table import SECTIONS
 from proxy.http.errors_page import errors_page
 from proxy.http.openapi import describe
 from proxy.http.whole_response import JSON, WholeResponse
@@ -77,7 +77,7 @@ def read_files() -> dict[str, File]:
         "/console": _page(console.replace(b"<!-- modules -->\n", links.encode()), folder),
         "/docs": _page(reference, folder, _STYLED_PAGE_POLICY),
         "/docs/errors": _page(errors_page(), folder),
-        "/openapi.json": _file(JSON, orjson.dumps(describe(GROUPS), option=orjson.OPT_INDENT_2)),
+        "/openapi.json": _file(JSON, orjson.dumps(describe(SECTIONS), option=orjson.OPT_INDENT_2)),
     }
 
 

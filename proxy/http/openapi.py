@@ -12,7 +12,7 @@ from msgspec.structs import fields
 
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
 from proxy.access.authentication import COOKIE
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
 from proxy.http.whole_response import ARROW, JSON, JSON_LINES, PROBLEM_JSON
 from proxy.problems import ALL_KINDS, BY_REJECTION, ProblemDocument, ProblemKind
 from proxy.requests.fields import COORDINATION_HEADER, COORDINATIONS, FIELD_ERRORS
@@ -103,18 +103,18 @@ _REQUEST_HEADERS: Final = {
 }
 
 
-def describe(groups: Sequence[EndpointGroup]) -> dict[str, Any]:
+def describe(sections: Sequence[EndpointSection]) -> dict[str, Any]:
     """Return the OpenAPI document for the given endpoints."""
-    endpoints = [endpoint for group in groups for endpoint in group.endpoints]
+    endpoints = [endpoint for section in sections for endpoint in section.endpoints]
     paths: dict[str, dict[str, Any]] = {}
-    for group in groups:
-        for endpoint in group.endpoints:
-            operation = {"tags": [group.name]} | _operation(endpoint)
+    for section in sections:
+        for endpoint in section.endpoints:
+            operation = {"tags": [section.name]} | _operation(endpoint)
             paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = operation
     return {
         "openapi": "3.1.0",
         "info": {"title": "E-wallet", "version": version("ewallet"), "description": _ABOUT},
-        "tags": [{"name": item.name, "description": item.introduction} for item in groups],
+        "tags": [{"name": item.name, "description": item.introduction} for item in sections],
         "paths": paths,
         "components": {"schemas": _schemas(endpoints), "securitySchemes": _SECURITY_SCHEMES},
     }
@@ -250,8 +250,8 @@ def _problems(kinds: Iterable[ProblemKind]) -> dict[str, Any]:
     """
     ordered = sorted(kinds, key=lambda kind: kind.status)
     return {
-        str(status): _problem_response(list(group))
-        for status, group in groupby(ordered, key=lambda kind: kind.status)
+        str(status): _problem_response(list(same_status))
+        for status, same_status in groupby(ordered, key=lambda kind: kind.status)
     }
 
 

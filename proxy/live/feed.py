@@ -121,7 +121,7 @@ class Feed(Generic[L]):
         return deliveries
 
     def next_gaps(self, limit: int) -> list[list[OpenGap[L]]]:
-        """Return the new gaps in groups of at most `limit`. Call `resolve` for each group."""
+        """Return the new gaps in chunks of at most `limit`. Call `resolve` for each chunk."""
         if self.seen is None:
             return []
         found: defaultdict[Gap, list[Watch[L]]] = defaultdict(list)
@@ -136,7 +136,7 @@ class Feed(Generic[L]):
     def resolve(
         self, gaps: Sequence[OpenGap[L]], response: ChangesResponse | NotFound | None
     ) -> list[Delivery[L]]:
-        """Handle the response for a group of gaps, which is None if no reader responded."""
+        """Handle the response for a chunk of gaps, which is None if no reader responded."""
         # Skip listeners that have unsubscribed since, even if they subscribed again.
         present = [
             (gap, [each for each in watches if self._is_present(each)]) for gap, watches in gaps

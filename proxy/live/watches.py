@@ -21,7 +21,7 @@ from infra.broker.port import Broker, DisconnectedError
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.live.feed import Delivery, Feed, OpenGap
-from proxy.live.outbox import Update
+from proxy.live.send_queue import Update
 from proxy.problems import TOO_MANY_SUBSCRIPTIONS, Problem
 
 _log = logging.getLogger(__name__)

@@ -16,7 +16,6 @@ from contracts.cursors import parse_cursor
 from proxy.access.identity import Identity
 from proxy.access.quota import Quota
 from proxy.live.messages import LiveMessage, Pong, Unsubscribed, live_error
-from proxy.live.outbox import ClientOutbox, Update, websocket_frame
 from proxy.live.requests import (
     Ping,
     Subscribe,
@@ -24,6 +23,7 @@ from proxy.live.requests import (
     has_transfer,
     parse_operation,
 )
+from proxy.live.send_queue import SendQueue, Update, websocket_frame
 from proxy.live.watches import Watches
 from proxy.problems import INVALID_REQUEST, TOO_MANY_ACCOUNTS, Problem
 from proxy.responses.outcomes import TransferOutcome
@@ -66,13 +66,13 @@ class WebSocketListener:
         """One task per transfer in flight."""
         self._transfer_slots = asyncio.Semaphore(CONNECTION_TRANSFERS_MAX)
         self._accounts: dict[str, None] = {}
-        self.outbox = ClientOutbox(transport, self._disconnect_stuck)
+        self.send_queue = SendQueue(transport, self._disconnect_stuck)
 
     def deliver(self, update: Update) -> None:
         """Implement `Listener.deliver`."""
         if update.message["type"] == "error":
             self._accounts.pop(update.account_id, None)
-        self.outbox.deliver(update)
+        self.send_queue.deliver(update)
 
     async def serve(self, websocket: web.WebSocketResponse) -> None:
         """Handle the client's messages until either peer closes the connection."""
@@ -84,7 +84,7 @@ class WebSocketListener:
                     await self._begin_transfer(message.data)
                 else:
                     await self._receive_throttled(message.data)
-                await self.outbox.wait_for_capacity()
+                await self.send_queue.wait_for_capacity()
                 await self.quota.yield_to_others()  # thousands of messages may have arrived at once
         finally:
             self.close()
@@ -92,7 +92,7 @@ class WebSocketListener:
     async def _receive_throttled(self, text: str) -> None:
         """Handle a non-transfer message, rate-limited across all of the caller's connections."""
         async with self._subscribing:
-            if self.outbox.is_closed:
+            if self.send_queue.is_closed:
                 return
             try:
                 begun = self.receive(text)
@@ -142,7 +142,7 @@ class WebSocketListener:
 
     def close(self) -> None:
         """Stop sending and unsubscribe from all accounts. Transfers in flight still execute."""
-        self.outbox.close()
+        self.send_queue.close()
         for account_id in list(self._accounts):
             self._unwatch(account_id)
 
@@ -164,17 +164,17 @@ class WebSocketListener:
         if account_id in self._accounts:
             del self._accounts[account_id]
             self._watches.unwatch(self, account_id)
-        self.outbox.forget(account_id)
+        self.send_queue.forget(account_id)
 
     def _reject(self, problem: Problem, account_id: str | None = None) -> None:
         self._send(live_error(problem, account_id))
 
     def _send(self, message: LiveMessage) -> None:
-        self.outbox.send(websocket_frame(orjson.dumps(message)))
+        self.send_queue.send(websocket_frame(orjson.dumps(message)))
 
     def _disconnect_stuck(self) -> None:
         self._end(_STUCK, _STUCK_REASON)
 
     def _end(self, code: int, reason: bytes) -> None:
-        self.outbox.hang_up(websocket_frame(struct.pack("!H", code) + reason, _CLOSE))
+        self.send_queue.hang_up(websocket_frame(struct.pack("!H", code) + reason, _CLOSE))
         self.close()

@@ -1,8 +1,8 @@
 """Responses about recorded transfers: one with its steps, a page, or the unfinished ones.
 
-A transfer within one partition is a single event. A cross-partition transfer has two legs, each of
-which records its steps in its own partition's journal. With an outbox, the payer's partition knows
-them all.
+A transfer within one partition is a single event. A cross-partition transfer has two branches, each
+of which records its steps in its own partition's journal. With an outbox, the payer's partition
+knows them all.
 """
 
 from collections.abc import Iterable, Sequence
@@ -116,7 +116,7 @@ class Unfinished(TransferFields):
     sequence: Annotated[int, Meta(description="Sequence of its start.")]
     started_at: Timestamp
     age_ms: Annotated[int, Meta(description="Milliseconds from its start to `as_of`.")]
-    last_step: Annotated[StepName, Meta(description="The latest step of the payer's leg.")]
+    last_step: Annotated[StepName, Meta(description="The latest step of the payer's branch.")]
 
 
 class UnfinishedTransfers(TypedDict):
@@ -210,7 +210,7 @@ _MIDDLES: Final = frozenset(
 
 
 def _rank(step: Step | None) -> int:
-    """Return the tie-breaker that orders steps of both legs within one millisecond."""
+    """Return the tie-breaker that orders steps of both branches within one millisecond."""
     return 0 if step in _BEGINNINGS else 1 if step in _MIDDLES else 2
 
 

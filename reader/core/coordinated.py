@@ -1,4 +1,4 @@
-"""Projects this partition's legs of the cross-partition transfers that take individual steps.
+"""Projects this partition's branches of the cross-partition transfers that take individual steps.
 
 Tracks the unfinished transfers, the row of each step, and the requests awaiting an outcome. It is
 independent of the commit protocol: `contracts.postings` says what each step does to its account.
@@ -20,7 +20,7 @@ from contracts.messages.events import (
     TransferStarted,
 )
 from contracts.messages.results import Result
-from contracts.postings import LegEvent, leg_after, leg_postings
+from contracts.postings import BranchEvent, branch_after, branch_postings
 from contracts.rejections import Rejection
 from reader.core.changes import changes_to
 from reader.core.context import Applier, Context, WaitingRequests
@@ -45,7 +45,7 @@ _COORDINATIONS: Final = {int(protocol): protocol for protocol in Coordination}
 
 
 class StartedTransfer:
-    """A transfer whose payer's leg is in progress."""
+    """A transfer whose payer's branch is in progress."""
 
     __slots__ = ("newest", "requests", "start")
 
@@ -55,12 +55,12 @@ class StartedTransfer:
 
 
 class CoordinatedTransfers:
-    """This partition's legs of cross-partition transfers."""
+    """This partition's branches of cross-partition transfers."""
 
     def __init__(self, state: State, accounts: Accounts, memtable: Memtable) -> None:
         """Resume from the unfinished transfers in `state`."""
-        self.legs = dict(state.legs)
-        """The unfinished legs of both payers and payees."""
+        self.branches = dict(state.branches)
+        """The unfinished branches of both payers and payees."""
         self._accounts = accounts
         self._memtable = memtable
         self._unfinished: dict[IdempotencyKey, StartedTransfer] = {}
@@ -143,7 +143,7 @@ class CoordinatedTransfers:
     def _add_credit_step(
         self, event: StepTaken | StepRejected, sequence: int, _number: int, context: Context
     ) -> None:
-        """Add the row of a step that the payee's leg took or rejected."""
+        """Add the row of a step that the payee's branch took or rejected."""
         payer_id, payee_id = event.from_account_id, event.to_account_id
         payee = self._accounts.numbers.get(payee_id, NO_ACCOUNT)
         row = StepRow(
@@ -170,7 +170,7 @@ class CoordinatedTransfers:
     def _add_debit_step(
         self, event: StepTaken | TransferFinished, sequence: int, context: Context
     ) -> StepRow:
-        """Add and return the row of a step of the payer's leg."""
+        """Add and return the row of a step of the payer's branch."""
         transfer = self._unfinished[event.from_account_id, event.transaction_id]
         kind, reason = _DEBIT, 0
         if isinstance(event, TransferFinished):
@@ -187,15 +187,15 @@ class CoordinatedTransfers:
         transfer.newest = self._add(event, row, context)
         return transfer.newest
 
-    def _add(self, event: LegEvent, row: StepRow, context: Context) -> StepRow:
+    def _add(self, event: BranchEvent, row: StepRow, context: Context) -> StepRow:
         """Apply an event's postings, then add and return its row with their effect filled in."""
         accounts, account = self._accounts, row.account
         key = (event.from_account_id, event.transaction_id)
-        leg = self.legs.pop(key, None)
-        postings = leg_postings(event, leg)
+        branch = self.branches.pop(key, None)
+        postings = branch_postings(event, branch)
         accounts.post(postings)
-        if (leg := leg_after(event, leg)) is not None:
-            self.legs[key] = leg
+        if (branch := branch_after(event, branch)) is not None:
+            self.branches[key] = branch
         if account != NO_ACCOUNT:
             row = replace(
                 row,

@@ -96,7 +96,7 @@ class _Outbox:
 
 
 class Outboxes:
-    """This partition's legs of the transfers to and from other partitions."""
+    """This partition's branches of the transfers to and from other partitions."""
 
     def __init__(self, state: State, accounts: Accounts, memtable: Memtable) -> None:
         """Resume from the unsettled transfers in `state`."""

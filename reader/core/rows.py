@@ -17,7 +17,7 @@ from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Direction, Kind
 from contracts.messages.commands import LinkedTransfer
 from contracts.messages.queries import HoldStatus
-from contracts.postings import OpenLeg
+from contracts.postings import OpenBranch
 from contracts.rejections import Rejection
 from infra.storage.rows import Row, StoredRow
 
@@ -137,19 +137,19 @@ class StepKind(IntEnum):
     """The kind of a step of a cross-partition transfer. Persisted: never renumber."""
 
     START = 0
-    """The payer's leg began."""
+    """The payer's branch began."""
     DEBIT = 1
-    """The payer's leg took a further step."""
+    """The payer's branch took a further step."""
     OUTCOME = 2
-    """The payer's leg ended: this is the transfer's outcome."""
+    """The payer's branch ended: this is the transfer's outcome."""
     CREDIT = 3
-    """The payee's leg took or rejected a step."""
+    """The payee's branch took or rejected a step."""
 
 
 class StepRow(Row, frozen=True, tag=5):
-    """A step of one leg of a cross-partition transfer.
+    """A step of one branch of a cross-partition transfer.
 
-    It is a statement entry of that leg's account if `moved_minor` is not 0.
+    It is a statement entry of that branch's account if `moved_minor` is not 0.
     """
 
     kind: int
@@ -158,18 +158,18 @@ class StepRow(Row, frozen=True, tag=5):
     reason: int
     """contracts.rejections.Rejection; 0 if there is none."""
     coordination: int
-    """0 on the payee's leg, which does not know it."""
+    """0 on the payee's branch, which does not know it."""
     account: int
-    """Number of this leg's account, or NO_ACCOUNT."""
+    """Number of this branch's account, or NO_ACCOUNT."""
     unopened_id: str
-    """Id of this leg's account if it was not open then, otherwise empty."""
+    """Id of this branch's account if it was not open then, otherwise empty."""
     counterparty_id: str
-    """Id of the other leg's account. It belongs to another partition and has no number here."""
+    """Id of the other branch's account. It belongs to another partition and has no number here."""
     transaction_id: str
     reference: str
     amount_minor: int
     previous_step: int = 0
-    """Sequence of the step before this one on the payer's leg; 0 for a start and for the payee."""
+    """Sequence of the previous step on the payer's branch; 0 for a start and for the payee."""
     moved_minor: int = 0
     """Signed change of the account's posted balance."""
     held_change_minor: int = 0
@@ -181,7 +181,7 @@ class StepRow(Row, frozen=True, tag=5):
 
     @property
     def is_outcome(self) -> bool:
-        """Whether this step ended the payer's leg, and with it the transfer."""
+        """Whether this step ended the payer's branch, and with it the transfer."""
         return self.kind == StepKind.OUTCOME
 
     def balance_of(self, _account: int) -> int:
@@ -290,7 +290,7 @@ def entry_row_of(stored: StoredRow) -> EntryRow:
 
 
 def credit_key(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
-    """Return the lookup key of a step of the payee's leg. It is unique, as ids have no spaces."""
+    """Return the lookup key of a step of the payee's branch. It is unique: ids have no spaces."""
     return payer_id, f"{transaction_id} {step:d}"
 
 
@@ -304,7 +304,7 @@ class UnfinishedRow(NamedTuple):
 
     start: StepRow
     newest: StepRow
-    """The newest step of the payer's leg; the start itself if there is none."""
+    """The newest step of the payer's branch; the start itself if there is none."""
 
 
 class OutboxState(NamedTuple):
@@ -330,8 +330,8 @@ class State(Struct, frozen=True, array_like=True, tag=10):
     """See `EpochOpened`. Empty before the first."""
     unfinished: Sequence[UnfinishedRow] = ()
     """Oldest first."""
-    legs: Sequence[tuple[IdempotencyKey, OpenLeg]] = ()
-    """The unfinished legs of both payers and payees."""
+    branches: Sequence[tuple[IdempotencyKey, OpenBranch]] = ()
+    """The unfinished branches of both payers and payees."""
     outboxes: Sequence[OutboxState] = ()
     active_ms: int = BEFORE_ANY_TIME
     """Time of the newest event that did more than close a timestamp."""

@@ -23,7 +23,7 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         projection.at_ms,
         projection.memtable.fingerprints.key,
         projection.coordinated.unfinished_rows,
-        [*projection.coordinated.legs.items()],
+        [*projection.coordinated.branches.items()],
         projection.outboxes.states,
         assets={**projection.assets},
         transactions=[*projection.transactions.unfinished.values()],

@@ -92,10 +92,10 @@ class Lookups:
         """Run the queued lookups until cancelled."""
         while True:
             await self._has_work.wait()
-            if group := self._try_on_loop(self._queue.take(_TURN_ROWS)):
-                lookups = [queued.lookup for queued in group]
+            if taken := self._try_on_loop(self._queue.take(_TURN_ROWS)):
+                lookups = [queued.lookup for queued in taken]
                 outcomes = await self._loop.run_in_executor(self._thread, _run_all, lookups)
-                for queued, outcome in zip(group, outcomes, strict=True):
+                for queued, outcome in zip(taken, outcomes, strict=True):
                     queued.done(outcome)
             if self._queue:
                 await asyncio.sleep(0)  # noqa: TID251  # yields

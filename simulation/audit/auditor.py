@@ -77,10 +77,10 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from contracts.slot_map import SlotMap
 from contracts.subjects import command_subject, journal_stream, queue_stream, step_subject
 from simulation.audit.books import Books, InvariantError, check, compare
+from simulation.audit.branches import Branches, content_of
 from simulation.audit.coordinator import Coordinations
 from simulation.audit.holds import Holds
 from simulation.audit.journals import Journal, Position
-from simulation.audit.legs import Legs, content_of
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
 from simulation.audit.phantoms import Phantoms, hold_name
@@ -127,8 +127,8 @@ class Auditor:
         self.phantoms = Phantoms(self.books, cases)
         self._slots = slots
         coordinations = Coordinations(self.books, cases)
-        self._legs = Legs(self.books, coordinations, slots, cases)
-        self._outboxes = Outboxes(self.books, self._legs, self.journals, slots, cases)
+        self._branches = Branches(self.books, coordinations, slots, cases)
+        self._outboxes = Outboxes(self.books, self._branches, self.journals, slots, cases)
         self._outboxes.capacity = outbox_capacity
         self._commands: dict[tuple[str, int], Command] = {}
         self._by_stream = {journal_stream(partition): partition for partition in self.journals}
@@ -157,9 +157,9 @@ class Auditor:
             CreditRejected: self._outboxes.received,
             TransferReturned: self._outboxes.returned,
             OutboxSettled: self._outboxes.settled,
-            TransferFinished: self._legs.finished,
-            StepTaken: self._legs.taken,
-            StepRejected: self._legs.rejected,
+            TransferFinished: self._branches.finished,
+            StepTaken: self._branches.taken,
+            StepRejected: self._branches.rejected,
             CoordinationBegun: coordinations.begun,
             StepResponseRecorded: coordinations.responded,
             CoordinationTimedOut: coordinations.timed_out,
@@ -326,13 +326,13 @@ class Auditor:
         expected, content = self._expected(command), content_of(command)
         compare(event, expected)
         if isinstance(expected, TransferCompleted):
-            self._legs.complete(content, position)
+            self._branches.complete(content, position)
         elif isinstance(expected, TransferSent):
             self._outboxes.sent(expected, position)
         elif isinstance(expected, TransferStarted):
-            self._legs.start(content, command.coordination, position)
+            self._branches.start(content, command.coordination, position)
         elif isinstance(expected, TransferRejected) and expected.reason not in KEY_NOT_CONSUMED:
-            self._legs.reject(content, expected.reason, position)
+            self._branches.reject(content, expected.reason, position)
 
     def _expected(self, command: TransferCommand) -> Event:
         """Return the event that a transfer must cause, according to the books."""

@@ -214,7 +214,7 @@ class Books:
         return None
 
     def rejection(self, content: Content, *, payer: bool, payee: bool) -> Rejection | None:
-        """Return the reason to reject a transfer, checking only the selected legs, or None."""
+        """Return the reason to reject a transfer, checking only the selected branches, or None."""
         from_id, to_id, amount, currency, *_ = content
         reasons = {
             Rejection.SAME_ACCOUNT: payer and payee and from_id == to_id,

@@ -1,6 +1,6 @@
 """Audits the coordinator: which events it may record, and which steps it may request.
 
-A step is allowed only once everything it depends on is durable. Neither leg commits before both
+A step is allowed only once everything it depends on is durable. Neither branch commits before both
 votes are journaled, and no payee is credited before the payer has paid or is committed to paying.
 """
 
@@ -8,7 +8,7 @@ from collections import Counter
 from typing import Final
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
-from contracts.limits import HOLD_MS
+from contracts.limits import RESERVATION_MS
 from contracts.messages.events import (
     CoordinationBegun,
     CoordinationTimedOut,
@@ -56,15 +56,15 @@ class Coordinations:
         transfer.begun_at_ms = position.at_ms
 
     def responded(self, event: StepResponseRecorded, _where: Position) -> None:
-        """Check that a leg took or rejected a step before the coordinator recorded the response."""
+        """Check that a branch took or rejected a step before its response was recorded."""
         transfer = self._transfer(event)
         check(transfer.begun_at_ms is not None, "a response before the coordination began")
         check(event.step not in transfer.responses, f"{event.step!r} is recorded twice")
         steps = transfer.payee_steps if event.step in CREDIT_STEPS else transfer.payer_steps
-        leg = transfer.payee if event.step in CREDIT_STEPS else transfer.payer
+        branch = transfer.payee if event.step in CREDIT_STEPS else transfer.payer
         taken = [taken for taken in steps if taken.step is event.step and taken.reason is None]
         if event.reason is None and event.step in CANCELS | {Step.REFUND}:
-            check(leg in {"kept", "rejected"}, f"the leg was not cancelled: it is {leg}")
+            check(branch in {"kept", "rejected"}, f"the branch was not cancelled: it is {branch}")
         elif event.reason is None:
             check(taken, f"{event.step!r} was not taken")
         else:
@@ -78,7 +78,7 @@ class Coordinations:
             reason = transfer.payee_reason
         else:
             reason = None if transfer.ending is None else transfer.ending.reason
-        check(event.reason is reason, f"the leg rejected for {reason!r}")
+        check(event.reason is reason, f"the branch rejected for {reason!r}")
 
     def timed_out(self, event: CoordinationTimedOut, _where: Position) -> None:
         """Check that the coordinator timed out once, after beginning and before deciding."""
@@ -96,13 +96,14 @@ class Coordinations:
         check(transfer.begun_at_ms is not None, "it is not coordinated yet")
         if step is Step.CREDIT:
             check(
-                transfer.payer == "debited", f"credited while the payer's leg is {transfer.payer}"
+                transfer.payer == "debited",
+                f"credited while the payer's branch is {transfer.payer}",
             )
             check(Step.DEBIT in transfer.responses, "credited before the debit was recorded")
         elif step is Step.CONFIRM_CREDIT:
             check(
                 transfer.payer == "captured",
-                f"confirmed while the payer's leg is {transfer.payer}",
+                f"confirmed while the payer's branch is {transfer.payer}",
             )
             check(Step.CONFIRM_DEBIT in transfer.responses, "confirmed before that was recorded")
         elif step in _COMMITS:
@@ -113,7 +114,7 @@ class Coordinations:
             check(self._may_cancel(transfer), f"{step!r} without a reason on record")
 
     def check_ending(self, transfer: Transfer, event: TransferFinished, position: Position) -> None:
-        """Check that the payee's leg, the coordinator or an expiry justifies this ending."""
+        """Check that the payee's branch, the coordinator or an expiry justifies this ending."""
         if event.step is Step.COMPLETE:
             check(transfer.payee == "credited", f"complete while the payee is {transfer.payee}")
         elif event.step is Step.REFUND:
@@ -121,8 +122,8 @@ class Coordinations:
             check(event.reason is transfer.payee_reason, f"not for {transfer.payee_reason!r}")
         elif event.step is Step.EXPIRE_DEBIT:
             held_ms = position.at_ms - transfer.held_at_ms
-            check(held_ms >= HOLD_MS, f"a hold expired after {held_ms} ms")
-            check(not position.sender_id, "a hold must expire by time alone")
+            check(held_ms >= RESERVATION_MS, f"a reservation expired after {held_ms} ms")
+            check(not position.sender_id, "a reservation must expire by time alone")
         elif event.step in CANCELS:
             self.check_step(transfer, event.step)
             check(event.reason is self._reason(transfer), f"not for {self._reason(transfer)!r}")
@@ -136,7 +137,7 @@ class Coordinations:
         )
 
     def _may_cancel(self, transfer: Transfer) -> bool:
-        """Return whether the transfer timed out or a leg rejected it (a hold may expire later)."""
+        """Return whether it timed out or a branch rejected it (a reservation may expire later)."""
         rejected = any(reason is not None for reason in transfer.responses.values())
         return transfer.is_timed_out or rejected
 

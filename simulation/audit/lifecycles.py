@@ -1,4 +1,4 @@
-"""The auditor's own transition tables for the legs of a cross-partition transfer.
+"""The auditor's own transition tables for the branches of a cross-partition transfer.
 
 They are derived from the specification of the four commit protocols rather than from the writer's
 code, so they don't share its bugs. A transition that is not in a table is forbidden.
@@ -28,7 +28,7 @@ FIRST_STATES: Final = {
     _C.TCC: Effect("started"),
     _C.TWO_PHASE_COMMIT: Effect("started"),
 }
-"""The state of the payer's leg when the transfer starts."""
+"""The state of the payer's branch when the transfer starts."""
 
 FIRST_STEPS: Final = {
     Step.DEBIT: _C.ORCHESTRATION,
@@ -75,13 +75,13 @@ CONFIRMS: Final = frozenset(
 )
 
 MONEY_HAS_LEFT: Final = frozenset({"debited", "captured", "paid"})
-"""States of the payer's leg in which the amount is not on its account."""
+"""States of the payer's branch in which the amount is not on its account."""
 
 MAY_COME_BACK: Final = frozenset({"debited", "held"})
-"""States of the payer's leg in which the amount is unavailable, but the transfer may still fail."""
+"""States of the payer's branch in which the amount is unavailable, but may still come back."""
 
 ENDED: Final = frozenset({"paid", "kept", "credited", "rejected"})
-"""Terminal states of a leg."""
+"""Terminal states of a branch."""
 
 _STEPS_OF_ONE_PROTOCOL: Final = {
     _C.ORCHESTRATION: (Step.DEBIT, Step.CREDIT, Step.REFUND),

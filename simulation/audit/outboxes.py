@@ -18,8 +18,8 @@ from contracts.messages.events import (
 )
 from contracts.slot_map import SlotMap
 from simulation.audit.books import Books, check
+from simulation.audit.branches import Branches, content_of
 from simulation.audit.journals import Journal, Position
-from simulation.audit.legs import Legs, content_of
 from simulation.audit.records import AuditedStep, Content, Transfer
 from simulation.cases import (
     CREDIT_GAP,
@@ -61,13 +61,13 @@ class Outboxes:
     def __init__(
         self,
         books: Books,
-        legs: Legs,
+        branches: Branches,
         journals: dict[int, Journal],
         slots: SlotMap,
         cases: Counter[str],
     ) -> None:
         self._books = books
-        self._legs = legs
+        self._branches = branches
         self._journals = journals
         self._slots = slots
         self._cases = cases
@@ -86,7 +86,7 @@ class Outboxes:
     def sent(self, event: TransferSent, position: Position) -> None:
         """Record a debit that equals `expected_debit`."""
         outbox = self.by_route[position.partition, event.receiver]
-        transfer = self._legs.start(content_of(event), Coordination.CHOREOGRAPHY, position)
+        transfer = self._branches.start(content_of(event), Coordination.CHOREOGRAPHY, position)
         outbox.sent.append(Sent(transfer, self._books.balance_minor(event.from_account_id)))
         unsettled_count = len(outbox.sent) - outbox.settled_count
         check(unsettled_count <= self.capacity, "the outbox is over its capacity")
@@ -104,7 +104,7 @@ class Outboxes:
         check(transfer.started_sequence == event.debit_sequence, "another debit's sequence")
         check(transfer.payee == "rejected", f"refunded while the payee is {transfer.payee}")
         check(transfer.payee_reason is event.reason, f"not for {transfer.payee_reason!r}")
-        self._legs.refund(transfer, position)
+        self._branches.refund(transfer, position)
         outbox.has_open_returns = True
         self._cases[CREDIT_RETURNED] += 1
 
@@ -122,7 +122,9 @@ class Outboxes:
         for sent in outbox.sent[outbox.settled_count : event.end_offset]:
             transfer = sent.transfer
             if transfer.payee == "credited":
-                self._legs.settle(transfer, position, sent.balance_minor, event.receiver_sequence)
+                self._branches.settle(
+                    transfer, position, sent.balance_minor, event.receiver_sequence
+                )
             else:
                 check(transfer.payer == "kept", f"{transfer.key} was rejected but not returned")
             # Readers report the credit as of its acknowledgement, among the payer's steps.
@@ -172,6 +174,6 @@ class Outboxes:
         check(reason is expected, f"expected {expected!r}")
         payee = self._books.accounts.get(event.to_account_id)
         self._cases[CREDIT_WHILE_LOCKED] += payee is not None and payee.locked_by is not None
-        self._legs.receive(transfer, reason, position)
+        self._branches.receive(transfer, reason, position)
         sent.credit_sequence = position.sequence
         outbox.received_count += 1

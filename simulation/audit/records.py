@@ -131,7 +131,7 @@ class Ending:
 
 @dataclass
 class AuditedStep:
-    """A step that one leg took or rejected."""
+    """A step that one branch took or rejected."""
 
     step: Step | None
     partition: int
@@ -142,7 +142,7 @@ class AuditedStep:
 
 @dataclass
 class Transfer:
-    """One transfer, with the states of both legs."""
+    """One transfer, with the states of both branches."""
 
     content: Content
     coordination: Coordination = Coordination.NONE
@@ -152,9 +152,9 @@ class Transfer:
     started_at_ms: int = 0
     held_at_ms: int = 0
     posted_at_ms: int = 0
-    """The time at which either leg last changed a posted balance."""
+    """The time at which either branch last changed a posted balance."""
     payee_reason: Rejection | None = None
-    """Why the payee's leg rejected its first step."""
+    """Why the payee's branch rejected its first step."""
     ending: Ending | None = None
     payer_steps: list[AuditedStep] = field(default_factory=list)
     payee_steps: list[AuditedStep] = field(default_factory=list)
@@ -187,13 +187,13 @@ class Transfer:
 
     @property
     def is_open(self) -> bool:
-        """Return whether either leg is still in progress."""
+        """Return whether either branch is still in progress."""
         payee_open = self.payee not in ENDED and self.payee != "absent"
         return (self.payer != "" and self.payer not in ENDED) or payee_open
 
     @property
-    def legs_disagree(self) -> bool:
-        """Return whether the two legs ended with different outcomes."""
+    def branches_disagree(self) -> bool:
+        """Return whether the two branches ended with different outcomes."""
         return (self.payer == "paid") != (self.payee == "credited")
 
 

@@ -49,7 +49,7 @@ class FinalChecks:
         # Holds expire by their writers' clocks, which converge on a jump in twice its size.
         await self._until(self._expiring, _UNFINISHED_S_MAX + 2 * self._world.jumped_forward_s)
         for transfer in self._books.transfers.values():
-            check(not transfer.legs_disagree, f"{transfer.key}: the legs disagree")
+            check(not transfer.branches_disagree, f"{transfer.key}: the branches disagree")
         check(not any(self._books.in_transit_minor.values()), "money is still in transit")
         self._auditor.phantoms.check()
         await self._until(self._not_ready, _READY_S_MAX)

@@ -50,7 +50,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
 
 _SHARED_PARTS: Final = frozenset(
     {"_layer", "_accounts", "_outcomes", "_owners", "_reservations", "_shortfalls", "_claims"}
-    | {"_checks", "_holds", "_legs"}
+    | {"_checks", "_holds", "_branches"}
 )
 """References between the parts of a partition, which are compared once."""
 

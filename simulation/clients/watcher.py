@@ -8,7 +8,7 @@ from typing import Final
 from contracts.cursors import EventCursor, parse_cursor
 from proxy.access.identity import UNRESTRICTED
 from proxy.access.quota import Limits, Quota
-from proxy.live.outbox import Update
+from proxy.live.send_queue import Update
 from simulation.audit.books import InvariantError
 from simulation.cases import RESUMED, RESUMED_WITHIN_EVENT
 from simulation.checks.changes import Changes

@@ -172,7 +172,7 @@ def test_new_transfers_appear_and_stand_still_under_the_pointer(
         ("tcc", ["Started", "Held for payee", "Payee can accept", "Payer debited"]),
     ],
 )
-def test_the_timeline_shows_the_steps_of_both_legs(
+def test_the_timeline_shows_the_steps_of_both_branches(
     visit: Visit, wallet: BrowsedWallet, protocol: str, steps: list[str]
 ) -> None:
     payer = wallet.open(wallet.id_in(0, f"steps-payer-{protocol}"), "1000")
@@ -198,7 +198,7 @@ def test_a_receipt_shows_the_stages_of_the_request(visit: Visit, wallet: Browsed
 
 
 @pytest.mark.parametrize("width", [1280, 390])
-def test_any_transfer_in_the_list_shows_both_legs_and_how_long_each_step_took(
+def test_any_transfer_in_the_list_shows_both_branches_and_how_long_each_step_took(
     visit: Visit, wallet: BrowsedWallet, width: int
 ) -> None:
     payer = wallet.open(wallet.id_in(0, f"any-payer-{width}"), "1000")

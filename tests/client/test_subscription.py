@@ -20,7 +20,7 @@ from ewallet_client import (
 )
 from ewallet_client import _subscription as subscription
 from ewallet_client.types import AccountUpdate
-from proxy.live import outbox, websocket
+from proxy.live import send_queue, websocket
 from tests.client.relay import Relay, run_relay
 from tests.proxy.live.live_wallet import LiveWallet, run_live_wallet, serve_live
 
@@ -278,16 +278,16 @@ async def test_a_slow_reader_gets_conflated_states(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In the end it gets the present state."""
-    monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
-    monkeypatch.setattr(outbox, "OUTBOX_UPDATES_MAX", 20)
+    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
+    monkeypatch.setattr(send_queue, "SEND_QUEUE_UPDATES_MAX", 20)
     paused = asyncio.Event()
-    original = outbox.ClientOutbox.pause
+    original = send_queue.SendQueue.pause
 
-    def pause(paused_one: outbox.ClientOutbox) -> None:
+    def pause(paused_one: send_queue.SendQueue) -> None:
         original(paused_one)
         paused.set()
 
-    monkeypatch.setattr(outbox.ClientOutbox, "pause", pause)
+    monkeypatch.setattr(send_queue.SendQueue, "pause", pause)
     wallet.use_small_buffers()
     async with watching(wallet.url, "ann") as live:
         received = [await anext(live)]

@@ -27,13 +27,13 @@ from contracts.postings import (
     IN_TRANSIT,
     OUTBOX_MOVES,
     PAYING_STEPS,
-    LegEvent,
-    OpenLeg,
+    BranchEvent,
+    OpenBranch,
     OutboxEvent,
     Posting,
     batch_postings,
-    leg_after,
-    leg_postings,
+    branch_after,
+    branch_postings,
     move_postings,
     net_changes,
     outbox_postings,
@@ -46,8 +46,8 @@ CONTENT: Final = ("ann", "ben", 7, "USD", "t")
 WHY: Final = Rejection.TO_ACCOUNT_CLOSED
 NOTHING: Final = (0, 0, 0)
 
-Steps = Sequence[tuple[LegEvent, tuple[int, int, int]]]
-"""The events of one leg, each with its Δposted, Δheld and Δincoming."""
+Steps = Sequence[tuple[BranchEvent, tuple[int, int, int]]]
+"""The events of one branch, each with its Δposted, Δheld and Δincoming."""
 
 
 def taken(step: Step) -> StepTaken:
@@ -63,20 +63,25 @@ ORCHESTRATION: Final = (TransferStarted(*CONTENT, Coordination.ORCHESTRATION), N
 TCC: Final = (TransferStarted(*CONTENT, Coordination.TCC), NOTHING)
 TWO_PHASES: Final = (TransferStarted(*CONTENT, Coordination.TWO_PHASE_COMMIT), NOTHING)
 DEBIT: Final = (taken(Step.DEBIT), (-7, 0, 7))
-HOLD: Final = (taken(Step.TRY_DEBIT), (0, 7, 0))
-RESERVE: Final = (taken(Step.TRY_CREDIT), (0, 0, 7))
+RESERVE_DEBIT: Final = (taken(Step.TRY_DEBIT), (0, 7, 0))
+RESERVE_CREDIT: Final = (taken(Step.TRY_CREDIT), (0, 0, 7))
 PAYER_VOTES: Final = (taken(Step.PREPARE_DEBIT), NOTHING)
 PAYEE_VOTES: Final = (taken(Step.PREPARE_CREDIT), NOTHING)
 
-PAYER_LEGS: Final[list[Steps]] = [
+PAYER_BRANCHES: Final[list[Steps]] = [
     [CHOREOGRAPHY, (finished(Step.COMPLETE), (0, 0, -7))],
     [CHOREOGRAPHY, (finished(Step.REFUND, WHY), (7, 0, -7))],
     [ORCHESTRATION, DEBIT, (finished(Step.COMPLETE), (0, 0, -7))],
     [ORCHESTRATION, DEBIT, (finished(Step.REFUND, WHY), (7, 0, -7))],
     [ORCHESTRATION, (finished(Step.DEBIT, WHY), NOTHING)],
-    [TCC, HOLD, (taken(Step.CONFIRM_DEBIT), (-7, -7, 0)), (finished(Step.COMPLETE), NOTHING)],
-    [TCC, HOLD, (finished(Step.CANCEL_DEBIT, WHY), (0, -7, 0))],
-    [TCC, HOLD, (finished(Step.EXPIRE_DEBIT, WHY), (0, -7, 0))],
+    [
+        TCC,
+        RESERVE_DEBIT,
+        (taken(Step.CONFIRM_DEBIT), (-7, -7, 0)),
+        (finished(Step.COMPLETE), NOTHING),
+    ],
+    [TCC, RESERVE_DEBIT, (finished(Step.CANCEL_DEBIT, WHY), (0, -7, 0))],
+    [TCC, RESERVE_DEBIT, (finished(Step.EXPIRE_DEBIT, WHY), (0, -7, 0))],
     [TCC, (finished(Step.TRY_DEBIT, WHY), NOTHING)],
     [TCC, (finished(Step.CANCEL_DEBIT, WHY), NOTHING)],
     [TWO_PHASES, PAYER_VOTES, (finished(Step.COMMIT_DEBIT), (-7, 0, 0))],
@@ -84,11 +89,11 @@ PAYER_LEGS: Final[list[Steps]] = [
     [TWO_PHASES, (finished(Step.PREPARE_DEBIT, WHY), NOTHING)],
     [TWO_PHASES, (finished(Step.ABORT_DEBIT, WHY), NOTHING)],
 ]
-PAYEE_LEGS: Final[list[Steps]] = [
+PAYEE_BRANCHES: Final[list[Steps]] = [
     [(taken(Step.CREDIT), (7, 0, 0))],
     [(StepRejected(Step.CREDIT, *CONTENT, WHY), NOTHING)],
-    [RESERVE, (taken(Step.CONFIRM_CREDIT), (7, 0, -7))],
-    [RESERVE, (taken(Step.CANCEL_CREDIT), (0, 0, -7))],
+    [RESERVE_CREDIT, (taken(Step.CONFIRM_CREDIT), (7, 0, -7))],
+    [RESERVE_CREDIT, (taken(Step.CANCEL_CREDIT), (0, 0, -7))],
     [(StepRejected(Step.TRY_CREDIT, *CONTENT, WHY), NOTHING)],
     [(taken(Step.CANCEL_CREDIT), NOTHING)],
     [PAYEE_VOTES, (taken(Step.COMMIT_CREDIT), (7, 0, 0))],
@@ -96,7 +101,10 @@ PAYEE_LEGS: Final[list[Steps]] = [
     [(StepRejected(Step.PREPARE_CREDIT, *CONTENT, WHY), NOTHING)],
     [(taken(Step.ABORT_CREDIT), NOTHING)],
 ]
-LEGS: Final = [*(("ann", each) for each in PAYER_LEGS), *(("ben", each) for each in PAYEE_LEGS)]
+BRANCHES: Final = [
+    *(("ann", each) for each in PAYER_BRANCHES),
+    *(("ben", each) for each in PAYEE_BRANCHES),
+]
 
 
 def opened(*account_ids: str, limit_minor: int = AMOUNT_MINOR_MAX) -> Accounts:
@@ -134,37 +142,37 @@ def test_a_settlement_only_releases_the_headroom_for_a_refund() -> None:
     assert postings == (Posting("ann", "USD", 0, incoming_minor=-7),)
 
 
-@pytest.mark.parametrize(("account_id", "steps"), LEGS)
-def test_a_leg_posts_to_its_account_and_balances_against_money_in_transit(
+@pytest.mark.parametrize(("account_id", "steps"), BRANCHES)
+def test_a_branch_posts_to_its_account_and_balances_against_money_in_transit(
     account_id: str, steps: Steps
 ) -> None:
-    leg = None
+    branch = None
     for event, changes in steps:
         own = [Posting(account_id, "USD", *changes)] if any(changes) else []
         cleared = [Posting(IN_TRANSIT, "USD", -changes[0])] if changes[0] else []
-        assert [*leg_postings(event, leg)] == own + cleared
-        leg = leg_after(event, leg)
-        assert (leg is None) == (event is steps[-1][0])
+        assert [*branch_postings(event, branch)] == own + cleared
+        branch = branch_after(event, branch)
+        assert (branch is None) == (event is steps[-1][0])
 
 
 def test_the_table_above_takes_every_step_of_every_protocol() -> None:
-    events = [event for _, steps in LEGS for event, _ in steps]
+    events = [event for _, steps in BRANCHES for event, _ in steps]
     tested = {event.step for event in events if not isinstance(event, TransferStarted)}
     assert tested == {step for _, step in MOVES} == {*Step}
     assert {Step.CREDIT, Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT} == PAYING_STEPS
 
 
-@given(st.lists(st.sampled_from(LEGS), max_size=8), st.data())
-def test_the_books_balance_after_every_event_however_legs_interleave(
-    legs: list[tuple[str, Steps]], data: st.DataObject
+@given(st.lists(st.sampled_from(BRANCHES), max_size=8), st.data())
+def test_the_books_balance_after_every_event_however_branches_interleave(
+    branches: list[tuple[str, Steps]], data: st.DataObject
 ) -> None:
-    accounts, states = opened("ann", "ben"), dict[int, OpenLeg | None]()
-    events = [iter(steps) for _, steps in legs]
-    order = [number for number, (_, steps) in enumerate(legs) for _ in steps]
+    accounts, states = opened("ann", "ben"), dict[int, OpenBranch | None]()
+    events = [iter(steps) for _, steps in branches]
+    order = [number for number, (_, steps) in enumerate(branches) for _ in steps]
     for number in data.draw(st.permutations(order)):
         event, _ = next(events[number])
-        accounts.post(leg_postings(event, states.get(number)))
-        states[number] = leg_after(event, states.get(number))
+        accounts.post(branch_postings(event, states.get(number)))
+        states[number] = branch_after(event, states.get(number))
         assert sum(accounts.posted_minor) + accounts.in_transit_minor.get("USD", 0) == 0
     assert not any([*accounts.held_minor, *accounts.incoming_minor])
 

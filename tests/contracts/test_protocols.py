@@ -3,10 +3,10 @@
 from contracts import coordination
 from contracts.coordination import Step
 from contracts.protocols import ABORTING_STEPS, MOVES, PROTOCOLS
-from contracts.protocols.lifecycle import FINAL, FINISHED, LegState
+from contracts.protocols.lifecycle import FINAL, FINISHED, BranchState
 
-HOLD_ENDED = (Step.CONFIRM_DEBIT,)
-"""The step that is rejected if the payer's hold has expired."""
+RESERVATION_ENDED = (Step.CONFIRM_DEBIT,)
+"""The step that is rejected if the payer's reservation has expired."""
 
 
 def test_every_stage_leads_to_the_end_and_handles_a_rejection() -> None:
@@ -18,7 +18,9 @@ def test_every_stage_leads_to_the_end_and_handles_a_rejection() -> None:
         assert {*stages, FINISHED} == ends
         assert set(PROTOCOLS[protocol].first) <= set(stages)
         for stage in stages.values():
-            may_be_rejected = not rejectable.isdisjoint(stage.steps) or stage.steps == HOLD_ENDED
+            may_be_rejected = (
+                not rejectable.isdisjoint(stage.steps) or stage.steps == RESERVATION_ENDED
+            )
             assert (stage.otherwise in ends) == may_be_rejected
             assert stage.otherwise or not stage.times_out
 
@@ -28,13 +30,13 @@ def test_a_step_from_the_same_state_has_the_same_effect_in_all_protocols() -> No
         assert protocol.moves.items() <= MOVES.items()
 
 
-def test_every_started_leg_can_commit_and_abort() -> None:
+def test_every_started_branch_can_commit_and_abort() -> None:
     for move in MOVES.values():
         if move.to not in FINAL:
             ends = {after.to for (state, _), after in MOVES.items() if state is move.to}
-            no_return = move.to is LegState.CAPTURED
-            assert ends & FINAL == ({LegState.DONE} if no_return else set(FINAL) & ends)
-            assert LegState.UNDONE in ends or no_return
+            no_return = move.to is BranchState.CAPTURED
+            assert ends & FINAL == ({BranchState.DONE} if no_return else set(FINAL) & ends)
+            assert BranchState.UNDONE in ends or no_return
     assert Step.REFUND in ABORTING_STEPS
 
 

@@ -5,7 +5,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination
-from contracts.limits import AMOUNT_MINOR_MAX, HOLD_MS
+from contracts.limits import AMOUNT_MINOR_MAX, RESERVATION_MS
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
@@ -49,7 +49,7 @@ def play_scenario() -> World:
         _pay_another_partition(world, ids, protocol)
     for protocol in COORDINATED:
         _abort(world, ids, protocol)
-    _let_a_hold_expire(world, ids)
+    _let_a_reservation_expire(world, ids)
     _pay_with_authentication(world, ids)
     _change_accounts(world, ids)
     _pay_batches(world, ids)
@@ -117,12 +117,12 @@ def _abort(world: World, ids: dict[str, str], protocol: Coordination) -> None:
     world.deliver_all()
 
 
-def _let_a_hold_expire(world: World, ids: dict[str, str]) -> None:
+def _let_a_reservation_expire(world: World, ids: dict[str, str]) -> None:
     world.command(transfer(ids["alice"], ids["dave"], 41, "held", Coordination.TCC))
     world.deliver()
     world.deliver()
     world.lose_all()
-    world.pass_time(HOLD_MS + 1)
+    world.pass_time(RESERVATION_MS + 1)
     world.settle()
 
 

@@ -234,7 +234,7 @@ class Books:
         return self.settings(payer_id, first.sequence).owner
 
     def debit_steps(self, payer_id: str, transaction_id: str) -> list[Fact]:
-        """The payer's leg of a cross-partition transfer, oldest step first."""
+        """The payer's branch of a cross-partition transfer, oldest step first."""
         return [
             fact
             for fact in self.named(payer_id, transaction_id)
@@ -270,7 +270,7 @@ class Books:
         ]
 
     def _effects(self, fact: Fact) -> Iterator[tuple[str, int, int, str]]:
-        """Return (account, change of posted, change of held, counterparty) for each leg."""
+        """Return (account, change of posted, change of held, counterparty) for each branch."""
         event = fact.event
         match event:
             case TransferCompleted():

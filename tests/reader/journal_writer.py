@@ -117,12 +117,12 @@ Cause = Command | Advance | Incoming | Settle | Credit | TransactionCause
 
 
 class Transition(NamedTuple):
-    """A possible next step of one leg of a transfer."""
+    """A possible next step of one branch of a transfer."""
 
     step: Step
     reason: Rejection | None = None
     ends: bool = False
-    """Whether it ends the payer's leg, with a TransferFinished."""
+    """Whether it ends the payer's branch, with a TransferFinished."""
 
 
 _SHORT: Final = Rejection.INSUFFICIENT_FUNDS
@@ -164,7 +164,7 @@ DEBIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Tran
         Transition(Step.ABORT_DEBIT, _FULL, ends=True),
     ),
 }
-"""Last step of the payer's leg → possible next steps."""
+"""Last step of the payer's branch → possible next steps."""
 
 CREDIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Transition]]] = {
     (Coordination.CHOREOGRAPHY, None): (Transition(Step.CREDIT), Transition(Step.CREDIT, _FULL)),
@@ -188,7 +188,7 @@ CREDIT_TRANSITIONS: Final[Mapping[tuple[Coordination, Step | None], Sequence[Tra
         Transition(Step.ABORT_CREDIT),
     ),
 }
-"""Last step of the payee's leg → possible next steps. A rejection is always final."""
+"""Last step of the payee's branch → possible next steps. A rejection is always final."""
 
 _ENDS: Final = {Step.CREDIT, Step.CANCEL_CREDIT, Step.CONFIRM_CREDIT}
 _NEEDS_ACCOUNT: Final = {Step.CREDIT, Step.TRY_CREDIT, Step.PREPARE_CREDIT}

@@ -18,7 +18,7 @@ PROTOCOLS = tuple(
 ACCOUNTS = [f"user-{number}" for number in range(20)]
 CLIENTS = 24
 OUTCOME_STATUSES = frozenset({201, 409, 422})
-"""The HTTP statuses of a transfer's outcome. A TCC transfer whose hold expired gets 409."""
+"""The HTTP statuses of a transfer's outcome. A TCC transfer whose reservation expired gets 409."""
 RETRY_S = 0.05
 PAUSE_S = 0.1
 """A client's pause between transfers. Without it, clients take the CPU that a restart needs."""

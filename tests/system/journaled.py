@@ -185,7 +185,7 @@ class Journaled:
         )
 
 
-def check_legs(journaled: Journaled) -> None:
+def check_branches(journaled: Journaled) -> None:
     """Check that only completed transfers reached their payees, each once."""
     completed = {name for name, outcome in journaled.outcomes.items() if outcome.is_completed}
     assert journaled.received == Counter(completed)

@@ -20,7 +20,7 @@ from tests.journal_files import stream_folders
 from tests.system.bank import ACCOUNTS, CLIENTS, PROTOCOLS, Bank, minor, open_accounts, read_model
 from tests.system.commands import COMMAND_S_MAX, environment, ewallet, run
 from tests.system.embedded_stack import Stack, read_stream
-from tests.system.journaled import Journaled, check_legs
+from tests.system.journaled import Journaled, check_branches
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -202,13 +202,13 @@ async def _check_retries(
 
 
 def _check_journals(stack: Stack, reported: dict[tuple[str, str], dict[str, Any]]) -> Journaled:
-    """Check that both legs of every transfer agree, and that known outcomes are unchanged."""
+    """Check that both branches of every transfer agree, and that known outcomes are unchanged."""
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     outcomes = {name: outcome.is_completed for name, outcome in journaled.outcomes.items()}
     assert (
         outcomes.items() >= {name: each["http"] == 201 for name, each in reported.items()}.items()
     )
-    check_legs(journaled)
+    check_branches(journaled)
     assert journaled.survivors > 0, "some were in progress in the backup"
     return journaled
 

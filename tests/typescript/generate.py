@@ -6,7 +6,7 @@ from typing import Final
 
 import orjson
 
-from proxy.http.endpoints.table import GROUPS
+from proxy.http.endpoints.table import SECTIONS
 from proxy.http.openapi import describe
 
 PACKAGE: Final = Path(__file__).parents[2] / "clients" / "typescript"
@@ -20,7 +20,7 @@ def generated_types() -> bytes:
     """Return the output of openapi-typescript with its default options."""
     return subprocess.run(
         [PROGRAMS / "openapi-typescript"],
-        input=orjson.dumps(describe(GROUPS)),
+        input=orjson.dumps(describe(SECTIONS)),
         stdout=subprocess.PIPE,
         timeout=RUN_S_MAX,
         check=True,

@@ -172,7 +172,7 @@ class World:
         )
         partitions = self.partitions()
         busy = any(
-            each.unfinished_count or each.legs.payees or each.transactions.shares.reserved
+            each.unfinished_count or each.branches.payees or each.transactions.shares.reserved
             for each in partitions
         )
         return not (waits or busy or self.coordinator().running or self.bag)
@@ -264,12 +264,14 @@ class World:
     def _queue(self, partition: int, frame: CommandFrame | StepFrame) -> list[Event]:
         return self.decide(partition, QueuedFrame(frame.first_number, frame))
 
-    def decide(self, partition: int, *group: QueuedFrame) -> list[Event]:
-        """Decide frames as one group, and then the messages that it resumes."""
+    def decide(self, partition: int, *commit_group: QueuedFrame) -> list[Event]:
+        """Decide frames as one commit group, and then the messages that it resumes."""
         machine = self.machines[partition]
-        self.decided_count += sum(len(queued.messages) for queued in group)
-        stored = {name: self.stored[partition].get(name, b"") for name in machine.keys(group)}
-        return self._written(partition, machine.decide(group, self.now_ms, stored))
+        self.decided_count += sum(len(queued.messages) for queued in commit_group)
+        stored = {
+            name: self.stored[partition].get(name, b"") for name in machine.keys(commit_group)
+        }
+        return self._written(partition, machine.decide(commit_group, self.now_ms, stored))
 
     def _written(self, partition: int, decision: Decision) -> list[Event]:
         events = []

@@ -20,7 +20,7 @@ class _Sender(Struct):
 
 
 class Draft:
-    """Collects the events of a group, and the outgoing messages they cause."""
+    """Collects the events of a commit group, and the outgoing messages they cause."""
 
     def __init__(self, tip: Tip, now_ms: int, at_ms: int) -> None:
         self.now_ms = now_ms

@@ -1,8 +1,8 @@
 """The writer's state machine: a partition's state and its position in the journal.
 
-While its process is the leader, it turns groups of queued frames into event frames, assuming that
-they will be stored. During recovery it replays the same frames from the journal. Both paths use the
-same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
+While its process is the leader, it turns commit groups of queued frames into event frames, assuming
+that they will be stored. During recovery it replays the same frames from the journal. Both paths
+use the same `evolve` and hash chain, so a replayed machine equals the one that wrote the journal.
 
 Events are dated by a hybrid logical clock (Kulkarni et al., 2014): the latest of the writer's time,
 the journal's, and the timestamps on all steps received. No effect is dated before its cause, so
@@ -97,7 +97,7 @@ class QueuedFrame(Struct, frozen=True):
 
 
 class QueuedBatch(Struct, frozen=True):
-    """A batch consumed from the queue. It is decided on its own, not in a group."""
+    """A batch consumed from the queue. It is decided on its own, not in a commit group."""
 
     sequence: int
     """Stream sequence in the queue."""
@@ -108,20 +108,20 @@ class QueuedBatch(Struct, frozen=True):
 
 
 class QueuedCredits(Struct, frozen=True):
-    """A range of credits from another partition. Such ranges form groups of their own."""
+    """A range of credits from another partition. Such ranges form commit groups of their own."""
 
     frame: StepFrame
     credits: CreditRange
     columns: Columns
 
 
-class CreditGroup(Struct, frozen=True):
+class CreditCommitGroup(Struct, frozen=True):
     """Ranges of credits that share a frame of the journal. They are no larger than a batch."""
 
     ranges: list[QueuedCredits]
 
 
-class MessageGroup(Struct, frozen=True):
+class MessageCommitGroup(Struct, frozen=True):
     """Frames of commands and steps that share a frame of the journal."""
 
     frames: list[QueuedFrame]
@@ -140,7 +140,7 @@ class Position(Struct, frozen=True):
 
 
 class Decision(Struct, frozen=True):
-    """The outcome of a group of messages. It is not durable yet."""
+    """The outcome of a commit group of messages. It is not durable yet."""
 
     data: bytes | None
     """The event frame; None if there are no events."""
@@ -194,7 +194,7 @@ class Machine:
         return bool(needs_ticks or self.waits.awaiting or self._resends.overdue)
 
     def may_expire_holds(self, now_ms: int) -> bool:
-        """Return whether `decide` may have holds to release, even for an empty group."""
+        """Return whether `decide` may have holds to release, even for an empty commit group."""
         rules = self.rules
         return isinstance(rules, Partition) and rules.layer.holds.may_expire(self.timestamp(now_ms))
 
@@ -217,34 +217,34 @@ class Machine:
         draft.outgoing += self.rules.pending_requests()
         return self._chain_events(self.tip.epoch + 1, draft)
 
-    def keys(self, group: Sequence[QueuedFrame]) -> list[bytes]:
-        """Return the fingerprints of all idempotency keys that `decide` may look up for a group."""
-        messages = chain(self.waits.blocked_messages, *(queued.messages for queued in group))
+    def keys(self, commit_group: Sequence[QueuedFrame]) -> list[bytes]:
+        """Return the fingerprints of all idempotency keys that `decide` may look up."""
+        messages = chain(self.waits.blocked_messages, *(queued.messages for queued in commit_group))
         return [*chain.from_iterable(map(self.rules.keys, messages))]
 
     def decide(
-        self, group: Sequence[QueuedFrame], now_ms: int, stored: dict[bytes, bytes]
+        self, commit_group: Sequence[QueuedFrame], now_ms: int, stored: dict[bytes, bytes]
     ) -> Decision:
         """Decide all messages of the frames in order, and chain their events to the tip.
 
-        The group has a weight of at most GROUP_COMMANDS_MAX, and may be empty: time-triggered
-        events come first. Events are timestamped now, regardless of when their messages were sent.
-        `stored` maps each of the group's `keys` to its record on disk, or to empty bytes if there
-        is none.
+        The commit group has a weight of at most COMMIT_GROUP_COMMANDS_MAX, and may be empty:
+        time-triggered events come first. Events are timestamped now, regardless of when their
+        messages were sent. `stored` maps each of the commit group's `keys` to its record on disk,
+        or to empty bytes if there is none.
         """
         self.rules.outcomes.prefetch(list(stored), stored)
-        self._observe(group, now_ms)
+        self._observe(commit_group, now_ms)
         draft = Draft(self.tip, now_ms, self.timestamp(now_ms))
         for event in self.rules.due(draft.at_ms):
             self._evolve(draft, event)
             draft.outgoing += self.rules.after(None, event)
-        for queued in group:
+        for queued in commit_group:
             self._decide_frame(draft, queued)
         if isinstance(self.rules, Partition):
             draft.outgoing += self.rules.inboxes.acknowledgements(draft.sequence)
         if not draft.events:
             return Decision(None, self.tip, draft.outgoing, self._resume(now_ms))
-        for queued in reversed(group):
+        for queued in reversed(commit_group):
             if queued.sequence:
                 frame = queued.frame
                 self.position = Position(queued.sequence, frame.sender_id, frame.first_number)
@@ -290,14 +290,16 @@ class Machine:
         outgoing = [*chain.from_iterable(map(self.partition.outboxes.credits, ranges))]
         return self._chain(frame, DECIDED_BATCH.encode(frame), outgoing, batch.at_ms)
 
-    def decide_credits(self, group: Sequence[QueuedCredits], now_ms: int) -> Decision:
+    def decide_credits(self, commit_group: Sequence[QueuedCredits], now_ms: int) -> Decision:
         """Decide ranges of credits, and chain their events to the tip.
 
         Together they are no larger than one batch may be.
         """
         partition = self.partition
-        self._observed_ms = max(self._observed_ms, *(queued.frame.at_ms for queued in group))
-        received = (batches.receive(partition, queued.credits, queued.columns) for queued in group)
+        self._observed_ms = max(self._observed_ms, *(queued.frame.at_ms for queued in commit_group))
+        received = (
+            batches.receive(partition, queued.credits, queued.columns) for queued in commit_group
+        )
         frame = ReceivedBatch(
             epoch=self.tip.epoch,
             first_sequence=self.tip.sequence + 1,
@@ -332,9 +334,9 @@ class Machine:
         self.tip = tip
         self.position = _position_after(frame, self.position)
 
-    def _observe(self, group: Sequence[QueuedFrame], now_ms: int) -> None:
-        """Advance the clock to the timestamps in a group, whether or not it causes events."""
-        for queued in group:
+    def _observe(self, commit_group: Sequence[QueuedFrame], now_ms: int) -> None:
+        """Advance the clock to a commit group's timestamps, whether or not it causes events."""
+        for queued in commit_group:
             frame = queued.frame
             if isinstance(frame, StepFrame):
                 self._observed_ms = max(self._observed_ms, frame.at_ms)

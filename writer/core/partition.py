@@ -96,7 +96,7 @@ from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.open_holds import OpenHolds
 from writer.core.accounts.ownership import NO_OWNER_LIMITS, OwnerLimits
 from writer.core.assets import decide_definition
-from writer.core.coordination.legs import Destination, Legs
+from writer.core.coordination.branches import Branches, Destination
 from writer.core.outbox.inbox import Inboxes
 from writer.core.outbox.outbox import Outboxes
 from writer.core.resends import count_tick
@@ -142,10 +142,10 @@ class Partition:
         self.lifecycle = AccountLifecycle(layer, owner_limits.accounts)
         self.outboxes = Outboxes(layer, outbox_capacity)
         self.inboxes = Inboxes(layer)
-        self.legs = Legs(layer)
+        self.branches = Branches(layer)
         self.holds = Holds(layer)
         self.transactions = Transactions(layer, self.holds)
-        self.transfers = Transfers(layer, self.outboxes, self.legs)
+        self.transfers = Transfers(layer, self.outboxes, self.branches)
         self._shortfalls = layer.reservations.shortfalls
         self._handlers = self._handlers_by_type()
 
@@ -158,8 +158,8 @@ class Partition:
         handlers: dict[type, _Handler] = {
             Transfer: _Handler(transfers.decide, self._transfer_keys, self._after_transfer),
             Credit: _Handler(self.inboxes.decide, after=self._after_credit),
-            TakeStep: _Handler(self.legs.decide, self._transfer_keys, self._after_step),
-            StepResponse: _Handler(self.legs.decide_response),
+            TakeStep: _Handler(self.branches.decide, self._transfer_keys, self._after_step),
+            StepResponse: _Handler(self.branches.decide_response),
             Transaction: _Handler(
                 transactions.decide_command, transactions.command_keys, transactions.after_command
             ),
@@ -205,21 +205,21 @@ class Partition:
     @property
     def oldest_started_at_ms(self) -> int:
         """When the oldest unfinished transfer was started, Unix ms; 0 if there is none."""
-        legs = (leg.started_at_ms for leg in islice(self.legs.payers.values(), 1))
+        branches = (branch.started_at_ms for branch in islice(self.branches.payers.values(), 1))
         driven = (each.begun_at_ms for each in islice(self.transactions.driven.values(), 1))
-        return min((*legs, *driven, *self.outboxes.started_at_ms), default=0)
+        return min((*branches, *driven, *self.outboxes.started_at_ms), default=0)
 
     @property
     def full_destinations(self) -> list[Destination]:
         """Destinations at capacity, to which no more transfers can start."""
-        return self.legs.full + [(receiver, False) for receiver in self.outboxes.full]
+        return self.branches.full + [(receiver, False) for receiver in self.outboxes.full]
 
     def due(self, at_ms: int) -> list[Event]:
         """Return the time-triggered events (hold expiries), at most DUE_EVENTS_MAX.
 
         Evolve them before the next call.
         """
-        events = self.legs.expired(at_ms)
+        events = self.branches.expired(at_ms)
         return events + self.holds.expired(at_ms, DUE_EVENTS_MAX - len(events))
 
     def keys(self, message: Message) -> list[bytes]:
@@ -278,11 +278,11 @@ class Partition:
             case TransferReturned():
                 self.outboxes.refund(event, sequence)
             case StepTaken():
-                self.legs.apply_step(event, sequence, at_ms)
+                self.branches.apply_step(event, sequence, at_ms)
             case TransferStarted():
-                self.legs.start(event, at_ms)
+                self.branches.start(event, at_ms)
             case TransferFinished():
-                self.legs.finish(event, sequence)
+                self.branches.finish(event, sequence)
             case TransferRejected() | StepRejected():
                 if event.reason not in KEY_NOT_CONSUMED:
                     self.outcomes.insert(event, sequence, event.reason)
@@ -326,7 +326,7 @@ class Partition:
     def pending_requests(self) -> Iterable[Outgoing]:
         """Return every request that other partitions have yet to respond to."""
         return [
-            *self.legs.requests_of(self.legs.payers.values()),
+            *self.branches.requests_of(self.branches.payers.values()),
             *self.outboxes.probes(is_tick=False),
             *self.transactions.pending_requests(is_tick=False),
         ]
@@ -334,8 +334,10 @@ class Partition:
     def tick(self) -> list[Outgoing]:
         """Count a tick, and return the requests whose responses have become overdue."""
         self._shortfalls.tick()
-        legs = filter(count_tick, self.legs.payers.values())
-        return self.legs.requests_of(legs) + self.transactions.pending_requests(is_tick=True)
+        branches = filter(count_tick, self.branches.payers.values())
+        return self.branches.requests_of(branches) + self.transactions.pending_requests(
+            is_tick=True
+        )
 
     def check(self) -> None:
         """Assert that the books balance, and that all that is set aside has a reservation."""
@@ -358,7 +360,7 @@ class Partition:
         return chain(
             small,
             self.outboxes.dump_state(),
-            self.legs.dump_state(),
+            self.branches.dump_state(),
             self.transactions.dump_state(),
             self.layer.holds.dump_state(),
             self.accounts.dump_state(),
@@ -371,11 +373,11 @@ class Partition:
         self.assets = msgpack.decode(next(chunks), type=Assets)
         self.inboxes.load_state(next(chunks))
         self.outboxes.load_state(chunks)
-        legs, transactions, holds = next(chunks), next(chunks), OpenHolds.take_chunks(chunks)
+        branches, transactions, holds = next(chunks), next(chunks), OpenHolds.take_chunks(chunks)
         self.accounts.load_state(chunks)
         self.lifecycle.restore()
         self.outboxes.restore_reservations()
-        self.legs.load_state(legs)
+        self.branches.load_state(branches)
         self.layer.holds.load_state(holds)
         self.transactions.load_state(transactions)
 
@@ -394,7 +396,7 @@ class Partition:
         if type(event) is TransferSent:
             return self.outboxes.credits(event)
         if type(event) is TransferStarted:
-            return self.legs.requests_of([self.legs.payers[key_of(event)]])
+            return self.branches.requests_of([self.branches.payers[key_of(event)]])
         return ()
 
     def _after_credit(self, credit: Credit, _: Event | None) -> Iterable[Outgoing]:
@@ -402,7 +404,7 @@ class Partition:
         return ()
 
     def _after_step(self, request: TakeStep, event: Event | None) -> Iterable[Outgoing]:
-        response = self.legs.respond(request, event)
+        response = self.branches.respond(request, event)
         return () if response is None else (Outgoing(request.reply_to, response),)
 
     def _after_probe(self, probe: Probe, _: None) -> Iterable[Outgoing]:
@@ -416,4 +418,6 @@ class Partition:
 
     def _in_flight(self, account_id: str) -> Iterable[IdempotencyKey]:
         """Return keys that are in flight, including all of this account."""
-        return chain(self.legs.payers, self.transactions.driven, self.outboxes.keys_of(account_id))
+        return chain(
+            self.branches.payers, self.transactions.driven, self.outboxes.keys_of(account_id)
+        )

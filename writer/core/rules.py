@@ -10,7 +10,7 @@ Message = Command | StepMessage
 
 
 def weight_of(message: Message) -> int:
-    """Return the number of commands or steps that a message counts as in a group."""
+    """Return the number of commands or steps that a message counts as in a commit group."""
     return commands.weight_of(message) if isinstance(message, Command) else steps.weight_of(message)
 
 

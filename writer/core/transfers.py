@@ -8,7 +8,7 @@ from contracts.messages.events import Event, TransferCompleted, TransferForbidde
 from contracts.rejections import Rejection
 from writer.core.accounts.keys import content_of, decide_duplicate, key_of
 from writer.core.accounts.layer import AccountLayer
-from writer.core.coordination.legs import Legs
+from writer.core.coordination.branches import Branches
 from writer.core.outbox.outbox import Outboxes
 from writer.core.rules import Awaits, Blocked
 
@@ -18,12 +18,12 @@ _CHOREOGRAPHY: Final = Coordination.CHOREOGRAPHY  # an enum's members cost more 
 class Transfers:
     """The rules for one partition's transfers. The parts that it is given hold their state."""
 
-    def __init__(self, layer: AccountLayer, outboxes: Outboxes, legs: Legs) -> None:
+    def __init__(self, layer: AccountLayer, outboxes: Outboxes, branches: Branches) -> None:
         self._number = layer.owners.partition
         self._slots = layer.owners.slots
         self._layer = layer
         self._outboxes = outboxes
-        self._legs = legs
+        self._branches = branches
 
     def decide(self, command: Transfer) -> Event | Blocked | Awaits | None:
         """See `Partition.decide`."""
@@ -61,7 +61,7 @@ class Transfers:
             )
         if command.coordination is _CHOREOGRAPHY:
             return self._outboxes.decide_send(command, receiver)
-        return self._legs.decide_start(command)
+        return self._branches.decide_start(command)
 
 
 def _rejected(command: Transfer, reason: Rejection) -> TransferRejected:

@@ -2,9 +2,9 @@
 
 They are kept only in memory: they are not decided yet, and their senders resend them. An unlock
 decides its messages at once, so that a new vote can't overtake them. Thousands may wait for one
-settlement, so they resume in the next groups. To avoid a thundering herd, a settlement wakes only
-the first few, and each one that gets through wakes as many more (passing the baton). One that must
-wait again keeps its place. Any message behind it is still decided whenever it is resent.
+settlement, so they resume in the next commit groups. To avoid a thundering herd, a settlement wakes
+only the first few, and each one that gets through wakes as many more (passing the baton). One that
+must wait again keeps its place. Any message behind it is still decided whenever it is resent.
 
 A command that its proxy has not resent for WAIT_MS_DEFAULT is dropped, because its client may soon
 learn that it will never execute.
@@ -55,7 +55,7 @@ class Waits:
 
     @property
     def blocked_messages(self) -> Iterator[Message]:
-        """The messages that an unlock may add to a group."""
+        """The messages that an unlock may add to a commit group."""
         return (message for queue in self._blocked.values() for _, message in queue)
 
     def await_unlock(self, account: int, envelope: Envelope) -> None:

@@ -1,6 +1,6 @@
-"""A partition's leader: the loop that decides a group of messages and makes its events durable.
+"""A partition's leader: the loop that decides a commit group and makes its events durable.
 
-    queue ─▶ group ─▶ decide ─▶ append ─▶ acknowledged ─▶ high-water mark ─▶ outgoing steps
+    queue ─▶ commit group ─▶ decide ─▶ append ─▶ acknowledged ─▶ high-water mark ─▶ outgoing steps
                                   │
                                   └─▶ rejected, timed out or disconnected: the epoch ends
 
@@ -26,10 +26,10 @@ from infra.runtime.waits import yield_for_group_commit
 from infra.runtime.wall_clock import unix_us
 from infra.storage.checked_file import CorruptFileError
 from writer.core.machine import (
-    CreditGroup,
+    CreditCommitGroup,
     Decision,
     Machine,
-    MessageGroup,
+    MessageCommitGroup,
     Position,
     QueuedBatch,
     QueuedFrame,
@@ -38,7 +38,7 @@ from writer.core.rules import Outgoing
 from writer.service.queue import (
     CommitGroup,
     Queued,
-    next_group,
+    next_commit_group,
     parts_of,
     queued_frame,
     queued_frames,
@@ -81,7 +81,7 @@ class Leader:
         self._woken = asyncio.Event()
         """Set when a frame is buffered, a tick is due, or leadership is withdrawn."""
         self._taken = asyncio.Event()
-        """Set when a group is taken from the buffer."""
+        """Set when a commit group is taken from the buffer."""
         self._is_tick_due = False
         self._postponed = 0
         """Queue sequence of the latest batch that waited for holds to expire."""
@@ -124,7 +124,7 @@ class Leader:
     async def run(self) -> None:
         """Write until leadership is withdrawn, or raise the error that ends the epoch earlier.
 
-        This can't use a TaskGroup: in Python 3.11 a group swallows its cancellation if a task fails
+        This can't use a TaskGroup: in Python 3.11 it swallows its cancellation if a task fails
         in the same event loop iteration, and the process would keep writing.
         """
         self._steps.local[self.partition] = self._arrive
@@ -211,13 +211,13 @@ class Leader:
     # --- the hot path ---
 
     async def _write(self) -> None:
-        """Decide one group at a time, each after the preceding events are durable."""
+        """Decide one commit group at a time, each after the preceding events are durable."""
         hops = self._shared.monitor.hops
-        while group := await self._next_group():
+        while commit_group := await self._next_commit_group():
             taken_us, taken_s = unix_us(), perf_counter()
-            if queued_ns := queued_since_ns(group):
+            if queued_ns := queued_since_ns(commit_group):
                 hops["queue"].observe(taken_us - queued_ns // 1_000)
-            decision = self._decide(group)
+            decision = self._decide(commit_group)
             decided_s = perf_counter()
             decide_us = round(1e6 * (decided_s - taken_s))
             hops["decide"].observe(decide_us)
@@ -233,38 +233,38 @@ class Leader:
             self._buffer.extendleft(reversed(decision.resumed))
             await yield_for_group_commit()
             # Avoid head-of-line blocking: single requests overtake the remaining batches and parts.
-            if _is_from_batch(group):
+            if _is_from_batch(commit_group):
                 self._buffer = deque(sorted(self._buffer, key=_is_batch_or_part))
 
-    def _decide(self, group: CommitGroup) -> Decision:
-        """Decide a group without awaiting, so no key is flushed between lookup and decision."""
+    def _decide(self, commit_group: CommitGroup) -> Decision:
+        """Decide without awaiting, so that no key is flushed between lookup and decision."""
         machine, now_ms = self.machine, self._shared.clock.now_ms()
-        if isinstance(group, CreditGroup):
-            return machine.decide_credits(group.ranges, now_ms)
-        if isinstance(group, QueuedBatch):
+        if isinstance(commit_group, CreditCommitGroup):
+            return machine.decide_credits(commit_group.ranges, now_ms)
+        if isinstance(commit_group, QueuedBatch):
             # Like a single transfer, a batch can spend what expired holds release. It waits for
             # them only once, or a steady stream of expiries would starve it.
-            if machine.may_expire_holds(now_ms) and group.sequence != self._postponed:
-                self._postponed = group.sequence
-                self._buffer.appendleft(group)
+            if machine.may_expire_holds(now_ms) and commit_group.sequence != self._postponed:
+                self._postponed = commit_group.sequence
+                self._buffer.appendleft(commit_group)
                 return machine.decide([], now_ms, {})
-            batch = machine.batch(group, now_ms)
+            batch = machine.batch(commit_group, now_ms)
             stored = self._snapshots.find(batch.records["key"])
-            decision = machine.decide_batch(group, batch, stored)
+            decision = machine.decide_batch(commit_group, batch, stored)
             if decision is not None:
                 return decision
-            first, *rest = parts_of(group)
-            group = MessageGroup([first])
+            first, *rest = parts_of(commit_group)
+            commit_group = MessageCommitGroup([first])
             self._buffer.extendleft(reversed(rest))
-        keys = machine.keys(group.frames)
+        keys = machine.keys(commit_group.frames)
         return machine.decide(
-            group.frames, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
+            commit_group.frames, now_ms, {**dict.fromkeys(keys, b""), **self._snapshots.find(keys)}
         )
 
-    async def _next_group(self) -> CommitGroup | None:
+    async def _next_commit_group(self) -> CommitGroup | None:
         """Wait for messages and return as many as fit in a frame; None if the epoch has ended.
 
-        The group is empty if there are only holds to release.
+        The commit group is empty if there are only holds to release.
         """
         while not self._is_withdrawn:
             if self._is_tick_due:  # only one after a stall, however long that was
@@ -272,11 +272,11 @@ class Leader:
                 self._steps.send([Outgoing(self.partition, Tick(self.epoch))], self.durable.at_ms)
             if self._buffer:
                 await self._shared.group_commit.join()
-                group = next_group(self._buffer)
+                commit_group = next_commit_group(self._buffer)
                 self._taken.set()
-                return group
+                return commit_group
             if self.machine.may_expire_holds(self._shared.clock.now_ms()):
-                return MessageGroup([])
+                return MessageCommitGroup([])
             self._woken.clear()
             await self._woken.wait()
         return None
@@ -306,10 +306,10 @@ def _is_batch_or_part(queued: Queued) -> bool:
     return queued.is_part if isinstance(queued, QueuedFrame) else _is_batch(queued)
 
 
-def _is_from_batch(group: CommitGroup) -> bool:
-    if isinstance(group, MessageGroup):
-        return bool(group.frames) and group.frames[0].is_part
-    return isinstance(group, QueuedBatch)
+def _is_from_batch(commit_group: CommitGroup) -> bool:
+    if isinstance(commit_group, MessageCommitGroup):
+        return bool(commit_group.frames) and commit_group.frames[0].is_part
+    return isinstance(commit_group, QueuedBatch)
 
 
 def _is_recoverable(error: BaseException) -> bool:

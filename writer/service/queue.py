@@ -1,4 +1,4 @@
-"""Decodes, validates and groups the command and step frames in a partition's queue."""
+"""Decodes, validates and combines the command and step frames in a partition's queue."""
 
 import logging
 from collections import deque
@@ -10,7 +10,7 @@ from contracts.limits import (
     BATCH_FRAME_TRANSFERS_MAX,
     COMMAND_BYTES_MAX,
     COMMAND_FRAME_COMMANDS_MAX,
-    GROUP_COMMANDS_MAX,
+    COMMIT_GROUP_COMMANDS_MAX,
     ID_LENGTH_MAX,
 )
 from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
@@ -36,7 +36,13 @@ from contracts.money import is_asset_code, is_currency
 from contracts.partitions import partition_name
 from contracts.subjects import step_subject
 from infra.broker.port import StoredMessage
-from writer.core.machine import CreditGroup, MessageGroup, QueuedBatch, QueuedCredits, QueuedFrame
+from writer.core.machine import (
+    CreditCommitGroup,
+    MessageCommitGroup,
+    QueuedBatch,
+    QueuedCredits,
+    QueuedFrame,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -58,7 +64,7 @@ _log.addFilter(OncePerSecond())
 
 
 Queued = QueuedFrame | QueuedBatch | QueuedCredits
-CommitGroup = MessageGroup | QueuedBatch | CreditGroup
+CommitGroup = MessageCommitGroup | QueuedBatch | CreditCommitGroup
 """What is decided into one frame of the journal."""
 
 
@@ -97,7 +103,7 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
     try:
         if message.subject == step_subject(partition):
             steps = queued_steps(message.sequence, STEP_FRAME.decode(message.data))
-            is_heavy = isinstance(steps, QueuedFrame) and steps.weight > GROUP_COMMANDS_MAX
+            is_heavy = isinstance(steps, QueuedFrame) and steps.weight > COMMIT_GROUP_COMMANDS_MAX
             return None if is_heavy else steps
         frame = decode_commands(message.data)
         if isinstance(frame, TransferBatch):
@@ -161,37 +167,37 @@ def _lacks_callers(queued: Queued) -> bool:
     )
 
 
-def next_group(frames: deque[Queued]) -> CommitGroup:
-    """Pop one batch, ranges of credits, or leading frames that weigh at most GROUP_COMMANDS_MAX."""
+def next_commit_group(frames: deque[Queued]) -> CommitGroup:
+    """Pop one batch, ranges of credits, or leading frames up to COMMIT_GROUP_COMMANDS_MAX."""
     first = frames.popleft()
     if isinstance(first, QueuedBatch):
         return first
     if isinstance(first, QueuedCredits):
         return _take_credits(first, frames)
-    group, count = [first], first.weight
+    commit_group, count = [first], first.weight
     while frames and isinstance(frame := frames[0], QueuedFrame):
         count += frame.weight
-        if count > GROUP_COMMANDS_MAX:
+        if count > COMMIT_GROUP_COMMANDS_MAX:
             break
-        group.append(frame)
+        commit_group.append(frame)
         frames.popleft()
-    return MessageGroup(group)
+    return MessageCommitGroup(commit_group)
 
 
-def queued_since_ns(group: CommitGroup) -> int:
-    """Return when the queue stored a group's first frame of commands, Unix ns; 0 if it has none."""
-    if isinstance(group, QueuedBatch):
-        return group.queued_ns
-    if isinstance(group, MessageGroup):
-        for frame in group.frames:
+def queued_since_ns(commit_group: CommitGroup) -> int:
+    """Return when the queue stored the first frame of commands, Unix ns; 0 if there is none."""
+    if isinstance(commit_group, QueuedBatch):
+        return commit_group.queued_ns
+    if isinstance(commit_group, MessageCommitGroup):
+        for frame in commit_group.frames:
             if frame.queued_ns:
                 return frame.queued_ns
     return 0
 
 
-def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> CreditGroup:
+def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> CreditCommitGroup:
     """Pop the waiting ranges of all senders, up to the size of a batch, in each sender's order."""
-    group, others = [first], list[Queued]()
+    commit_group, others = [first], list[Queued]()
     count, size = first.credits.transfers.count, first.credits.transfers.size
     passed = set[int]()  # senders with an earlier message that stays in the buffer
     for queued in frames:
@@ -202,7 +208,7 @@ def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> CreditGroup:
                 and count + transfers.count <= BATCH_FRAME_TRANSFERS_MAX
                 and (larger := size + transfers.size) <= BATCH_FRAME_BYTES_MAX
             ):
-                group.append(queued)
+                commit_group.append(queued)
                 count, size = count + transfers.count, larger
                 continue
             passed.add(queued.credits.sender)
@@ -211,7 +217,7 @@ def _take_credits(first: QueuedCredits, frames: deque[Queued]) -> CreditGroup:
         others.append(queued)
     frames.clear()
     frames.extend(others)
-    return CreditGroup(group)
+    return CreditCommitGroup(commit_group)
 
 
 def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:

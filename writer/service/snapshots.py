@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from contracts.limits import GROUP_COMMANDS_MAX
+from contracts.limits import COMMIT_GROUP_COMMANDS_MAX
 from contracts.partitions import COORDINATOR, partition_title
 from infra.broker.high_water_mark import HighWaterMark
 from infra.broker.port import Broker, StoredMessage
@@ -111,7 +111,7 @@ class Snapshots:
         sequence = machine.tip.sequence
         events, frames = sequence - self._sequence, stream_sequence - self._stream_sequence
         self._sequence, self._stream_sequence = sequence, stream_sequence
-        batched = max(events - GROUP_COMMANDS_MAX, 0)  # only a batch has more
+        batched = max(events - COMMIT_GROUP_COMMANDS_MAX, 0)  # only a batch has more
         self._new_events += (
             events - batched + batched // _BATCH_TRANSFERS_PER_EVENT + _FRAME_EVENTS * frames
         )

@@ -2101,7 +2101,7 @@ export interface components {
              */
             hold_id?: string;
             /**
-             * @description The latest step of the payer's leg.
+             * @description The latest step of the payer's branch.
              * @enum {string}
              */
             last_step: "start" | "debit" | "credit" | "complete" | "refund" | "try_debit" | "try_credit" | "confirm_debit" | "confirm_credit" | "cancel_debit" | "cancel_credit" | "expire_debit" | "prepare_debit" | "prepare_credit" | "commit_debit" | "commit_credit" | "abort_debit" | "abort_credit";

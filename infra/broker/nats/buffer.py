@@ -19,7 +19,7 @@ from infra.broker.port import BrokerError, FatalBrokerError, NotedMessage, Store
 
 _log = logging.getLogger(__name__)
 
-_GROUP_MESSAGES_MAX: Final = 64
+_CHUNK_MESSAGES_MAX: Final = 64
 _BUFFERED_BYTES_MAX: Final = 16 * 1_024 * 1_024
 _REPLICA_ATTEMPTS_MAX: Final = 100
 """Consecutive consumers created for a message that their replicas lack. Each one reads a random
@@ -114,8 +114,8 @@ class OrderedBuffer:
         """Whether messages must be read before more are received."""
         return self._byte_count >= _BUFFERED_BYTES_MAX
 
-    async def groups(self) -> AsyncIterator[list[StoredMessage]]:
-        """Yield groups of messages as they arrive. See `Consumer`."""
+    async def chunks(self) -> AsyncIterator[list[StoredMessage]]:
+        """Yield chunks of messages as they arrive. See `Consumer`."""
         while True:
             while not self._messages:
                 if self.error is not None:
@@ -125,12 +125,12 @@ class OrderedBuffer:
                 self._arrived.clear()
                 await self._arrived.wait()
             # Remove only what is yielded now, so that breaking out of the loop loses nothing.
-            count = min(len(self._messages), _GROUP_MESSAGES_MAX)
-            group = [self._messages.popleft() for _ in range(count)]
-            self._byte_count -= sum(len(message.data) for message in group)
+            count = min(len(self._messages), _CHUNK_MESSAGES_MAX)
+            chunk = [self._messages.popleft() for _ in range(count)]
+            self._byte_count -= sum(len(message.data) for message in chunk)
             while self._overflow and not self.is_full:
                 self._handle(self._overflow.popleft())
-            yield group
+            yield chunk
             if self._messages:
                 await asyncio.sleep(0)  # let other tasks run during a long catch-up
 

@@ -92,7 +92,7 @@ class NatsConsumer:
 
     def __aiter__(self) -> AsyncIterator[list[StoredMessage]]:
         """See the port."""
-        return self._buffer.groups()
+        return self._buffer.chunks()
 
     async def close(self) -> None:
         """See the port."""

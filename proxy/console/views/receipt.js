@@ -8,7 +8,7 @@ import { advice, PROTOCOLS } from "../parts/labels.js";
 import { responseTo, forget, isReplayed, send, unseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { isRefund, isRefundable } from "./refund.js";
-import { legs, stageBars, stepBars } from "./timeline.js";
+import { branches, stageBars, stepBars } from "./timeline.js";
 
 const PAUSE_MS = 1000;
 const NO_RECORD = ["transfer_not_visible", "transfer_not_found"];
@@ -150,7 +150,7 @@ export class ReceiptView {
     const isTimed = timed?.headers.has("Server-Timing") && !isReplayed(timed); // then another request moved the money
     return html`<section class="card" aria-labelledby="timeline">
       <h2 id="timeline">Timeline</h2>
-      ${legs(this.#transfer)}
+      ${branches(this.#transfer)}
       ${isTimed ? stageBars(timed) : nothing}
       ${steps.length > 0 ? stepBars(this.#transfer) : nothing}
       <p class="note">${coordination === "none" ? EVENTS[status] : ""} ${isTimed ? ""

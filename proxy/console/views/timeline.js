@@ -1,4 +1,4 @@
-// A transfer's timeline: its two legs, and bars for the stages of its request and for its steps.
+// A transfer's timeline: its two branches, and bars for the stages of its request and for its steps.
 
 import { change, duration } from "../parts/format.js";
 import { stepLabel } from "../parts/labels.js";
@@ -20,13 +20,13 @@ const STAGES = {
 
 const UNMOVED = { rejected: "unchanged", pending: "no outcome yet" };
 
-/** Return the debit and credit legs. */
-export function legs(transfer) {
+/** Return the debit and credit branches. */
+export function branches(transfer) {
   const { from_account_id: payer, to_account_id: payee, partition, to_partition: other } = transfer;
-  const leg = (text, direction) => html`<div><dt>${text}</dt><dd>${UNMOVED[transfer.status]
+  const branch = (text, direction) => html`<div><dt>${text}</dt><dd>${UNMOVED[transfer.status]
     ?? `${change({ ...transfer, direction })} ${transfer.currency}`}</dd></div>`;
-  return html`<dl>${leg(`Payer ${payer}, partition ${partition}`, "debit")}
-    ${leg(`Payee ${payee}, partition ${other}`, "credit")}</dl>`;
+  return html`<dl>${branch(`Payer ${payer}, partition ${partition}`, "debit")}
+    ${branch(`Payee ${payee}, partition ${other}`, "credit")}</dl>`;
 }
 
 /** Return bars for the request that sent a transfer. */

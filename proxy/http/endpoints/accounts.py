@@ -17,7 +17,7 @@ from proxy.http.endpoints.endpoint import (
     PENDING_HEADERS,
     SUCCESS_HEADERS,
     Endpoint,
-    EndpointGroup,
+    EndpointSection,
     Reply,
 )
 from proxy.http.endpoints.statements import DOWNLOAD_STATEMENT
@@ -160,7 +160,7 @@ async def entries(app: App, request: Request) -> WholeResponse:
     return json_response(200, statement(query, page))
 
 
-ACCOUNTS: Final = EndpointGroup(
+ACCOUNTS: Final = EndpointSection(
     "Accounts",
     "Open the accounts `bank` and `alice` first, so that the other examples work on a new wallet."
     " Money enters the wallet through accounts with an overdraft limit, such as `bank`.",

@@ -13,7 +13,7 @@ from proxy.http.endpoints.endpoint import (
     PENDING_HEADERS,
     SUCCESS_HEADERS,
     Endpoint,
-    EndpointGroup,
+    EndpointSection,
     Reply,
 )
 from proxy.http.submission import submit
@@ -58,7 +58,7 @@ async def _defined(app: App, request: Request) -> Assets:
     return await app.gateway.defined_assets(AssetsQuery(request.values["consistency"]))
 
 
-ASSETS: Final = EndpointGroup(
+ASSETS: Final = EndpointSection(
     "Assets",
     "Define points, tokens or credits, and use their code wherever a request has a `currency`.",
     (

@@ -73,7 +73,7 @@ class Endpoint(Struct, frozen=True):
         return self.handler.__name__
 
 
-class EndpointGroup(Struct, frozen=True):
+class EndpointSection(Struct, frozen=True):
     """The endpoints under one heading of the API reference."""
 
     name: str

@@ -6,7 +6,7 @@ from proxy import problems
 from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import Problem
 from proxy.requests.feed_cursor import NOW
@@ -35,7 +35,7 @@ async def events(app: App, request: Request) -> WholeResponse:
 
 _FEED_EVENT: Final = OneOf("FeedEvent", "type", EVENT_TYPES)
 
-EVENTS: Final = EndpointGroup(
+EVENTS: Final = EndpointSection(
     "Events",
     "Keep other services in sync with everything that happens in the wallet.",
     (

@@ -7,7 +7,7 @@ from proxy import problems
 from proxy.access.authorization import check_reads_all
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, Reply
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.metrics.exposition import CONTENT_TYPE
 from proxy.problems import NOT_READY, Problem
@@ -85,7 +85,7 @@ def _overview(app: App, found: GatewayStatus) -> Overview:
     return overview
 
 
-HEALTH: Final = EndpointGroup(
+HEALTH: Final = EndpointSection(
     "Health",
     "Monitor the wallet's health and its unfinished transfers.",
     (

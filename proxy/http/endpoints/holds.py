@@ -20,7 +20,7 @@ from proxy.http.endpoints.endpoint import (
     PENDING_HEADERS,
     SUCCESS_HEADERS,
     Endpoint,
-    EndpointGroup,
+    EndpointSection,
     Reply,
 )
 from proxy.http.submission import query_reader, submit
@@ -110,7 +110,7 @@ async def holds(app: App, request: Request) -> WholeResponse:
 _HOLD: Final = "/wallet/accounts/{account_id}/holds/{hold_id}"
 _PENDING: Final = Reply(202, PENDING, (HoldPending,), PENDING_HEADERS)
 
-HOLDS: Final = EndpointGroup(
+HOLDS: Final = EndpointSection(
     "Holds",
     "A hold reserves funds. To capture it, pass its `hold_id` in a transfer or a transaction. Of a"
     " capture, a void and the expiry, exactly one wins.",

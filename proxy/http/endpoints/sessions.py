@@ -15,7 +15,7 @@ from proxy.access.authentication import COOKIE
 from proxy.access.identity import Identity, Scope
 from proxy.http.app import App, Request
 from proxy.http.bodies import read_body
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, Reply
 from proxy.http.whole_response import HeaderLines, WholeResponse, json_response
 from proxy.problems import Problem
 from proxy.requests.schemas import SignInRequest, parse_sign_in
@@ -74,7 +74,7 @@ def _cookie(request: web.BaseRequest, value: str) -> str:
     return f"{COOKIE}={value}; Path=/; HttpOnly; SameSite=Strict{secure}"
 
 
-SESSIONS: Final = EndpointGroup(
+SESSIONS: Final = EndpointSection(
     "Sessions",
     "Browsers use these endpoints to sign in to the console.",
     (

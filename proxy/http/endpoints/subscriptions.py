@@ -13,7 +13,7 @@ from proxy.access.identity import Identity, Scope
 from proxy.access.quota import Quota
 from proxy.http.app import App, Request
 from proxy.http.connection import Connection
-from proxy.http.endpoints.endpoint import Endpoint, EndpointGroup, OneOf, Reply
+from proxy.http.endpoints.endpoint import Endpoint, EndpointSection, OneOf, Reply
 from proxy.http.request_log import REQUEST_ID_HEADER
 from proxy.live.messages import (
     ChangeMessage,
@@ -115,7 +115,7 @@ _FROM_WALLET: Final = OneOf(
     (StateMessage, ChangeMessage, Unsubscribed, Transferred, Pong, LiveError),
 )
 
-SUBSCRIPTIONS: Final = EndpointGroup(
+SUBSCRIPTIONS: Final = EndpointSection(
     "Live balances",
     "Subscribe to accounts, and receive every change within milliseconds.",
     (

@@ -11,7 +11,7 @@ from proxy.http.endpoints.sessions import SESSIONS
 from proxy.http.endpoints.subscriptions import SUBSCRIPTIONS
 from proxy.http.endpoints.transfers import TRANSFERS
 
-GROUPS: Final = (ACCOUNTS, TRANSFERS, HOLDS, ASSETS, SUBSCRIPTIONS, EVENTS, HEALTH, SESSIONS)
+SECTIONS: Final = (ACCOUNTS, TRANSFERS, HOLDS, ASSETS, SUBSCRIPTIONS, EVENTS, HEALTH, SESSIONS)
 """In the order of the API reference."""
 
-ENDPOINTS: Final = tuple(endpoint for group in GROUPS for endpoint in group.endpoints)
+ENDPOINTS: Final = tuple(endpoint for section in SECTIONS for endpoint in section.endpoints)

@@ -26,7 +26,7 @@ from proxy.http.endpoints.endpoint import (
     PENDING_HEADERS,
     SUCCESS_HEADERS,
     Endpoint,
-    EndpointGroup,
+    EndpointSection,
     OneOf,
     Reply,
 )
@@ -194,7 +194,7 @@ _REJECTED_TRANSFERS: Final = (
     problems.HOLD_EXCEEDED,
 )
 
-TRANSFERS: Final = EndpointGroup(
+TRANSFERS: Final = EndpointSection(
     "Transfers",
     "Retry the same request until you know the outcome: the money moves at most once. The Python"
     " client retries automatically (`from ewallet_client import WalletClient`).",

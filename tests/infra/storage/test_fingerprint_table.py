@@ -16,11 +16,11 @@ def words(fingerprints: list[tuple[int, int]]) -> Fingerprints:
 
 @given(st.lists(st.lists(FINGERPRINTS, max_size=20), max_size=6), st.lists(FINGERPRINTS))
 def test_the_fingerprint_table_behaves_like_a_dict(
-    groups: list[list[tuple[int, int]]], others: list[tuple[int, int]]
+    chunks: list[list[tuple[int, int]]], others: list[tuple[int, int]]
 ) -> None:
     numbers, known = FingerprintTable(), dict[tuple[int, int], int]()
-    for group in groups:
-        new = [each for each in dict.fromkeys(group) if each not in known]
+    for chunk in chunks:
+        new = [each for each in dict.fromkeys(chunk) if each not in known]
         numbers.add(words(new))
         known |= {each: number for number, each in enumerate(new, len(known))}
         asked = [*known, *others]

@@ -28,11 +28,11 @@ def records_of(names: list[bytes]) -> Records:
     return np.frombuffer(joined, np.uint8).reshape(len(names), -1)
 
 
-def stored(folder: Path, groups: int, size: int = 5) -> PartitionStore:
+def stored(folder: Path, chunks: int, size: int = 5) -> PartitionStore:
     """Return a history of so many snapshots, each after some new ids."""
     history = PartitionStore(folder)
     history.clear()
-    for number in range(groups):
+    for number in range(chunks):
         store(history, number, size)
         history.merge()
     return history

@@ -51,11 +51,11 @@ def check_interrupt() -> None:
 @settings(max_examples=40)
 @given(st.lists(st.dictionaries(NAMES, RESTS, min_size=1, max_size=300), max_size=3))
 def test_sorted_runs_behave_like_a_dict(
-    tmp_path_factory: pytest.TempPathFactory, groups: list[dict[bytes, bytes]]
+    tmp_path_factory: pytest.TempPathFactory, chunks: list[dict[bytes, bytes]]
 ) -> None:
     folder, known, runs = tmp_path_factory.mktemp("ids"), dict[bytes, bytes](), list[Run]()
-    for number, group in enumerate(groups):
-        new = {name: name + rest for name, rest in group.items() if name not in known}
+    for number, chunk in enumerate(chunks):
+        new = {name: name + rest for name, rest in chunk.items() if name not in known}
         if new:
             known |= new
             runs.append(write_run(folder / str(number), rows(new.values())))

@@ -14,7 +14,7 @@ from proxy.access import authentication
 from proxy.access.authentication import Authenticator
 from proxy.access.identity import Scope
 from proxy.access.keys import change_keys
-from proxy.http.endpoints.table import ENDPOINTS, GROUPS
+from proxy.http.endpoints.table import ENDPOINTS, SECTIONS
 from proxy.http.openapi import describe
 from proxy.problems import Problem
 from simulation.broker.broker import MemoryServer
@@ -32,7 +32,7 @@ async def test_health_checks_pages_and_documents_are_open() -> None:
 
 
 def test_the_openapi_document_names_the_scope_of_each_endpoint() -> None:
-    paths = describe(GROUPS)["paths"]
+    paths = describe(SECTIONS)["paths"]
     for endpoint in ENDPOINTS:
         security = paths[endpoint.path][endpoint.method.lower()].get("security", [])
         scopes = [scope for each in security for names in each.values() for scope in names]

@@ -146,10 +146,10 @@ async def until_submitted(wallet: Wallet, count: int) -> None:
 
 
 def test_a_caller_leaves_half_of_the_held_requests_of_any_partition() -> None:
-    held, lane = HeldRequests[None]("proxy", 4, 1), (0, 0, False)
+    held, route = HeldRequests[None]("proxy", 4, 1), (0, 0, False)
     for _ in range(2 * Limits().requests):
-        assert held.has_capacity(lane)
-        held.add(OpenAccount("a", "USD", 0), lane, None, now_ms=0, wait_ms=1)
+        assert held.has_capacity(route)
+        held.add(OpenAccount("a", "USD", 0), route, None, now_ms=0, wait_ms=1)
 
 
 async def test_websockets_and_http_share_one_quota_of_requests_in_flight(

@@ -12,7 +12,7 @@ import pytest
 
 from contracts.money import CODE_PATTERN
 from proxy.http.endpoints.endpoint import Endpoint
-from proxy.http.endpoints.table import ENDPOINTS, GROUPS
+from proxy.http.endpoints.table import ENDPOINTS, SECTIONS
 from proxy.http.errors_page import errors_page
 from proxy.http.files import read_files
 from proxy.http.openapi import describe
@@ -20,7 +20,7 @@ from proxy.problems import ALL_KINDS, BY_REJECTION
 from proxy.requests.fields import FIELD_ERRORS, JSON_RULES, RULES
 from tests.proxy.conftest import Wallet
 
-DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
+DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(SECTIONS)))
 SCHEMAS: dict[str, Any] = DOCUMENT["components"]["schemas"]
 OPERATIONS = [each for methods in DOCUMENT["paths"].values() for each in methods.values()]
 FIELDS = [
@@ -190,10 +190,10 @@ def test_the_errors_page_escapes_its_content(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.server
 async def test_every_example_works_on_a_new_wallet(wallet: Wallet) -> None:
     """Try them in the order of the API reference, except for WebSocket."""
-    for group in DOCUMENT["tags"]:
+    for section in DOCUMENT["tags"]:
         for path, methods in DOCUMENT["paths"].items():
             for method, operation in methods.items():
-                if path.endswith("/subscribe") or operation["tags"] != [group["name"]]:
+                if path.endswith("/subscribe") or operation["tags"] != [section["name"]]:
                     continue
                 for address, body in _examples(path, operation):
                     async with wallet.client.request(method, address, json=body) as response:

@@ -7,7 +7,7 @@ from typing import Any
 
 import jsonschema_rs
 
-from proxy.http.endpoints.table import GROUPS
+from proxy.http.endpoints.table import SECTIONS
 from proxy.http.openapi import describe
 
 
@@ -18,7 +18,7 @@ def check_described(message: object) -> None:
 
 @cache
 def _validator() -> jsonschema_rs.Draft202012Validator:
-    document = describe(GROUPS)
+    document = describe(SECTIONS)
     reply = document["paths"]["/wallet/subscribe"]["get"]["responses"]["101"]
     schema: dict[str, Any] = reply["content"]["application/json"]["schema"]
     return jsonschema_rs.Draft202012Validator(schema | {"components": document["components"]})

@@ -90,11 +90,11 @@ class Reader:
         self.tip = until
         if self.pushed is None or not changes:
             return []
-        groups = [changes] if until % 2 else [[each] for each in changes]
+        chunks = [changes] if until % 2 else [[each] for each in changes]
         frames = []
-        for group in groups:
-            frames.append(ChangeFrame(0, self.pushed, group[-1].sequence, group))
-            self.pushed = group[-1].sequence
+        for chunk in chunks:
+            frames.append(ChangeFrame(0, self.pushed, chunk[-1].sequence, chunk))
+            self.pushed = chunk[-1].sequence
         return frames
 
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse
-from proxy.http.endpoints.table import GROUPS
+from proxy.http.endpoints.table import SECTIONS
 from proxy.http.openapi import describe
 from proxy.live.messages import change_message, live_error, state_message
 from proxy.live.requests import (
@@ -24,7 +24,7 @@ from proxy.live.requests import (
 )
 from proxy.problems import ALL_KINDS, Problem
 
-DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(GROUPS)))
+DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(SECTIONS)))
 SETTINGS = AccountChanges("USD", 500, 0, 0, 0, [])
 CHANGE = Change(
     "ann", 7, 1_700_000_000_000, -250, 100, "t1", 250, Direction.DEBIT, "Order: 1", "bob"

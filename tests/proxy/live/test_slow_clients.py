@@ -14,8 +14,8 @@ import orjson
 import pytest
 
 from proxy.http.endpoints import subscriptions
-from proxy.live import outbox
-from proxy.live.outbox import ClientOutbox
+from proxy.live import send_queue
+from proxy.live.send_queue import SendQueue
 from proxy.live.websocket import WebSocketListener
 from tests.proxy.live.live_wallet import LiveWallet, Socket, run_live_wallet
 from tests.proxy.world import running
@@ -89,8 +89,8 @@ async def test_a_slow_client_gets_the_newest_state_and_is_told_so(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another client that watches the same account gets every change."""
-    monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
-    monkeypatch.setattr(outbox, "OUTBOX_UPDATES_MAX", 20)
+    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
+    monkeypatch.setattr(send_queue, "SEND_QUEUE_UPDATES_MAX", 20)
     async with slow_socket(wallet) as slow, wallet.socket() as quick:
         await quick.subscribe("ann")
         slow.say(op="subscribe", accounts=["ann"])
@@ -114,15 +114,15 @@ async def test_queued_updates_are_not_conflated_below_the_limit(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A returning client can get a long replay."""
-    monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
-    paused: list[ClientOutbox] = []
-    original = ClientOutbox.pause
+    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
+    paused: list[SendQueue] = []
+    original = SendQueue.pause
 
-    def pause(outbox: ClientOutbox) -> None:
-        paused.append(outbox)
-        original(outbox)
+    def pause(queue: SendQueue) -> None:
+        paused.append(queue)
+        original(queue)
 
-    monkeypatch.setattr(ClientOutbox, "pause", pause)
+    monkeypatch.setattr(SendQueue, "pause", pause)
     cursor = await wallet.cursor()
     for at in range(0, 900, 100):
         await asyncio.gather(*(wallet.pay("ann", f"t{at + n}", "0.01") for n in range(100)))
@@ -140,15 +140,15 @@ async def pay_until_full(
 ) -> None:
     """Pay until the connection is full, and some more."""
     paused = asyncio.Event()
-    original = ClientOutbox.pause
+    original = SendQueue.pause
 
-    def pause(outbox: ClientOutbox) -> None:
-        original(outbox)
+    def pause(queue: SendQueue) -> None:
+        original(queue)
         paused.set()
 
     more = 3
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(ClientOutbox, "pause", pause)
+        patch.setattr(SendQueue, "pause", pause)
         while more:
             more -= paused.is_set()
             number = len(delivered)
@@ -159,8 +159,8 @@ async def pay_until_full(
 async def test_a_client_that_reads_nothing_is_disconnected_and_told_why(
     wallet: LiveWallet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 2_000)
-    monkeypatch.setattr(outbox, "STUCK_S", 0.01)
+    monkeypatch.setattr(send_queue, "SEND_QUEUE_BYTES_MAX", 2_000)
+    monkeypatch.setattr(send_queue, "STUCK_S", 0.01)
     cut = asyncio.Event()
     original = WebSocketListener.close
 
@@ -190,11 +190,11 @@ class _Paused(asyncio.Protocol):
 
     def __init__(self) -> None:
         self.is_paused = False
-        self.outbox: asyncio.Future[ClientOutbox] = asyncio.get_running_loop().create_future()
+        self.send_queue: asyncio.Future[SendQueue] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.WriteTransport)
-        self.outbox.set_result(ClientOutbox(transport, transport.close))
+        self.send_queue.set_result(SendQueue(transport, transport.close))
 
     def pause_writing(self) -> None:
         self.is_paused = True
@@ -207,12 +207,12 @@ async def test_the_kernel_buffers_little_unsent_data() -> None:
     block, sent = bytes(4_096), 0
     async with server, asyncio.timeout(DEADLINE_S):
         with socket.create_connection(server.sockets[0].getsockname()):
-            outbox = await served.outbox
+            queue = await served.send_queue
             while not served.is_paused:
-                outbox.send(block)
+                queue.send(block)
                 sent += len(block)
                 await asyncio.sleep(0)
-            outbox.close()
+            queue.close()
     assert sent < 1_024 * 1_024
 
 

@@ -22,7 +22,7 @@ from proxy.access.identity import UNRESTRICTED, Identity, Scope, identify
 from proxy.access.quota import Limits
 from proxy.gateway.gateway import Gateway
 from proxy.live.messages import AccountMessage
-from proxy.live.outbox import Update
+from proxy.live.send_queue import Update
 from proxy.live.watches import Watches
 from proxy.problems import QUERY_TIMEOUT, Problem
 from tests.proxy.world import World, running, submit

@@ -1,4 +1,4 @@
-"""A recorded transfer shows the steps of both legs in one sequence, oldest first."""
+"""A recorded transfer shows the steps of both branches in one sequence, oldest first."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def respond(
     )
 
 
-def test_steps_of_both_legs_are_ordered_by_time_with_the_payers_first() -> None:
+def test_steps_of_both_branches_are_ordered_by_time_with_the_payers_first() -> None:
     debit = [
         StepRecord(None, 2, 7, 1_000, None),
         StepRecord(Step.TRY_DEBIT, 2, 8, 1_000, None),
@@ -123,7 +123,7 @@ def test_every_step_can_be_shown_after_the_start(step: Step) -> None:
         assert names([start, other], []) == expected
 
 
-def test_the_steps_of_one_leg_stay_in_sequence_order() -> None:
+def test_the_steps_of_one_branch_stay_in_sequence_order() -> None:
     """A cancel can arrive before its try. Then it is the first step."""
     debit = [StepRecord(None, 2, 7, 1_000, None), StepRecord(Step.EXPIRE_DEBIT, 2, 8, 1_000, None)]
     rejected = Rejection.COORDINATION_TIMED_OUT

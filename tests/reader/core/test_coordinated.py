@@ -1,4 +1,4 @@
-"""One partition's leg of cross-partition transfers: balances, holds and results."""
+"""One partition's branches of cross-partition transfers: balances, reservations and results."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -189,7 +189,7 @@ def test_a_restart_forgets_the_waiting_requests_and_nothing_else(
 
 
 @pytest.mark.parametrize("where", ["pending", "written", "merged"])
-def test_steps_keys_and_holds_are_found_wherever_they_are(tmp_path: Path, where: str) -> None:
+def test_steps_keys_and_reservations_are_found_anywhere(tmp_path: Path, where: str) -> None:
     writer, desk = opened_writer(), Desk(tmp_path)
     writer.write([("p", 1, [out(TCC)])])
     credit = incoming("bert", 5, "in", TCC)

@@ -155,7 +155,7 @@ def test_a_batch_that_moves_money_of_an_account_that_was_never_opened_is_a_bug(
 @examples(60)
 @given(written_frames, st.data())
 def test_every_result_matches_the_model(frames: list, data: st.DataObject) -> None:  # type: ignore[type-arg] # drawn
-    """Wherever groups are split and flushed, each proxy gets its results in order."""
+    """Wherever chunks are split and flushed, each proxy gets its results in order."""
     writer = written(frames)
     with TemporaryDirectory() as folder:
         desk = Desk(Path(folder))

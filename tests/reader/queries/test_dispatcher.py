@@ -138,7 +138,7 @@ queries = st.lists(
 
 @contextmanager
 def _tiny_segments() -> Iterator[None]:
-    """Give a short journal many row groups, marks and compactions."""
+    """Give a short journal many stripes, marks and compactions."""
     with pytest.MonkeyPatch.context() as patch:
         for name in ("_MARK_DISTANCE", "_MERGED_SEGMENTS", "_PART_MARKS"):
             patch.setattr(segments, name, 2)
@@ -172,7 +172,7 @@ def _store_some(desk: Desk, choice: int) -> None:
 @examples(10)
 @given(written_frames, st.data())
 def test_history_matches_the_model_after_restarts(frames: list, data: st.DataObject) -> None:  # type: ignore[type-arg] # drawn
-    """Every account at every past sequence, with restarts between some of the groups."""
+    """Every account at every past sequence, with restarts between some of the frames."""
     writer = written(frames)
     with TemporaryDirectory() as folder, _tiny_segments():
         desk = Desk(Path(folder))

@@ -80,9 +80,9 @@ class Journal:
         return [record for page in await self.pages(after, limit) for record in page.records]
 
 
-def frames_of(*groups: Sequence[Event]) -> list[bytes]:
+def frames_of(*chunks: Sequence[Event]) -> list[bytes]:
     tip, frames = genesis(0), []
-    for events in groups:
+    for events in chunks:
         tip, data = next_frame(tip, *events)
         frames.append(data)
     return frames

@@ -59,7 +59,7 @@ async def test_a_lookup_that_waited_for_too_long_is_shed_without_running() -> No
     assert not runs
 
 
-async def test_a_lookup_that_fails_does_not_affect_the_others_in_its_group() -> None:
+async def test_a_lookup_that_fails_does_not_affect_the_others_in_its_turn() -> None:
     error = OSError("the disk is gone")
 
     def fail() -> Response:

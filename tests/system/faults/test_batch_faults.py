@@ -12,7 +12,7 @@ import pytest
 from ewallet_client import AsyncWalletClient
 from tests.system.bank import STALL_S_MAX, open_accounts
 from tests.system.embedded_stack import Stack
-from tests.system.journaled import Journaled, check_legs
+from tests.system.journaled import Journaled, check_branches
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -49,7 +49,7 @@ async def test_every_transfer_ends_once_whichever_process_dies(stack: Stack) -> 
     await asyncio.gather(*map(pay, range(CLIENTS)))
     stack.stop()
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
-    check_legs(journaled)
+    check_branches(journaled)
     assert reported == {
         name: "completed" if outcome.is_completed else "rejected"
         for name, outcome in journaled.outcomes.items()

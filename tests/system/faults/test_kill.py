@@ -23,7 +23,7 @@ from tests.system.bank import (
     read_model,
 )
 from tests.system.embedded_stack import STOP_S_MAX, Stack
-from tests.system.journaled import Journaled, check_legs, check_reported, check_watched
+from tests.system.journaled import Journaled, check_branches, check_reported, check_watched
 from tests.system.market import Market
 from tests.system.second_reader import second_reader
 from tests.system.watcher import Watcher
@@ -71,7 +71,7 @@ async def test_whichever_process_dies_nothing_is_lost_duplicated_or_unreported(
     stack.stop()
     journaled = Journaled([stack.events(partition) for partition in range(PARTITIONS)])
     assert journaled.survivors, "transfers between partitions outlived the writers they began with"
-    check_legs(journaled)
+    check_branches(journaled)
     check_reported(journaled, bank, shown)
     for watcher in watchers:
         assert watcher.losses, "the death of its proxy was noticed"

@@ -9,7 +9,7 @@ import pytest
 
 from tests.system.bank import CLIENTS, Bank, open_accounts, read_model
 from tests.system.embedded_stack import Stack
-from tests.system.journaled import Journaled, check_legs, check_reported
+from tests.system.journaled import Journaled, check_branches, check_reported
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
 
@@ -45,7 +45,7 @@ async def test_a_writer_killed_while_it_writes_its_files_loses_nothing(stack: St
         shown = await read_model(session, stack.url, bank)
     stack.stop()
     journaled = Journaled([stack.events()])
-    check_legs(journaled)
+    check_branches(journaled)
     check_reported(journaled, bank, shown)
     assert not bank.errors, "a failover looks like latency, not like errors"
     assert not list(folder.glob("*.new"))

@@ -74,7 +74,7 @@ def test_a_payment_that_has_begun_ends_though_both_accounts_are_frozen(
 def test_no_step_violates_the_new_settings_whenever_an_account_is_changed(
     protocol: Coordination, salary: int, payee: str, status: AccountStatus, limit: int
 ) -> None:
-    """Closing is rejected while a refund, a hold or a reserved amount could still arrive."""
+    """Closing is rejected while a refund, a release or a reserved credit could still arrive."""
     for after in range(12):
         for name in ("alice", "bob"):
             world = World(2)
@@ -94,7 +94,7 @@ def test_no_step_violates_the_new_settings_whenever_an_account_is_changed(
                 assert world.columns(ids[name]) == (0, 0, 0)
 
 
-def test_an_account_is_not_closed_while_a_refund_a_hold_or_a_payment_may_come() -> None:
+def test_an_account_is_not_closed_while_a_refund_a_release_or_a_payment_may_come() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0, dave=0)
     world.command(transfer(ids["carol"], ids["alice"], 30, "salary"))

@@ -40,7 +40,9 @@ def test_a_transfer_reaches_another_partition(protocol: Coordination) -> None:
 
 @ALL_PROTOCOLS
 @pytest.mark.parametrize("payee", ["bob", "nobody"])
-def test_the_journals_of_both_legs_record_the_reference(protocol: Coordination, payee: str) -> None:
+def test_the_journals_of_both_branches_record_the_reference(
+    protocol: Coordination, payee: str
+) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
     world.command(

@@ -6,8 +6,8 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     DUE_EVENTS_MAX,
-    HOLD_MS,
     RESEND_TICKS,
+    RESERVATION_MS,
     STEP_RESPONSE_TICKS_MAX,
     WAIT_MS_DEFAULT,
     WAITING_COMMANDS_MAX,
@@ -85,7 +85,7 @@ def test_a_transfer_is_aborted_if_a_partition_never_responds(protocol: Coordinat
     assert [type(event) for event in events] == [CoordinationTimedOut]
 
 
-def test_a_hold_is_not_available_and_expires_on_its_own() -> None:
+def test_a_reservation_is_not_available_and_expires_on_its_own() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
@@ -96,7 +96,7 @@ def test_a_hold_is_not_available_and_expires_on_its_own() -> None:
     other = world.account("other", 0)
     world.command(OpenAccount(other, "USD", 0))
     assert world.command(transfer(ids["alice"], other, 71, "t2")) == []
-    world.now_ms += HOLD_MS
+    world.now_ms += RESERVATION_MS
     (expired, done) = world.command(transfer(ids["alice"], other, 71, "t3"))
     assert expired == TransferFinished(
         ids["alice"], "t1", Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED
@@ -107,7 +107,7 @@ def test_a_hold_is_not_available_and_expires_on_its_own() -> None:
     world.check_settled()
 
 
-def test_a_capture_after_the_hold_expired_is_rejected_and_the_payee_gets_nothing() -> None:
+def test_a_confirmation_after_the_expiry_is_rejected_and_the_payee_gets_nothing() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     world.command(transfer(ids["alice"], ids["bob"], 30, protocol=Coordination.TCC))
@@ -116,7 +116,7 @@ def test_a_capture_after_the_hold_expired_is_rejected_and_the_payee_gets_nothing
         for each in world.bag
     ):
         world.deliver()
-    world.now_ms += HOLD_MS
+    world.now_ms += RESERVATION_MS
     world.settle()
     assert outcomes(world, ids["alice"]) == [Rejection.HOLD_EXPIRED]
     assert world.columns(ids["alice"]) == world.columns(ids["bob"]) == (0, 0, 0)
@@ -325,7 +325,7 @@ def test_a_command_that_waits_for_a_lock_is_forgotten_with_the_epoch() -> None:
     assert isinstance(done, TransferCompleted)
 
 
-def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
+def test_many_reservations_that_end_at_once_end_in_frames_of_bounded_size() -> None:
     world = World(2)
     ids = opened(world, bob=1)
     rich = world.account("rich-with-a-long-name-" + "x" * 30, 0)
@@ -336,7 +336,7 @@ def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
         world.command(transfer(rich, ids["bob"], 1, name, Coordination.TCC))
         world.step(0, TakeStep(Step.TRY_DEBIT, rich, ids["bob"], 1, "USD", name, COORDINATOR))
     world.bag.clear()
-    world.now_ms += HOLD_MS
+    world.now_ms += RESERVATION_MS
     epoch = world.machines[0].tip.epoch
     for _ in range(2):  # a frame may come late: each lets the time pass
         world.step(0, *[Tick(epoch) for _ in range(500)])
@@ -347,7 +347,7 @@ def test_many_holds_that_end_at_once_end_in_frames_of_bounded_size() -> None:
 
 def test_unfinished_coordinated_transfers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     protocol = Coordination.TCC
-    monkeypatch.setattr("writer.core.coordination.legs.DESTINATION_TRANSFERS_MAX", 10)
+    monkeypatch.setattr("writer.core.coordination.branches.DESTINATION_TRANSFERS_MAX", 10)
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0)
     sent = [transfer(ids["alice"], ids["bob"], 1, f"t{number}", protocol) for number in range(12)]

@@ -39,9 +39,9 @@ from tests.strategies import examples
 from tests.transfer_batches import batch_frame_of, queued
 from tests.writer.stories import outcome
 from tests.writer.world import World, changed, opened, outcomes, shake, transfer
-from writer.core.machine import CreditGroup, Machine, QueuedBatch, QueuedFrame
+from writer.core.machine import CreditCommitGroup, Machine, QueuedBatch, QueuedFrame
 from writer.core.snapshot import dump_state, load_state
-from writer.service.queue import Queued, next_group, queued_steps
+from writer.service.queue import Queued, next_commit_group, queued_steps
 
 EVERY_SIZE = pytest.mark.parametrize("count", [1, 3, 20], ids=["single", "rows", "columns"])
 
@@ -126,7 +126,7 @@ def test_deferred_transfers_are_not_stored_and_duplicates_have_no_reference() ->
     check_recoverable(world, 0)
 
 
-def test_a_retry_in_the_group_that_settles_its_batch_is_not_paid_again() -> None:
+def test_a_retry_in_the_commit_group_that_settles_its_batch_is_not_paid_again() -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1)
     transfers = payments(ids["alice"], ids["bob"], 20)
@@ -284,9 +284,9 @@ def test_waiting_ranges_of_all_senders_share_a_frame_that_is_dated_after_them() 
     steps: list[StepMessage] = [sent.message for sent in world.bag]
     buffer = deque[Queued](queued_steps(0, StepFrame("w", 1, [step], 9_000)) for step in steps)
     buffer.insert(1, queued(payments(ids["carol"], ids["bob"], 1)))
-    group = next_group(buffer)
-    assert isinstance(group, CreditGroup)
-    decision = world.machines[2].decide_credits(group.ranges, world.now_ms)
+    commit_group = next_commit_group(buffer)
+    assert isinstance(commit_group, CreditCommitGroup)
+    decision = world.machines[2].decide_credits(commit_group.ranges, world.now_ms)
     frame = decode_events(decision.data or b"")
     assert isinstance(frame, ReceivedBatch)
     assert ([received.sender for received in frame.ranges], frame.at_ms) == ([0, 1], 9_000)

@@ -92,9 +92,9 @@ class Writer:
         self._events(self.machine.open_epoch("writer", KEY, 1_000))
 
     def decide(self, commands: Sequence[Command], number: int) -> list[Event]:
-        group = [QueuedFrame(number, CommandFrame("proxy", number, [*commands]))]
-        stored = {name: self.files.get(name, b"") for name in self.machine.keys(group)}
-        return self._events(self.machine.decide(group, number, stored))
+        commit_group = [QueuedFrame(number, CommandFrame("proxy", number, [*commands]))]
+        stored = {name: self.files.get(name, b"") for name in self.machine.keys(commit_group)}
+        return self._events(self.machine.decide(commit_group, number, stored))
 
     def decide_batch(self, transfers: Sequence[Transfer], number: int) -> list[Event]:
         batched = queued(transfers, number)

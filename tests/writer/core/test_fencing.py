@@ -56,8 +56,8 @@ def recover(world: World, how: str) -> None:
 
 
 def is_decided(world: World, command: Command, number: int, sender_id: str = "proxy") -> bool:
-    group = [QueuedFrame(number, CommandFrame(sender_id, number, [command]))]
-    return world.machines[0].decide(group, world.now_ms, defaultdict(bytes)).data is not None
+    commit_group = [QueuedFrame(number, CommandFrame(sender_id, number, [command]))]
+    return world.machines[0].decide(commit_group, world.now_ms, defaultdict(bytes)).data is not None
 
 
 @pytest.mark.parametrize("recovery", ["none", "journal", "snapshot"])

@@ -230,8 +230,8 @@ def live(frames: list[list[ClientCommand]]) -> tuple[Machine, list[Decision]]:
     machine = new_machine()
     written = [machine.open_epoch("writer", KEY, 1_000)]
     for number, commands in enumerate(frames, 1):
-        group = [QueuedFrame(number, CommandFrame("proxy", number * 10, [*commands]))]
-        written.append(machine.decide(group, 1_000 + number, defaultdict(bytes)))
+        commit_group = [QueuedFrame(number, CommandFrame("proxy", number * 10, [*commands]))]
+        written.append(machine.decide(commit_group, 1_000 + number, defaultdict(bytes)))
     return machine, written
 
 
@@ -281,8 +281,8 @@ def test_grouping_frames_changes_no_outcome(
     events: list[Event] = []
     while queue:
         size = data.draw(st.integers(min_value=1, max_value=len(queue)))
-        group, queue = queue[:size], queue[size:]
-        events += events_of(grouped.decide(group, 2_000, defaultdict(bytes)))
+        commit_group, queue = queue[:size], queue[size:]
+        events += events_of(grouped.decide(commit_group, 2_000, defaultdict(bytes)))
     alone = [event for frame in written[1:] for event in events_of(frame)]
     assert events == alone
     assert posted(grouped) == posted(single)
@@ -303,7 +303,7 @@ def test_frames_of_a_deposed_writer_change_nothing(
     assert isinstance(machine.replay(frame_of(written[-1])), Unchained)
 
 
-def test_the_largest_group_of_commands_fits_into_a_message() -> None:
+def test_the_largest_commit_group_fits_into_a_message() -> None:
     """With the longest texts, and each command from another caller."""
     machine = new_machine()
     machine.open_epoch("writer", KEY, 1_000)

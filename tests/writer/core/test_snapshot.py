@@ -80,11 +80,11 @@ def test_a_restored_machine_equals_the_live_and_the_replayed_one(seed: int, roun
 def test_every_kind_of_state_is_in_a_snapshot() -> None:
     """Otherwise the property above would prove less than it seems to."""
     worlds = [busy_world(seed, 25) for seed in range(12)]
-    legs = [rules.legs for world in worlds for rules in world.partitions()]
+    branches = [rules.branches for world in worlds for rules in world.partitions()]
     assert any(rules.layer.reservations.locks for world in worlds for rules in world.partitions())
-    assert any(each.expired(2**62) for each in legs)
-    assert any(each.payers for each in legs)
-    assert any(each.payees for each in legs)
+    assert any(each.expired(2**62) for each in branches)
+    assert any(each.payers for each in branches)
+    assert any(each.payees for each in branches)
     assert any(rules.accounts.in_transit_minor for world in worlds for rules in world.partitions())
     assert any(rules.accounts.changed for world in worlds for rules in world.partitions())
     running = [each for world in worlds for each in world.coordinator().running.values()]

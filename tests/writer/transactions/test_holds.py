@@ -240,9 +240,9 @@ NEED_THE_FUNDS: dict[str, Callable[[Market], Command]] = {
 
 
 def back_up_expiries(market: Market, name: str = "ann") -> None:
-    """Let an account's hold of 70 become overdue behind two groups of other expiries."""
-    for group in "ab":
-        ids = (f"{group}{number}" for number in range(DUE_EVENTS_MAX))
+    """Let an account's hold of 70 become overdue behind two commit groups of other expiries."""
+    for prefix in "ab":
+        ids = (f"{prefix}{number}" for number in range(DUE_EVENTS_MAX))
         market.command(*(market.hold(1, each, LATER_MS - 1, name="yen") for each in ids))
     market.command(market.hold(70, expires_at_ms=LATER_MS, name=name))
     market.now_ms = LATER_MS

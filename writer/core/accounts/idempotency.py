@@ -1,8 +1,8 @@
 """The idempotency store: transfer outcomes keyed by `(from_account_id, transaction_id)`.
 
 This is the in-memory level of an LSM tree. New records stay in a memtable until they are flushed to
-a sorted run on disk. Before a group is decided, the service looks its keys up in the runs and
-passes the records in, so the core does no I/O.
+a sorted run on disk. Before a commit group is decided, the service looks its keys up in the runs
+and passes the records in, so the core does no I/O.
 
 A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
 (6) and outcome (1). Transactions and closed holds have records of the same shape. A `Tombstone`
@@ -215,10 +215,10 @@ class IdempotencyStore:
         self.memtable.add(records.view(np.uint8).reshape(-1, RECORD_BYTES))
 
     def insert_settled(self, records: Records, sequence: int) -> None:
-        """Record that transfers of a batch completed. This happens in the middle of a group."""
+        """Record that transfers of a batch completed, in the middle of a commit group."""
         count = len(records)
         self.insert_batch(records.copy(), np.full(count, sequence), np.zeros(count, np.uint8))
-        # A later command of the group may be a duplicate, whose key was prefetched as unused.
+        # A later command in the commit group may be a duplicate whose key was prefetched as unused.
         self.known |= self.memtable.find([key for key, found in self.known.items() if not found])
 
     # --- flushes and snapshots ---

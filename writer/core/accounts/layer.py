@@ -1,6 +1,6 @@
 """The parts of the account layer, on which the three engines are built.
 
-     outbox        transactions, holds        coordinator's legs
+     outbox        transactions, holds        coordinator's branches
         └───────────────────┼───────────────────────┘
       checks: may it pay, may it receive?   reservations   keys
                             │

@@ -1,1 +1,1 @@
-"""The engine for orchestration, TCC and 2PC: the coordinator, and the legs that it drives."""
+"""The engine for orchestration, TCC and 2PC: the coordinator, and the branches that it drives."""

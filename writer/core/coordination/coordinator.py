@@ -93,7 +93,7 @@ class Coordinator:
         """The same transfers, counted by the payee's partition."""
         self.unlocked: list[int] = []
         self._overdue: dict[IdempotencyKey, None] = {}
-        """Timed-out transfers, to abort once a group has capacity. Not derived from events."""
+        """Timed-out transfers, to abort once a commit group has room. Not derived from events."""
 
     @property
     def unfinished_count(self) -> int:

@@ -39,7 +39,7 @@ class Inboxes:
         self._layer = layer
         self._inboxes: dict[int, _Inbox] = {}
         self._owed: defaultdict[int, list[int]] = defaultdict(list)
-        """Sender → the offsets that its messages in the current group started at."""
+        """Sender → the offsets that its messages in the current commit group started at."""
 
     def next_offset(self, sender: int) -> int:
         """Return the only offset of a sender that can be applied now."""
@@ -89,7 +89,7 @@ class Inboxes:
         return [Outgoing(probe.sender, Resend(self._number, end))] if end < probe.end_offset else []
 
     def acknowledgements(self, sequence: int) -> list[Outgoing]:
-        """Return what is owed after a group, whose last event has this sequence."""
+        """Return what is owed after a commit group, whose last event has this sequence."""
         owed, self._owed = self._owed, defaultdict(list)
         return [
             Outgoing(sender, acknowledgement)

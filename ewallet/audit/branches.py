@@ -1,8 +1,8 @@
-"""Checks that the two legs of a transfer agree: orchestration, TCC, 2PC and early choreography.
+"""Checks that the two branches of a transfer agree: orchestration, TCC, 2PC and early choreography.
 
 The coordinator moves no money, but a restored wallet acts on its journal. So each step must
-have been requested there, and each response recorded there must be what a leg did. Only this part
-uses the wallet's own tables; the steps that move money are stated again here.
+have been requested there, and each response recorded there must be what a branch did. Only this
+part uses the wallet's own tables; the steps that move money are stated again here.
 """
 
 from collections import Counter
@@ -47,7 +47,7 @@ _PAYER_PATHS: Final[dict[Coordination, set[_Steps]]] = {
         (Step.ABORT_DEBIT,),
     },
 }
-"""Every whole series of steps that a leg can take. A leg may also reject its first step."""
+"""Every whole series of steps that a branch can take. A branch may also reject its first step."""
 _PAYEE_PATHS: Final[dict[Coordination, set[_Steps]]] = {
     Coordination.CHOREOGRAPHY: {(Step.CREDIT,)},
     Coordination.ORCHESTRATION: {(Step.CREDIT,)},
@@ -69,7 +69,7 @@ _COMPLETING: Final = frozenset({Step.COMPLETE, Step.COMMIT_DEBIT})
 
 
 class Transfer(Struct):
-    """A transfer of which a leg, or the coordinator, may take further steps."""
+    """A transfer of which a branch, or the coordinator, may take further steps."""
 
     content: Content
     coordination: Coordination
@@ -88,7 +88,7 @@ class Transfer(Struct):
 
     @property
     def is_coordinated(self) -> bool:
-        """Whether the legs take their steps at the coordinator's request."""
+        """Whether the branches take their steps at the coordinator's request."""
         return self.coordination is not Coordination.CHOREOGRAPHY
 
     @property
@@ -101,11 +101,11 @@ class Transfer(Struct):
 
     @property
     def is_prepared(self) -> bool:
-        """Whether the payer's leg has voted yes, and has not learned the outcome."""
+        """Whether the payer's branch has voted yes, and has not learned the outcome."""
         return not self.is_payer_done and self.payer_steps == (Step.PREPARE_DEBIT,)
 
 
-class Legs:
+class Branches:
     """The transfers in flight. Methods that take an event raise ViolationError."""
 
     def __init__(self, slots: SlotMap) -> None:
@@ -130,7 +130,7 @@ class Legs:
         self._transfers[key] = Transfer(content, event.coordination, _cause_ms(at))
 
     def step(self, at: Context, event: _StepEvent) -> Transfer:
-        """Advance a partition's leg, and return its transfer."""
+        """Advance a partition's branch, and return its transfer."""
         key = event.from_account_id, event.transaction_id
         transfer = self._transfers.get(key)
         rule = "credit" if event.step in _PAYING else "protocol"
@@ -187,7 +187,7 @@ class Legs:
         self._enter(at, transfer, PROTOCOLS[event.coordination].first_phase(*content[:2]))
 
     def record(self, at: Context, event: StepResponseRecorded | CoordinationTimedOut) -> None:
-        """Check a timeout, or match a response with what the leg did."""
+        """Check a timeout, or match a response with what the branch did."""
         transfer = self._transfers.get((event.from_account_id, event.transaction_id))
         phase = None if transfer is None else _phase_after(transfer, event)
         name = f"{event.transaction_id} from {event.from_account_id}"
@@ -227,13 +227,13 @@ def _phase_after(
 
 
 def _reported_by(transfer: Transfer, response: StepResponseRecorded) -> Step | None:
-    """Return the leg's step that justifies a response, or None if it has taken none."""
+    """Return the branch's step that justifies a response, or None if it has taken none."""
     steps, is_done = transfer.payer_steps, transfer.is_payer_done
     if response.step in CREDIT_STEPS:
         steps, is_done = transfer.payee_steps, transfer.is_payee_done
     has_failed = is_done and not transfer.is_paid
     if response.reason is not None or response.step in ABORTING_STEPS:
-        return steps[-1] if has_failed and steps else None  # a failed leg needs no step to abort
+        return steps[-1] if has_failed and steps else None  # a failed branch needs no step to abort
     was_rejected = has_failed and steps == (response.step,)
     return response.step if response.step in steps and not was_rejected else None
 
@@ -244,14 +244,14 @@ def _impossible(event: _StepEvent, content: Content, steps: _Steps) -> str:
 
 
 def _is_early(transfer: Transfer, event: _StepEvent) -> bool:
-    """Return whether a step needs one that the other leg may still take."""
+    """Return whether a step needs one that the other branch may still take."""
     if event.step in _PAYING and isinstance(event, StepTaken):
         return not (transfer.is_payer_done or transfer.is_debited or transfer.is_prepared)
     return (event.step in _COMPLETING or event.step is Step.REFUND) and not transfer.is_payee_done
 
 
 def _advance_payee(transfer: Transfer, event: _StepEvent) -> bool:
-    """Record a step of the payee's leg, and return whether it is allowed."""
+    """Record a step of the payee's branch, and return whether it is allowed."""
     paths = _PAYEE_PATHS[transfer.coordination]
     steps = transfer.payee_steps = (*transfer.payee_steps, event.step)
     if transfer.is_payee_done or isinstance(event, TransferFinished) or not _begins(steps, paths):
@@ -264,7 +264,7 @@ def _advance_payee(transfer: Transfer, event: _StepEvent) -> bool:
 
 
 def _advance_payer(transfer: Transfer, event: _StepEvent) -> bool:
-    """Record a step of the payer's leg, and return whether it is allowed."""
+    """Record a step of the payer's branch, and return whether it is allowed."""
     paths = _PAYER_PATHS[transfer.coordination]
     steps = transfer.payer_steps = (*transfer.payer_steps, event.step)
     if transfer.is_payer_done or isinstance(event, StepRejected) or not _begins(steps, paths):

@@ -18,7 +18,7 @@ import orjson
 from contracts.limits import REPLAY_CHANGES_MAX
 from proxy.live.messages import AccountMessage
 
-OUTBOX_BYTES_MAX: Final = 64 * 1_024
+SEND_QUEUE_BYTES_MAX: Final = 64 * 1_024
 """High-water mark of the transport's buffer, at which writing pauses."""
 
 UNSENT_BYTES_MAX: Final = 16 * 1_024
@@ -26,7 +26,7 @@ UNSENT_BYTES_MAX: Final = 16 * 1_024
 would look stuck, and its pings would queue behind that data.
 """
 
-OUTBOX_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + 24
+SEND_QUEUE_UPDATES_MAX: Final = REPLAY_CHANGES_MAX + 24
 """Updates that may be queued: the longest replay of an account, plus headroom."""
 
 STUCK_S: Final = 10.0
@@ -73,7 +73,7 @@ class Update:
         return self._frames[is_conflated]
 
 
-class ClientOutbox:
+class SendQueue:
     """The outgoing messages of one client. The connection calls `pause` and `resume`."""
 
     def __init__(self, transport: asyncio.WriteTransport, on_stuck: Callable[[], None]) -> None:
@@ -88,7 +88,7 @@ class ClientOutbox:
         self._timer: asyncio.TimerHandle | None = None
         self._left = 0
         """Bytes in the buffer at the last check."""
-        transport.set_write_buffer_limits(high=OUTBOX_BYTES_MAX)
+        transport.set_write_buffer_limits(high=SEND_QUEUE_BYTES_MAX)
         if (sock := transport.get_extra_info("socket")) is not None:
             option = getattr(socket, "TCP_NOTSENT_LOWAT", _LINUX_NOTSENT_LOWAT)
             sock.setsockopt(socket.IPPROTO_TCP, option, UNSENT_BYTES_MAX)
@@ -99,7 +99,7 @@ class ClientOutbox:
             self.send(update.frame(is_conflated=False))
             return
         self._waiting.append((update, False))
-        if len(self._waiting) > OUTBOX_UPDATES_MAX:
+        if len(self._waiting) > SEND_QUEUE_UPDATES_MAX:
             self._conflate()
 
     def forget(self, account_id: str) -> None:

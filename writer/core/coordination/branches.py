@@ -1,7 +1,7 @@
-"""One partition's legs of the cross-partition transfers that take individual steps.
+"""One partition's branches of the cross-partition transfers that take individual steps.
 
-This module owns the unfinished legs; the tables in `contracts.protocols` define what steps do to
-them. Ordering and time are left to the partition and the machine.
+This module owns the unfinished branches; the tables in `contracts.protocols` define what steps do
+to them. Ordering and time are left to the partition and the machine.
 """
 
 from collections import Counter
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import COORDINATED, CREDIT_STEPS, Coordination, Step
 from contracts.identifiers import IdempotencyKey
-from contracts.limits import DESTINATION_TRANSFERS_MAX, DUE_EVENTS_MAX, HOLD_MS
+from contracts.limits import DESTINATION_TRANSFERS_MAX, DUE_EVENTS_MAX, RESERVATION_MS
 from contracts.messages.commands import Transfer
 from contracts.messages.events import (
     Event,
@@ -25,9 +25,9 @@ from contracts.messages.events import (
 )
 from contracts.messages.steps import Coordinate, StepResponse, TakeStep
 from contracts.partitions import COORDINATOR
-from contracts.postings import LegEvent, leg_postings, move_of
+from contracts.postings import BranchEvent, branch_postings, move_of
 from contracts.protocols import ABORTING_STEPS, ALREADY_TAKEN, MOVES, PROTOCOLS
-from contracts.protocols.lifecycle import FINAL, LegState, Move
+from contracts.protocols.lifecycle import FINAL, BranchState, Move
 from contracts.rejections import Rejection
 from writer.core.accounts.checks import Verdict
 from writer.core.accounts.keys import content_of, key_of
@@ -37,19 +37,19 @@ from writer.core.accounts.shortfalls import debit_of
 from writer.core.rules import Awaits, Blocked, Outgoing, Wait
 
 _PAYER_RESERVES: Final = {
-    LegState.DEBITED: Kind.POSTED_DEBIT,
-    LegState.HELD: Kind.HELD_DEBIT,
-    LegState.LOCKED: Kind.DEBIT_VOTE,
+    BranchState.DEBITED: Kind.POSTED_DEBIT,
+    BranchState.HELD: Kind.HELD_DEBIT,
+    BranchState.LOCKED: Kind.DEBIT_VOTE,
 }
-_PAYEE_RESERVES: Final = {LegState.RESERVED: Kind.CREDIT, LegState.LOCKED: Kind.CREDIT_VOTE}
-"""What each leg sets aside on its account, by its state."""
+_PAYEE_RESERVES: Final = {BranchState.RESERVED: Kind.CREDIT, BranchState.LOCKED: Kind.CREDIT_VOTE}
+"""What each branch sets aside on its account, by its state."""
 
 Destination = tuple[int, bool]
 """The payee's partition, and whether the coordinator is needed."""
 
 
-class Leg(Struct, array_like=True):
-    """One leg of an unfinished transfer. The payee's needs to know no more than this."""
+class Branch(Struct, array_like=True):
+    """One branch of an unfinished transfer. The payee's needs to know no more than this."""
 
     from_account_id: str
     to_account_id: str
@@ -57,11 +57,11 @@ class Leg(Struct, array_like=True):
     currency: str
     transaction_id: str
     reference: str
-    state: LegState
+    state: BranchState
 
 
-class PayerLeg(Leg):
-    """The leg that claims a transfer's idempotency key, and has its outcome."""
+class PayerBranch(Branch):
+    """The branch that claims a transfer's idempotency key, and has its outcome."""
 
     coordination: Coordination
     started_at_ms: int
@@ -72,46 +72,46 @@ class PayerLeg(Leg):
 class _Snapshot(Struct, frozen=True, array_like=True):
     """The state in a snapshot."""
 
-    payers: list[PayerLeg]
-    payees: list[Leg]
-    hold_ends_ms: list[tuple[IdempotencyKey, int]]
+    payers: list[PayerBranch]
+    payees: list[Branch]
+    reservation_ends_ms: list[tuple[IdempotencyKey, int]]
 
 
-class Legs:
-    """A partition's unfinished legs. They post to its accounts and end in its idempotency store."""
+class Branches:
+    """A partition's unfinished branches. They post to accounts and end in the idempotency store."""
 
     def __init__(self, layer: AccountLayer) -> None:
         self._layer = layer
         self._accounts = layer.accounts
         self._outcomes = layer.outcomes
         self._slots = layer.owners.slots
-        self.payers: dict[IdempotencyKey, PayerLeg] = {}
-        """Legs of transfers that started here, oldest first."""
-        self.payees: dict[IdempotencyKey, Leg] = {}
-        """Legs of transfers whose payee is here."""
+        self.payers: dict[IdempotencyKey, PayerBranch] = {}
+        """Branches of transfers that started here, oldest first."""
+        self.payees: dict[IdempotencyKey, Branch] = {}
+        """Branches of transfers whose payee is here."""
         self._counts = Counter[Destination]()
-        """The payers' legs, counted by destination."""
-        self._hold_ends_ms: dict[IdempotencyKey, int] = {}
-        """Hold expiry times, Unix ms. Sorted, because all holds have the same lifetime."""
+        """The payers' branches, counted by destination."""
+        self._reservation_ends_ms: dict[IdempotencyKey, int] = {}
+        """When reservations expire, Unix ms. Sorted, because all have the same lifetime."""
 
     @property
     def full(self) -> list[Destination]:
         """The destinations to which no more transfers can start."""
         return [to for to, count in self._counts.items() if count >= DESTINATION_TRANSFERS_MAX]
 
-    def _find(self, key: IdempotencyKey) -> Leg | None:
+    def _find(self, key: IdempotencyKey) -> Branch | None:
         return self.payers.get(key) or self.payees.get(key)
 
-    def _destination(self, transfer: Transfer | PayerLeg) -> Destination:
+    def _destination(self, transfer: Transfer | PayerBranch) -> Destination:
         payee = self._slots.partition_of(transfer.to_account_id)
         return payee, transfer.coordination in COORDINATED
 
     # --- decide ---
 
     def expired(self, at_ms: int) -> list[Event]:
-        """Return the events that end expired holds, DUE_EVENTS_MAX at most."""
+        """Return the events that end expired reservations, DUE_EVENTS_MAX at most."""
         events: list[Event] = []
-        for key, ends_ms in islice(self._hold_ends_ms.items(), DUE_EVENTS_MAX):
+        for key, ends_ms in islice(self._reservation_ends_ms.items(), DUE_EVENTS_MAX):
             if ends_ms > at_ms:
                 break
             events.append(TransferFinished(*key, Step.EXPIRE_DEBIT, Rejection.HOLD_EXPIRED))
@@ -132,7 +132,7 @@ class Legs:
         """Return the event that a step causes, or None if it was already taken or rejected."""
         state = self._state(request)
         move = MOVES.get((state, request.step))
-        if move is None or (state is LegState.ABSENT and self._outcomes.find(*key_of(request))):
+        if move is None or (state is BranchState.ABSENT and self._outcomes.find(*key_of(request))):
             return None
         reason = self._check(request, move) if move.may_be_rejected else None
         if isinstance(reason, Wait):
@@ -143,13 +143,13 @@ class Legs:
         elif reason is not None:
             return TransferFinished(*key_of(request), request.step, reason)
         elif move.to in FINAL:
-            aborts = move.to is LegState.UNDONE
+            aborts = move.to is BranchState.UNDONE
             assert aborts == (request.reason is not None), "an abort has a reason"
             return TransferFinished(*key_of(request), request.step, request.reason)
         return StepTaken(request.step, *content_of(request), request.reference)
 
     def _check(self, request: TakeStep, move: Move) -> Verdict:
-        """Check a leg's first step. Later ones take nothing that a 2PC vote could rely on."""
+        """Check a branch's first step. Later ones take nothing that a 2PC vote could rely on."""
         checks, payee_id = self._layer.checks, request.to_account_id
         if not move.receives:
             return checks.debit(debit_of(request), _PAYER_RESERVES[move.to])
@@ -163,10 +163,13 @@ class Legs:
 
         Only a choreography that an earlier version left unfinished gets responses here.
         """
-        leg = self.payers.get(key_of(response))
-        if leg is None or PROTOCOLS[leg.coordination].requests.get(leg.state) is not response.step:
+        branch = self.payers.get(key_of(response))
+        if (
+            branch is None
+            or PROTOCOLS[branch.coordination].requests.get(branch.state) is not response.step
+        ):
             return None
-        step = PROTOCOLS[leg.coordination].reactions[response.step, response.reason is None]
+        step = PROTOCOLS[branch.coordination].reactions[response.step, response.reason is None]
         return TransferFinished(*key_of(response), step, response.reason)
 
     def respond(self, request: TakeStep, event: Event | None) -> StepResponse | None:
@@ -193,97 +196,101 @@ class Legs:
             return StepResponse(request.step, *key_of(request), None) if outcome.reason else None
         return StepResponse(request.step, *key_of(request), outcome.reason)
 
-    def _state(self, request: TakeStep) -> LegState:
-        leg = self._find(key_of(request))
-        return LegState.ABSENT if leg is None else leg.state
+    def _state(self, request: TakeStep) -> BranchState:
+        branch = self._find(key_of(request))
+        return BranchState.ABSENT if branch is None else branch.state
 
-    def requests_of(self, legs: Iterable[PayerLeg]) -> list[Outgoing]:
-        """Return the requests that these legs send in their current states."""
+    def requests_of(self, branches: Iterable[PayerBranch]) -> list[Outgoing]:
+        """Return the requests that these branches send in their current states."""
         requests = []
-        for leg in legs:
-            step = PROTOCOLS[leg.coordination].requests.get(leg.state)
+        for branch in branches:
+            step = PROTOCOLS[branch.coordination].requests.get(branch.state)
             if step is not None:
                 reply_to = self._layer.owners.partition
-                request = TakeStep(step, *content_of(leg), reply_to, reference=leg.reference)
-                requests.append(Outgoing(self._slots.partition_of(leg.to_account_id), request))
-            elif leg.state is LegState.STARTED:
-                message = Coordinate(*content_of(leg), leg.coordination, leg.reference)
+                request = TakeStep(step, *content_of(branch), reply_to, reference=branch.reference)
+                requests.append(Outgoing(self._slots.partition_of(branch.to_account_id), request))
+            elif branch.state is BranchState.STARTED:
+                message = Coordinate(*content_of(branch), branch.coordination, branch.reference)
                 requests.append(Outgoing(COORDINATOR, message))
         return requests
 
     # --- evolve ---
 
     def start(self, event: TransferStarted, at_ms: int) -> None:
-        """Begin the payer's leg."""
+        """Begin the payer's branch."""
         state = self._post(event, None)
-        self._add(PayerLeg(*content_of(event), event.reference, state, event.coordination, at_ms))
+        self._add(
+            PayerBranch(*content_of(event), event.reference, state, event.coordination, at_ms)
+        )
 
     def apply_step(self, event: StepTaken, sequence: int, at_ms: int) -> None:
-        """Apply a step to either leg. The payee's leg may begin or end with it."""
+        """Apply a step to either branch. The payee's branch may begin or end with it."""
         key = key_of(event)
-        leg = self._find(key)
-        state = self._post(event, leg)
+        branch = self._find(key)
+        state = self._post(event, branch)
         if state in FINAL:
-            assert key not in self.payers, "a payer's leg ends with the transfer"
+            assert key not in self.payers, "a payer's branch ends with the transfer"
             self.payees.pop(key, None)
-            aborted = state is LegState.UNDONE
+            aborted = state is BranchState.UNDONE
             self._outcomes.insert(event, sequence, Rejection.CANCELLED if aborted else None)
             return
-        if leg is None:
-            leg = self.payees[key] = Leg(*content_of(event), event.reference, state)
-        elif isinstance(leg, PayerLeg):
-            leg.ticks = 0
-        leg.state = state
-        self._reserve(leg, sequence)
-        if state is LegState.HELD:
-            self._hold_ends_ms[key] = at_ms + HOLD_MS
+        if branch is None:
+            branch = self.payees[key] = Branch(*content_of(event), event.reference, state)
+        elif isinstance(branch, PayerBranch):
+            branch.ticks = 0
+        branch.state = state
+        self._reserve(branch, sequence)
+        if state is BranchState.HELD:
+            self._reservation_ends_ms[key] = at_ms + RESERVATION_MS
 
     def finish(self, event: TransferFinished, sequence: int) -> None:
-        """End the payer's leg, and with it the transfer."""
+        """End the payer's branch, and with it the transfer."""
         key = key_of(event)
-        leg = self.payers.pop(key)
-        state = self._post(event, leg)
+        branch = self.payers.pop(key)
+        state = self._post(event, branch)
         assert state in FINAL, "a transfer ends with a last step"
-        self._counts[self._destination(leg)] -= 1
+        self._counts[self._destination(branch)] -= 1
         self._layer.keys.finish(key, sequence, event.reason)
 
-    def _add(self, leg: PayerLeg) -> None:
-        self.payers[key_of(leg)] = leg
-        self._counts[self._destination(leg)] += 1
-        self._layer.keys.claim(key_of(leg), self._outcomes.content(leg))
-        self._reserve(leg, 0)
+    def _add(self, branch: PayerBranch) -> None:
+        self.payers[key_of(branch)] = branch
+        self._counts[self._destination(branch)] += 1
+        self._layer.keys.claim(key_of(branch), self._outcomes.content(branch))
+        self._reserve(branch, 0)
 
-    def _post(self, event: LegEvent, leg: Leg | None) -> LegState:
-        """Apply an event's postings, end the leg's reservation, and return its new state."""
-        self._accounts.post(leg_postings(event, leg))
-        state = move_of(event, leg).to
-        if leg is not None and (reservation := self._reservation(leg)):
-            self._layer.reservations.remove(*reservation, is_undone=state is LegState.UNDONE)
-            self._hold_ends_ms.pop(key_of(leg), None)
+    def _post(self, event: BranchEvent, branch: Branch | None) -> BranchState:
+        """Apply an event's postings, end the branch's reservation, and return its new state."""
+        self._accounts.post(branch_postings(event, branch))
+        state = move_of(event, branch).to
+        if branch is not None and (reservation := self._reservation(branch)):
+            self._layer.reservations.remove(*reservation, is_undone=state is BranchState.UNDONE)
+            self._reservation_ends_ms.pop(key_of(branch), None)
         return state
 
-    def _reserve(self, leg: Leg, sequence: int) -> None:
-        """Record what a leg sets aside in its current state. `sequence` is 0 if it is long past."""
-        if reservation := self._reservation(leg):
+    def _reserve(self, branch: Branch, sequence: int) -> None:
+        """Record what a branch sets aside in its state. `sequence` is 0 if it is long past."""
+        if reservation := self._reservation(branch):
             self._layer.reservations.add(*reservation, sequence)
 
-    def _reservation(self, leg: Leg) -> tuple[Kind, int, int, IdempotencyKey] | None:
-        """Return the kind, account, amount and key of what a leg sets aside, if anything."""
-        is_payers = isinstance(leg, PayerLeg)
-        kind = (_PAYER_RESERVES if is_payers else _PAYEE_RESERVES).get(leg.state)
+    def _reservation(self, branch: Branch) -> tuple[Kind, int, int, IdempotencyKey] | None:
+        """Return the kind, account, amount and key of what a branch sets aside, if anything."""
+        is_payers = isinstance(branch, PayerBranch)
+        kind = (_PAYER_RESERVES if is_payers else _PAYEE_RESERVES).get(branch.state)
         if kind is None:
             return None
-        account = self._accounts.numbers[leg.from_account_id if is_payers else leg.to_account_id]
-        return kind, account, leg.amount_minor, key_of(leg)
+        account = self._accounts.numbers[
+            branch.from_account_id if is_payers else branch.to_account_id
+        ]
+        return kind, account, branch.amount_minor, key_of(branch)
 
     # --- snapshots ---
 
     def dump_state(self) -> Iterator[bytes]:
-        """Return one lazily encoded chunk. Legs are mutable, so they are copied now."""
+        """Return one lazily encoded chunk. Branches are mutable, so they are copied now."""
         frozen = _Snapshot(
-            payers=[replace(leg, ticks=0) for leg in self.payers.values()],
+            payers=[replace(branch, ticks=0) for branch in self.payers.values()],
             payees=[*map(replace, self.payees.values())],
-            hold_ends_ms=[*self._hold_ends_ms.items()],
+            reservation_ends_ms=[*self._reservation_ends_ms.items()],
         )
         return map(msgpack.encode, [frozen])
 
@@ -292,7 +299,7 @@ class Legs:
         frozen = msgpack.decode(chunk, type=_Snapshot)
         for payers in frozen.payers:
             self._add(payers)
-        for leg in frozen.payees:
-            self.payees[key_of(leg)] = leg
-            self._reserve(leg, 0)
-        self._hold_ends_ms.update(frozen.hold_ends_ms)
+        for branch in frozen.payees:
+            self.payees[key_of(branch)] = branch
+            self._reserve(branch, 0)
+        self._reservation_ends_ms.update(frozen.reservation_ends_ms)

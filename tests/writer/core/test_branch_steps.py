@@ -97,7 +97,7 @@ async def test_a_stall_produces_only_one_tick(
     connection = divided.server.connect()
     requests = await divided.credits([])
     async with leading(divided, "w", connection), asyncio.timeout(DEADLINE_S):
-        acknowledge = hold_acknowledgement(connection, monkeypatch)
+        acknowledge = delay_acknowledgement(connection, monkeypatch)
         await divided.send(CROSSING)
         await divided.until(TransferSent, 1)
         await asyncio.sleep(2 * RESEND_TICKS * TICK_MS / 1_000)
@@ -109,7 +109,7 @@ async def test_a_stall_produces_only_one_tick(
         assert await requests.get() == Probe(0, 0, 1)
 
 
-def hold_acknowledgement(
+def delay_acknowledgement(
     connection: MemoryBroker, monkeypatch: pytest.MonkeyPatch
 ) -> asyncio.Event:
     """Store the next frames and acknowledge them only after the event."""
@@ -119,11 +119,11 @@ def hold_acknowledgement(
         await acknowledge.wait()
         return await stored
 
-    async def hold(subject: str, data: bytes, **options: Any) -> asyncio.Task[int]:
+    async def delay(subject: str, data: bytes, **options: Any) -> asyncio.Task[int]:
         stored = await append(subject, data, **options)
         return asyncio.create_task(tell(stored))
 
-    monkeypatch.setattr(connection, "append", hold)
+    monkeypatch.setattr(connection, "append", delay)
     return acknowledge
 
 

@@ -1,7 +1,7 @@
 """Audits money movement: applies the start, steps and end of each transfer to the books.
 
-Each event moves one leg of a transfer through a transition in `lifecycles`, which the books and the
-coordinator's journal must permit at that point.
+Each event moves one branch of a transfer through a transition in `lifecycles`, which the books and
+the coordinator's journal must permit at that point.
 """
 
 from collections import Counter
@@ -32,8 +32,8 @@ _PAID = Effect("paid", posted=-1)
 _CREDITED = Effect("credited", posted=1)
 
 
-class Legs:
-    """Tracks both legs of every transfer."""
+class Branches:
+    """Tracks both branches of every transfer."""
 
     def __init__(
         self, books: Books, coordinations: Coordinations, slots: SlotMap, cases: Counter[str]
@@ -119,7 +119,7 @@ class Legs:
     # --- events of steps ---
 
     def finished(self, event: TransferFinished, position: Position) -> None:
-        """Record the end of the payer's leg, and with it of the transfer."""
+        """Record the end of the payer's branch, and with it of the transfer."""
         transfer = self._started_transfer(event.from_account_id, event.transaction_id, event.step)
         check(transfer.ending is None, f"{transfer.key} ends twice")
         owner = self._slots.partition_of(transfer.content[0])
@@ -131,13 +131,13 @@ class Legs:
         else:
             self._coordinations.check_ending(transfer, event, position)
             self._move_payer(transfer, event.step, position)
-        check(transfer.payer in ENDED, "an outcome before the payer's leg has ended")
+        check(transfer.payer in ENDED, "an outcome before the payer's branch has ended")
         check((transfer.payer == "paid") == (event.reason is None), "the reason does not match")
         _note_taken(transfer.payer_steps, event.step, position, event.reason)
         self._end(transfer, event.reason, position)
 
     def taken(self, event: StepTaken, position: Position) -> None:
-        """Record a step that doesn't end the payer's leg."""
+        """Record a step that doesn't end the payer's branch."""
         transfer = self._stepped(event, position)
         if event.step in FIRST_STEPS or event.step is Step.CREDIT:
             self._check_rejection(transfer, event.step, None)
@@ -146,14 +146,14 @@ class Legs:
             _note_taken(transfer.payee_steps, event.step, position, None)
         else:
             self._move_payer(transfer, event.step, position)
-            check(transfer.payer not in ENDED, "the payer's leg ended without an outcome")
+            check(transfer.payer not in ENDED, "the payer's branch ended without an outcome")
             transfer.held_at_ms = position.at_ms
             _note_taken(transfer.payer_steps, event.step, position, None)
 
     def rejected(self, event: StepRejected, position: Position) -> None:
-        """Record that the payee's leg rejected its first step."""
+        """Record that the payee's branch rejected its first step."""
         transfer = self._stepped(event, position)
-        check(event.step in CREDIT_STEPS, "only the payee's leg rejects with this event")
+        check(event.step in CREDIT_STEPS, "only the payee's branch rejects with this event")
         self._check_rejection(transfer, event.step, event.reason)
         check(transfer.payee == "absent", f"rejected in state {transfer.payee}")
         transfer.payee = "rejected"
@@ -194,7 +194,7 @@ class Legs:
         self._cases[HOLD_EXPIRED] += step is Step.EXPIRE_DEBIT
         effect = PAYER.get((transfer.payer, step))
         if effect is None:
-            raise InvariantError(f"the payer's leg is {transfer.payer}")
+            raise InvariantError(f"the payer's branch is {transfer.payer}")
         before, lock = transfer.in_transit_minor, transfer.payer == "locked"
         transfer.payer = effect.to
         self._move(transfer, transfer.content[0], effect, position, was_locked=lock)
@@ -204,7 +204,7 @@ class Legs:
         self._cases[EMPTY_CANCEL] += step in CANCELS and transfer.payee == "absent"
         effect = PAYEE.get((transfer.payee, step))
         if effect is None:
-            raise InvariantError(f"the payee's leg is {transfer.payee}")
+            raise InvariantError(f"the payee's branch is {transfer.payee}")
         before, lock = transfer.in_transit_minor, transfer.payee == "locked"
         transfer.payee = effect.to
         self._move(transfer, transfer.content[1], effect, position, was_locked=lock)
