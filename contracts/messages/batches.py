@@ -233,9 +233,13 @@ class Outcomes(StrictStruct, frozen=True):
 
     @property
     def final_codes(self) -> bytes:
-        """`codes`, with each DUPLICATE replaced by the code of the original outcome."""
+        """`codes`, with each DUPLICATE replaced by the code of the original outcome.
+
+        Empty only if the whole batch completed, without a deferred transfer. A proxy of release 1.0
+        ignores `stored`, and would report the deferred transfers as completed too.
+        """
         if not self.first_codes:
-            return self.codes
+            return self.codes or bytes([COMPLETED]) * int.from_bytes(self.stored).bit_count()
         codes = np.frombuffer(self.codes, np.uint8).copy()
         codes[codes == DUPLICATE] = np.frombuffer(self.first_codes, np.uint8)
         return codes.tobytes()
