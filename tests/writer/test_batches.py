@@ -1,6 +1,7 @@
 """A writer consumes batches of transfers from its queue."""
 
 import asyncio
+import itertools
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -16,7 +17,9 @@ from contracts.messages.events import (
     StepTaken,
     TransferCompleted,
     TransferDeduplicated,
+    TransferDeferred,
     TransferForbidden,
+    TransferRejected,
     TransferSent,
 )
 from contracts.messages.frames import TRANSFER_BATCH
@@ -81,6 +84,26 @@ async def test_a_batch_spends_what_expired_holds_release_but_waits_for_them_only
         await world.until(TransferCompleted, 1)
     kinds = [type(event) for event in world.events()]
     assert kinds[: kinds.index(TransferCompleted)].count(HoldExpired) <= DUE_EVENTS_MAX
+
+
+async def test_a_steady_stream_of_expiries_does_not_defer_another_accounts_batch(
+    world: World,
+) -> None:
+    start_ms, count = 1_700_000_000_000, 100
+    world.clock = Clock(lambda: 0, lambda: (start_ms - 1) * 1_000_000)
+    async with world.writer():
+        await world.send(OpenAccount("a", "USD", 1), OpenAccount("b", "USD", count))
+        await world.send(PlaceHold("a", "kept", 1))
+        await world.send(*(PlaceHold("b", f"h{ms}", 1, start_ms + ms) for ms in range(count)))
+        await world.until(HoldPlaced, count + 1)
+    await send_batch(world, [transfer("t")], 1)
+    readings_ns = itertools.count(start_ms * 1_000_000, 1_000_000)  # a hold expires at each
+    world.clock = Clock(readings_ns.__next__, readings_ns.__next__)
+    async with world.writer():
+        await world.until(HoldExpired, count)
+    kinds = [type(event) for event in world.events()]
+    assert TransferRejected in kinds
+    assert TransferDeferred not in kinds
 
 
 async def test_a_quiet_partition_releases_a_backlog_of_expired_holds_without_waiting_for_ticks(

@@ -83,8 +83,8 @@ class Leader:
         self._taken = asyncio.Event()
         """Set when a commit group is taken from the buffer."""
         self._is_tick_due = False
-        self._postponed = 0
-        """Queue sequence of the latest batch that waited for holds to expire."""
+        self._postponed: dict[int, int] = {}
+        """Queue sequence of the latest batch that waited for holds to expire → when, Unix ms."""
 
     @property
     def epoch(self) -> int:
@@ -244,11 +244,12 @@ class Leader:
         if isinstance(commit_group, QueuedBatch):
             # Like a single transfer, a batch can spend what expired holds release. It waits for
             # them only once, or a steady stream of expiries would starve it.
-            if machine.may_expire_holds(now_ms) and commit_group.sequence != self._postponed:
-                self._postponed = commit_group.sequence
+            if machine.may_expire_holds(now_ms) and commit_group.sequence not in self._postponed:
+                self._postponed = {commit_group.sequence: now_ms}
                 self._buffer.appendleft(commit_group)
                 return machine.decide([], now_ms, {})
-            batch = machine.batch(commit_group, now_ms)
+            # It keeps that time. By now more holds may be overdue, and would defer its rejections.
+            batch = machine.batch(commit_group, self._postponed.pop(commit_group.sequence, now_ms))
             stored = self._snapshots.find(batch.records["key"])
             decision = machine.decide_batch(commit_group, batch, stored)
             if decision is not None:
