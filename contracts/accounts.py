@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.batches import Numbers
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits
 from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.postings import (
     IN_TRANSIT,
@@ -26,6 +26,7 @@ from contracts.postings import (
     total_minor,
 )
 from contracts.protocols.lifecycle import Move
+from contracts.spending import Spending
 from contracts.totals import BalanceSums, Totals
 
 _CHUNK_ACCOUNTS: Final = 1_024
@@ -40,6 +41,7 @@ class AccountSettings(Struct, frozen=True, array_like=True):
     status: AccountStatus
     sequence: int
     """Sequence of the event that opened the account or last changed its settings."""
+    limits: Limits = NO_LIMITS
 
 
 class _Columns(Struct, frozen=True, array_like=True):
@@ -61,6 +63,7 @@ class _Columns(Struct, frozen=True, array_like=True):
     owners: list[str]
     changed: dict[int, AccountSettings]
     """Current settings of the accounts that have changed since they were opened."""
+    opening_limits: dict[int, Limits]
 
 
 class Accounts:
@@ -86,7 +89,7 @@ class Accounts:
         """For each account an index into `currencies`."""
         self.owner: list[str] = []
         self.posted_minor = array("q")
-        """Posted balances, from -overdraft_limit to 2^63 - 1."""
+        """Posted balances, up to 2^63 - 1. Only a forced debit takes one below its overdraft."""
         self.held_minor = array("q")
         """Amounts on hold."""
         self.incoming_minor = array("q")
@@ -99,6 +102,12 @@ class Accounts:
         self.limit_minor = array("q")
         """Current overdraft limits. With `_statuses`, this is `changed` as columns, for batches."""
         self._statuses = array("B")
+        self._opening_limits: dict[int, Limits] = {}
+        """The limits of the accounts that were opened with any."""
+        self.limits: dict[int, Limits] = {}
+        """The current limits of the accounts that have any."""
+        self.spending = Spending()
+        """Its owner applies events to it; opening and changing an account does so by itself."""
         self.in_transit_minor: dict[str, int] = {}
         """Balance of the clearing account by currency. With all posted balances it sums to 0."""
 
@@ -120,18 +129,26 @@ class Accounts:
         self._statuses.append(AccountStatus.OPEN)
         self.opened_sequence.append(sequence)
         self.opened_at_ms.append(at_ms)
+        if opened.limits != NO_LIMITS:
+            self._opening_limits[len(self) - 1] = self.limits[len(self) - 1] = opened.limits
+            self.spending.set_limit(opened.account_id, opened.limits.spending, sequence)
 
     def change(self, changed: AccountChanged, sequence: int) -> None:
         """Replace an account's settings."""
         settings = AccountSettings(
-            changed.owner, changed.overdraft_limit_minor, changed.status, sequence
+            changed.owner, changed.overdraft_limit_minor, changed.status, sequence, changed.limits
         )
         self._set(self.numbers[changed.account_id], settings)
+        self.spending.set_limit(changed.account_id, changed.limits.spending, sequence)
 
     def _set(self, number: int, settings: AccountSettings) -> None:
         self.changed[number] = settings
         self.limit_minor[number] = settings.overdraft_limit_minor
         self._statuses[number] = settings.status
+        if settings.limits == NO_LIMITS:
+            self.limits.pop(number, None)
+        else:
+            self.limits[number] = settings.limits
 
     def currency(self, number: int) -> str:
         """Return the currency of an account."""
@@ -154,6 +171,7 @@ class Accounts:
             self.overdraft_limit_minor[number],
             AccountStatus.OPEN,
             self.opened_sequence[number],
+            self._opening_limits.get(number, NO_LIMITS),
         )
 
     def current_owner(self, number: int) -> str:
@@ -167,7 +185,7 @@ class Accounts:
     def available_minor(self, number: int) -> int:
         """Return the amount an account can pay: posted - held + overdraft limit.
 
-        It can be up to 2^64 - 2.
+        It can be up to 2^64 - 2, and is negative only after a forced debit.
         """
         return self.posted_minor[number] - self.held_minor[number] + self.limit_minor[number]
 
@@ -175,8 +193,11 @@ class Accounts:
         """Return the amount an account can receive before its balance overflows 64 bits."""
         return AMOUNT_MINOR_MAX - self.posted_minor[number] - self.incoming_minor[number]
 
-    def post(self, postings: Postings) -> None:
-        """Apply the postings of one event. The writer has checked that they fit."""
+    def post(self, postings: Postings, *, is_forced: bool = False) -> None:
+        """Apply the postings of one event. The writer has checked that they fit.
+
+        Only an event that `is_forced` may take an account below its limit, or further below it.
+        """
         for posting in postings:
             if posting.account_id is IN_TRANSIT:
                 self._post_in_transit(posting.currency, posting.posted_minor)
@@ -189,8 +210,12 @@ class Accounts:
             self.incoming_minor[number] = incoming
             assert held >= 0 <= incoming, "only amounts that were set aside are released"
             if self._checks_limits:
-                available, headroom = self.available_minor(number), self.headroom_minor(number)
-                assert available >= 0 <= headroom, "no account passes a limit"
+                assert self.headroom_minor(number) >= 0, "no account passes a limit"
+                assert (
+                    self.available_minor(number) >= 0
+                    or is_forced
+                    or _available_change(postings, posting.account_id) >= 0
+                ), "no account passes a limit"
 
     def post_transfer(self, payer: int, payee: int, amount_minor: int) -> None:
         """Apply `transfer_postings` without allocating them, which would cost readers a fifth."""
@@ -216,8 +241,9 @@ class Accounts:
             self._add(number, change_minor)
             self._post_in_transit(self.currency(number), -change_minor)
             if self._checks_limits:
-                available, headroom = self.available_minor(number), self.headroom_minor(number)
-                assert available >= 0 <= headroom, "no account passes a limit"
+                has_funds = change_minor > 0 or self.available_minor(number) >= 0
+                assert has_funds, "no account passes a limit"
+                assert self.headroom_minor(number) >= 0, "no account passes a limit"
 
     def _add(self, number: int, change_minor: int) -> None:
         """Change a posted balance, and the totals with it."""
@@ -256,7 +282,7 @@ class Accounts:
             changes_minor = move.posted * amounts_minor
             self._add_columns(numbers, changes_minor)
             self._post_in_transit(self.currency(int(numbers[0])), in_transit_change(changes_minor))
-            assert not self._checks_limits or self._within_limits(numbers), (
+            assert not self._checks_limits or self._within_limits(numbers, changes_minor), (
                 "no account passes a limit"
             )
 
@@ -278,10 +304,23 @@ class Accounts:
         is_known = numbers >= 0
         assert changes_minor.sum() == 0, "no money is made or lost"
         assert not changes_minor[~is_known].any(), "only accounts that were opened have money"
-        known = numbers[is_known]
         moved = np.flatnonzero(changes_minor)  # the others may be in another currency
         self._add_columns(numbers[moved], changes_minor[moved])
-        assert not self._checks_limits or self._within_limits(known), "no account passes a limit"
+        assert not self._checks_limits or self._within_limits(
+            numbers[moved], changes_minor[moved]
+        ), "no account passes a limit"
+
+    def count_spending(
+        self, payers: Numbers, amounts_minor: Numbers, first_sequence: int, at_ms: int
+    ) -> None:
+        """Count the debits of a batch that begins at `first_sequence` against spending limits."""
+        if not self.spending.windows:
+            return
+        numbers, indexes = np.unique(payers, return_inverse=True)
+        sums = np.zeros(len(numbers), np.int64)  # only a payer without a limit can overflow
+        np.add.at(sums, indexes, amounts_minor)
+        for number, sum_minor in zip(numbers.tolist(), sums.tolist(), strict=True):
+            self.spending.count(self.account_ids[number], sum_minor, first_sequence, at_ms)
 
     def _add_columns(self, numbers: Numbers, changes_minor: Numbers) -> None:
         """Apply `_add` for each pair of account and change. The accounts share a currency."""
@@ -309,11 +348,12 @@ class Accounts:
             for number, currency in enumerate(self.currencies)
         }
 
-    def _within_limits(self, numbers: Numbers) -> bool:
-        """Return whether no account is below its overdraft limit, or lacks reserved headroom."""
+    def _within_limits(self, numbers: Numbers, changes_minor: Numbers) -> bool:
+        """Return whether these changes left every account its headroom, and overdrew none."""
         posted, held, incoming, limit = self.limit_columns(numbers)
         # Both sides of each comparison fit in 64 bits; available funds and headroom may not.
-        return bool(((-limit <= posted - held) & (incoming - AMOUNT_MINOR_MAX <= -posted)).all())
+        has_funds = (-limit <= posted - held) | (changes_minor > 0)
+        return bool((has_funds & (incoming - AMOUNT_MINOR_MAX <= -posted)).all())
 
     def limit_columns(self, numbers: Numbers) -> tuple[Numbers, Numbers, Numbers, Numbers]:
         """Return the posted, held and incoming amounts, and the current overdraft limits."""
@@ -336,7 +376,7 @@ class Accounts:
         # As decimal digits, because a sum of amounts may overflow 64 bits.
         in_transit = {currency: str(sent) for currency, sent in self.in_transit_minor.items()}
         chunks = self._chunks(columns, [*self.currencies], {**self.changed})
-        return chain([msgpack.encode(in_transit)], chunks)
+        return chain([msgpack.encode(in_transit)], self.spending.dump_state(), chunks)
 
     def _chunks(
         self,
@@ -345,6 +385,7 @@ class Accounts:
         changed: dict[int, AccountSettings],
     ) -> Iterator[bytes]:
         posted, held, incoming = columns
+        limits = self._opening_limits  # it is append-only
         for at in range(0, len(posted), _CHUNK_ACCOUNTS):
             end = min(at + _CHUNK_ACCOUNTS, len(posted))
             rows = slice(at, end)
@@ -361,6 +402,7 @@ class Accounts:
                     opened_at_ms=self.opened_at_ms[rows].tobytes(),
                     owners=self.owner[rows],
                     changed={n: changed[n] for n in range(at, end) if n in changed},
+                    opening_limits={n: limits[n] for n in range(at, end) if n in limits},
                 )
             )
 
@@ -368,6 +410,7 @@ class Accounts:
         """Restore the output of `dump_state` into an empty instance."""
         for currency, sent in msgpack.decode(next(chunks), type=dict[str, str]).items():
             self.in_transit_minor[currency] = int(sent)
+        self.spending.load_state(chunks)
         for chunk in chunks:
             columns = msgpack.decode(chunk, type=_Columns)
             self.numbers.update(zip(columns.account_ids, count(len(self)), strict=False))
@@ -385,6 +428,8 @@ class Accounts:
             self.owner += columns.owners
             self.limit_minor.frombytes(columns.overdraft_limit_minor)
             self._statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
+            self._opening_limits |= columns.opening_limits
+            self.limits |= columns.opening_limits
             for number, settings in columns.changed.items():
                 self._set(number, settings)
         assert len(self.numbers) == len(self.opened_sequence), "every account has a number"
@@ -393,3 +438,9 @@ class Accounts:
             currencies = np.frombuffer(self.currency_numbers, np.uint16)
             for number, sums in enumerate(self._sums):
                 sums.add(posted[currencies == number])
+
+
+def _available_change(postings: Postings, account_id: str) -> int:
+    """Return what an event's postings add to an account's available funds."""
+    own = (each for each in postings if each.account_id == account_id)
+    return sum(each.posted_minor - each.held_minor for each in own)

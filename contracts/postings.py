@@ -288,7 +288,9 @@ def transaction_postings(event: TransactionEvent | HoldEvent) -> Postings:
         case ShareReleased():
             return tuple(_set_aside(event.reservations, -1))
         case HoldPlaced():
-            return (Posting(event.account_id, event.currency, 0, +event.amount_minor),)
+            released_minor = event.replaced.amount_minor if event.replaced else 0
+            held_minor = event.amount_minor - released_minor
+            return (Posting(event.account_id, event.currency, 0, held_minor),)
         case HoldVoided() | HoldExpired():
             return (Posting(event.account_id, event.currency, 0, -event.amount_minor),)
         case _:

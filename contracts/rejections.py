@@ -44,6 +44,10 @@ class Rejection(IntEnum):
     """The payer, the payee and the transfer don't all have the same currency."""
     INSUFFICIENT_FUNDS = 90
     """The amount exceeds the payer's available funds: posted - held + overdraft limit."""
+    SPENDING_LIMIT_EXCEEDED = 93
+    """The amount exceeds what the payer may still spend in this day or month."""
+    MAX_BALANCE_EXCEEDED = 96
+    """The payee's balance and reserved credits would exceed its maximum balance."""
     BALANCE_LIMIT_EXCEEDED = 100
     """The payee's posted balance, or the amount held or reserved on either account, would exceed
     2^63 - 1 minor units.
@@ -68,6 +72,10 @@ class Rejection(IntEnum):
     """The account has ACCOUNT_HOLDS_MAX open holds, its partition PARTITION_HOLDS_MAX, or its owner
     as many in the partition as the operator allows.
     """
+    ORIGINAL_NOT_FOUND = 150
+    """A refund names no completed payment from its payee to its payer, or names a refund."""
+    REFUND_EXCEEDED = 151
+    """A refund and the earlier ones would return more than the original paid."""
 
 
 KEY_NOT_CONSUMED: Final = frozenset(
@@ -82,8 +90,16 @@ KEY_NOT_CONSUMED: Final = frozenset(
 A transaction's events name the keys that they consume, whatever the rejection.
 """
 
-HOLD_ID_NOT_CONSUMED: Final = KEY_NOT_CONSUMED | {Rejection.CURRENCY_MISMATCH}
-"""The same for holds, whose records have no currency but their account's."""
+HOLD_ID_NOT_CONSUMED: Final = KEY_NOT_CONSUMED | {
+    Rejection.CURRENCY_MISMATCH,
+    Rejection.HOLD_NOT_FOUND,
+    Rejection.HOLD_CAPTURED,
+    Rejection.HOLD_VOIDED,
+    Rejection.HOLD_EXPIRED,
+}
+"""The same for holds. Their records have no currency but their account's, and the last four reasons
+are about the hold that a new one was to replace.
+"""
 
 PROVISIONAL: Final = frozenset(
     {

@@ -357,6 +357,17 @@ INSUFFICIENT_FUNDS: Final = ProblemKind(
     422,
     "The payer's available balance was too low when the transfer was first sent." + _ID_IS_USED,
 )
+SPENDING_LIMIT_EXCEEDED: Final = ProblemKind(
+    "spending_limit_exceeded",
+    422,
+    "The amount exceeded what the payer could still spend in that day or month, so no money moved."
+    + _ID_IS_USED,
+)
+MAX_BALANCE_EXCEEDED: Final = ProblemKind(
+    "max_balance_exceeded",
+    422,
+    "The amount did not fit within the payee's maximum balance, so no money moved." + _ID_IS_USED,
+)
 BALANCE_LIMIT_EXCEEDED: Final = ProblemKind(
     "balance_limit_exceeded",
     422,
@@ -407,6 +418,18 @@ TOO_MANY_HOLDS: Final = ProblemKind(
     422,
     "The account, its owner or its partition has too many open holds. Capture or void some, and"
     " try again with a new hold id.",
+)
+ORIGINAL_NOT_FOUND: Final = ProblemKind(
+    "original_not_found",
+    404,
+    "`refund_of` named no completed payment from this payee to this payer, or it named a refund, so"
+    " no money moved." + _ID_IS_USED,
+)
+REFUND_EXCEEDED: Final = ProblemKind(
+    "refund_exceeded",
+    422,
+    "The refund was larger than what was left of the original payment, so no money moved."
+    + _ID_IS_USED,
 )
 
 INTERNAL_ERROR: Final = ProblemKind(

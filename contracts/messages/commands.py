@@ -5,7 +5,7 @@ rules never see it. Writers validate the characters of ids when they read their 
 """
 
 from enum import IntEnum
-from typing import Annotated
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -53,6 +53,30 @@ class AccountStatus(IntEnum):
     """It can neither pay nor receive, and its balance is 0."""
 
 
+class Period(IntEnum):
+    """The window of a spending limit, in UTC."""
+
+    DAY = 1
+    MONTH = 2
+
+
+class SpendingLimit(StrictStruct, frozen=True):
+    """What an account may spend in each window. `contracts.spending` says what counts."""
+
+    amount_minor: Limit
+    per: Period
+
+
+class Limits(StrictStruct, frozen=True):
+    """An account's optional limits. None means that there is no such limit."""
+
+    max_balance_minor: Limit | None = None
+    spending: SpendingLimit | None = None
+
+
+NO_LIMITS: Final = Limits()
+
+
 class _OfAccount(StrictStruct, frozen=True):
     """The first field of commands about one account."""
 
@@ -74,6 +98,7 @@ class OpenAccount(_OfAccount, frozen=True, tag=1):
     """Name of the caller who may debit it; empty for none."""
     caller: Caller | None = None
     """None if the wallet runs without authentication."""
+    limits: Limits = NO_LIMITS
 
 
 class Transfer(StrictStruct, frozen=True, tag=2):
@@ -122,6 +147,8 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
     status: AccountStatus | None
     caller: Caller | None = None
     """None if the wallet runs without authentication."""
+    limits: Limits | None = None
+    """Both limits: one that doesn't change has the value that it had at `known_sequence`."""
 
     def applied_to(
         self, owner: str, overdraft_limit_minor: int, status: AccountStatus
@@ -165,6 +192,55 @@ LinkedTransfers = Annotated[
 ]
 
 
+def net_debit_minor(transfers: tuple[LinkedTransfer, ...], account_id: str) -> int:
+    """Return what an account pays minus what it receives, or 0 if it receives more."""
+    net_minor = 0
+    for transfer in transfers:
+        if transfer.from_account_id == account_id:
+            net_minor += transfer.amount_minor
+        elif transfer.to_account_id == account_id:
+            net_minor -= transfer.amount_minor
+    return max(net_minor, 0)
+
+
+_PerTransfer = Annotated[tuple[Limit, ...], Meta(max_length=TRANSACTION_TRANSFERS_MAX)]
+
+
+class Refund(StrictStruct, frozen=True, tag=1):
+    """The terms of a transaction that returns money of an earlier payment, the original."""
+
+    from_account_id: Id
+    """The original's first payer."""
+    transaction_id: Id
+    paid_minor: _PerTransfer
+    """For each transfer, the sum that the original paid from its payee to its payer, as the proxy
+    found it. It is 0 if there is none, or if the original is not completed or is itself a refund.
+    """
+    refunded_minor: _PerTransfer = ()
+    """For each transfer whose payer is in the event's partition, what completed refunds had
+    returned between its two accounts before the event; otherwise 0. It is valid only in the events
+    that reserve or post debits.
+    """
+
+
+class Force(StrictStruct, frozen=True, tag=2):
+    """The terms of a single transfer that passes its payer's funds check, freeze and limit."""
+
+
+class UpTo(StrictStruct, frozen=True, tag=3):
+    """The terms of a single transfer that pays as much as its payer can.
+
+    In the command and in a `TransactionRejected`, the transfer has the requested amount. In all
+    other events it has the amount that was decided.
+    """
+
+    requested_minor: Amount
+
+
+Terms = Refund | Force | UpTo
+"""What makes a transaction special. Terms exclude each other, and the capture of a hold."""
+
+
 class OfTransaction(StrictStruct, frozen=True):
     """The leading fields of the commands, steps and events that carry a whole transaction."""
 
@@ -182,13 +258,14 @@ class Transaction(OfTransaction, frozen=True, tag=10):
 
     The transaction id is consumed for every payer that the caller may debit, in the namespace of
     transfers. A retry is a duplicate if it has the same transfers in the same order, and the same
-    hold. `contracts.messages.events` describes the protocol.
+    hold or terms. `contracts.messages.events` describes the protocol.
     """
 
     hold_id: OptionalId = ""
     """A hold of the first payer that covers its net debit, and is closed; empty for none."""
     caller: Caller | None = None
     """None if the wallet runs without authentication."""
+    terms: Terms | None = None
 
     @property
     def routing_account_id(self) -> str:
@@ -209,6 +286,8 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
     """None if the wallet runs without authentication."""
     currency: Currency | None = None
     """The currency that the account must have; None for any."""
+    replaces: OptionalId = ""
+    """An open hold of the account that is voided in the same step; empty for none."""
 
 
 class VoidHold(_OfAccount, frozen=True, tag=12):

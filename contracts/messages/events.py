@@ -32,7 +32,15 @@ before the decision, which is then an abort.
 from typing import Final
 
 from contracts.coordination import Coordination, Sides, Step
-from contracts.messages.commands import AccountStatus, Caller, OfTransaction
+from contracts.messages.commands import (
+    NO_LIMITS,
+    AccountStatus,
+    Caller,
+    Limits,
+    LinkedTransfer,
+    OfTransaction,
+    Terms,
+)
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
@@ -78,6 +86,7 @@ class AccountOpened(StrictStruct, frozen=True, tag=1):
     overdraft_limit_minor: int
     owner: str = ""
     """Name of the caller who may debit it; empty for none."""
+    limits: Limits = NO_LIMITS
 
 
 class AccountOpenDeduplicated(StrictStruct, frozen=True, tag=2):
@@ -101,6 +110,7 @@ class AccountChanged(StrictStruct, frozen=True, tag=13):
     owner: str
     overdraft_limit_minor: int
     status: AccountStatus
+    limits: Limits = NO_LIMITS
 
 
 class AccountChangeRejected(StrictStruct, frozen=True, tag=14):
@@ -328,6 +338,8 @@ class Reservation(StrictStruct, frozen=True):
     """Its net debit. 0 if it has none, or if a captured hold covers it."""
     incoming_minor: int
     """The sum of its credits, not their net: they post before its debits."""
+    passing_minor: int = 0
+    """The part of those credits that it pays out again, which no maximum balance has to cover."""
 
 
 class Capture(StrictStruct, frozen=True):
@@ -344,6 +356,7 @@ class TransactionCompleted(OfTransaction, frozen=True, tag=30):
     """All transfers were made, within one partition. Every payer's key is consumed."""
 
     capture: Capture | None = None
+    terms: Terms | None = None
 
 
 class TransactionRejected(OfTransaction, frozen=True, tag=31):
@@ -357,13 +370,14 @@ class TransactionRejected(OfTransaction, frozen=True, tag=31):
     """The payers whose keys it consumes, starting with the first. It is empty if the first payer's
     key has other content, or for WRONG_PARTITION: then the event is no outcome of any key.
     """
+    terms: Terms | None = None
 
 
 class TransactionBegun(OfTransaction, frozen=True, tag=32):
     """A cross-partition transaction claimed its first payer's key.
 
     If it is the driver's turn to reserve first, this event does that too: see `ShareReserved` for
-    the last three fields. Otherwise they are empty.
+    `sides`, `payer_ids` and `reservations`. Otherwise they are empty.
     """
 
     hold_id: str
@@ -372,6 +386,7 @@ class TransactionBegun(OfTransaction, frozen=True, tag=32):
     sides: Sides = Sides.NONE
     payer_ids: tuple[str, ...] = ()
     reservations: tuple[Reservation, ...] = ()
+    terms: Terms | None = None
 
 
 class ShareReserved(_OfKey, frozen=True, tag=33):
@@ -385,6 +400,9 @@ class ShareReserved(_OfKey, frozen=True, tag=33):
     """With the debits, all payers in this partition. Their keys are consumed."""
     reservations: tuple[Reservation, ...]
     """What this event adds. An account may get another one with the other side."""
+    terms: Terms | None = None
+    transfers: tuple[LinkedTransfer, ...] = ()
+    """Only if it reserves the debits of a refund."""
 
 
 class SharePosted(OfTransaction, frozen=True, tag=34):
@@ -394,6 +412,7 @@ class SharePosted(OfTransaction, frozen=True, tag=34):
     """What is released: exactly one for each of the transaction's accounts in this partition."""
     capture: Capture | None = None
     """Only in the driver's journal."""
+    terms: Terms | None = None
 
 
 class ShareReleased(OfTransaction, frozen=True, tag=35):
@@ -432,14 +451,22 @@ class _OfHold(StrictStruct, frozen=True):
     hold_id: str
 
 
+class Replaced(StrictStruct, frozen=True):
+    """The hold that a new one voids."""
+
+    hold_id: str
+    amount_minor: int
+
+
 class HoldPlaced(_OfHold, frozen=True, tag=40):
-    """Funds were reserved until a `Capture`, a `HoldVoided` or a `HoldExpired`."""
+    """Funds were reserved until the hold is captured, voided or replaced, or expires."""
 
     amount_minor: int
     currency: str
     expires_at_ms: int
     """Unix ms; 0 if it never expires."""
     reference: str = ""
+    replaced: Replaced | None = None
 
 
 class HoldRejected(_OfHold, frozen=True, tag=41):
@@ -449,6 +476,7 @@ class HoldRejected(_OfHold, frozen=True, tag=41):
     expires_at_ms: int
     reason: Rejection
     reference: str = ""
+    replaces: str = ""
 
 
 class HoldDeduplicated(_OfHold, frozen=True, tag=42):

@@ -10,7 +10,15 @@ from msgspec import Meta
 from contracts.coordination import Coordination, Sides, Step
 from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, PARTITION_COUNT_MAX
 from contracts.messages.batches import TransferBatch
-from contracts.messages.commands import Amount, Caller, Currency, Id, OfTransaction, Reference
+from contracts.messages.commands import (
+    Amount,
+    Caller,
+    Currency,
+    Id,
+    OfTransaction,
+    Reference,
+    Terms,
+)
 from contracts.messages.strict import StrictStruct
 from contracts.rejections import Rejection
 
@@ -138,6 +146,7 @@ class ReserveShare(OfTransaction, frozen=True, tag=10):
 
     sides: Sides
     caller: Caller | None
+    terms: Terms | None = None
 
 
 class PostShare(OfTransaction, frozen=True, tag=11):

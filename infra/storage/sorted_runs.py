@@ -9,6 +9,8 @@ Records have a fixed width and begin with their key, a 16-byte random fingerprin
 
 Runs are immutable, and only their filters and fence keys stay in memory. Size-tiered compaction
 merges eight runs of similar size into one, so a lookup searches few runs.
+
+Few keys have several records: those of totals that only grow. A lookup returns the greatest.
 """
 
 import struct
@@ -103,7 +105,7 @@ class Run:
         return self.filter.nbytes + self._fence_keys.nbytes
 
     def records(self, fingerprints: Sequence[bytes], keys: Keys) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (fingerprint, record) for each fingerprint in this run. Raise CorruptFileError."""
+        """Yield (fingerprint, record) for their records in this run. Raise CorruptFileError."""
         known, records = (0, 0), b""
         for stripes, fingerprint in sorted(
             zip(self._stripes(keys, keys), fingerprints, strict=True)
@@ -111,10 +113,10 @@ class Run:
             if stripes != known:  # in a large lookup, many fingerprints share their stripes
                 known, records = stripes, self._read(*stripes)
             at = records.find(fingerprint)
-            while at % self.width and at >= 0:  # skip matches not aligned with a record
+            while at >= 0:
+                if not at % self.width:  # skip matches not aligned with a record
+                    yield fingerprint, records[at : at + self.width]
                 at = records.find(fingerprint, at + 1)
-            if at >= 0:
-                yield fingerprint, records[at : at + self.width]
 
     def between(self, low: int, high: int) -> Records:
         """Return the records with low <= key <= high, in order. Raise CorruptFileError."""
@@ -152,7 +154,8 @@ def find(runs: Collection[Run], fingerprints: FingerprintList) -> dict[bytes, by
     for run, words in zip(runs, _words(keys[order], word_counts), strict=True):
         candidates = order[run.filter[words] & bits == bits]
         if len(candidates):
-            found.update(run.records(fingerprints[candidates].tolist(), keys[candidates]))
+            for key, record in run.records(fingerprints[candidates].tolist(), keys[candidates]):
+                found[key] = max(record, found.get(key, b""))
     return found
 
 

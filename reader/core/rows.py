@@ -316,7 +316,7 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=10):
+class State(Struct, frozen=True, array_like=True, tag=11):
     """A projection's state, excluding its history.
 
     Increase the tag when a field, a row or the encoding of rows changes, so that the stores of

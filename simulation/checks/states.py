@@ -43,6 +43,8 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "recent",  # keys not yet flushed; `check_history` covers them
         "memtable",
         "flushing",
+        "_totals",
+        "_flushing_totals",
         "known",
         "account_table",  # only used for batches
     }
@@ -50,7 +52,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
 
 _SHARED_PARTS: Final = frozenset(
     {"_layer", "_accounts", "_outcomes", "_owners", "_reservations", "_shortfalls", "_claims"}
-    | {"_checks", "_holds", "_branches"}
+    | {"_checks", "_refunds", "_holds", "_branches"}
 )
 """References between the parts of a partition, which are compared once."""
 

@@ -1,4 +1,4 @@
-"""Opening an account, and changing its owner, overdraft limit or status."""
+"""Opening an account, and changing its owner, limits or status."""
 
 from collections.abc import Iterable
 
@@ -34,7 +34,7 @@ class AccountLifecycle:
             return AccountOpenRejected(command.account_id, Rejection.WRONG_PARTITION)
         accounts = self._accounts
         number = accounts.numbers.get(command.account_id)
-        wanted = (command.currency, command.overdraft_limit_minor, command.owner)
+        wanted = (command.currency, command.overdraft_limit_minor, command.owner, command.limits)
         if number is None:
             currencies = accounts.currencies
             if len(currencies) >= PARTITION_CURRENCIES_MAX and command.currency not in currencies:
@@ -42,10 +42,12 @@ class AccountLifecycle:
             if self._owner_counts.is_full(command.owner):
                 return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_LIMIT_REACHED)
             return AccountOpened(command.account_id, *wanted)
+        first = accounts.opening_settings(number)
         if wanted == (
             accounts.currency(number),
-            accounts.overdraft_limit_minor[number],
-            accounts.owner[number],
+            first.overdraft_limit_minor,
+            first.owner,
+            first.limits,
         ):
             return AccountOpenDeduplicated(command.account_id, accounts.opened_sequence[number])
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
@@ -65,12 +67,14 @@ class AccountLifecycle:
         settings = self._accounts.settings(number)
         current = (settings.owner, settings.overdraft_limit_minor, settings.status)
         owner, limit_minor, status = wanted = command.applied_to(*current)
-        if command.known_sequence != settings.sequence and wanted != current:
+        limits = command.limits or settings.limits
+        is_change = wanted != current or limits != settings.limits
+        if is_change and command.known_sequence != settings.sequence:
             return AccountChangeRejected(account_id, Rejection.ACCOUNT_CHANGED)
         verdict = self._layer.checks.settings(number, limit_minor, status)
         if isinstance(verdict, Rejection):
             return AccountChangeRejected(account_id, verdict)
-        return verdict or AccountChanged(account_id, owner, limit_minor, status)
+        return verdict or AccountChanged(account_id, owner, limit_minor, status, limits)
 
     # --- evolve ---
 

@@ -268,7 +268,11 @@ class _OneByOne:
             verdict = layer.checks.transfer(command)
         if verdict is not None:
             return verdict if isinstance(verdict, Rejection) else self._defer(payer, payee)
-        numbers = batch.numbers
+        numbers, spending = batch.numbers, layer.accounts.spending
+        if spending.windows:
+            spending.count(
+                command.from_account_id, command.amount_minor, batch.first_sequence, batch.at_ms
+            )
         if leaves:
             layer.reservations.post_sent(_SEND, numbers.item(payer), command.amount_minor)
             return SENT
@@ -363,6 +367,11 @@ def _post(partition: Partition, batch: Batch, done: Mask, sent: Mask) -> None:
     partition.accounts.post_net(numbers, net_changes(postings, len(numbers)))
     rows = np.flatnonzero(sent)
     partition.layer.reservations.post_all_sent(_SEND, numbers[payers[rows]], amounts[rows])
+    if partition.accounts.spending.windows:
+        paid = done | sent
+        partition.accounts.count_spending(
+            numbers[payers[paid]], amounts[paid], batch.first_sequence, batch.at_ms
+        )
 
 
 def _record(partition: Partition, batch: Batch, codes: Codes, outcomes: Outcomes) -> list[Range]:

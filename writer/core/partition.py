@@ -251,6 +251,8 @@ class Partition:
     def evolve(self, event: Event, sequence: int, at_ms: int) -> None:  # noqa: C901, PLR0912  # a case per kind
         """Apply an event to the state. This never rejects."""
         self._shortfalls.sequence = sequence
+        if (spending := self.accounts.spending).is_active:
+            spending.apply(event, sequence, at_ms)
         match event:
             case TransferCompleted():
                 numbers = self.accounts.numbers
@@ -387,7 +389,10 @@ class Partition:
         return [self.outcomes.fingerprint(transfer.from_account_id, transfer.transaction_id)]
 
     def _hold_keys(self, command: PlaceHold | VoidHold) -> list[bytes]:
-        return [self.outcomes.hold_fingerprint(command.account_id, command.hold_id)]
+        hold_ids = [command.hold_id]
+        if type(command) is PlaceHold and command.replaces:
+            hold_ids.append(command.replaces)
+        return [self.outcomes.hold_fingerprint(command.account_id, each) for each in hold_ids]
 
     def _decide_definition(self, command: DefineAsset) -> Event:
         return decide_definition(command, self.number, self.assets)

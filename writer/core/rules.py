@@ -60,9 +60,16 @@ class AwaitsHold(Wait, frozen=True):
     hold_id: str
 
 
+class AwaitsRefund(Wait, frozen=True):
+    """A refund can't be decided until another one of the same payment is."""
+
+    fingerprint: bytes
+    """Identifies the payment and the two accounts."""
+
+
 class AwaitsExpiries(Wait, frozen=True):
     """A rejection can't be decided until the holds that are overdue have been released."""
 
 
-Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome | AwaitsHold | AwaitsExpiries
+Awaits = AwaitsFunds | AwaitsCapacity | AwaitsOutcome | AwaitsHold | AwaitsRefund | AwaitsExpiries
 """The settlement that a message waits for."""

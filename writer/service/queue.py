@@ -18,10 +18,15 @@ from contracts.messages.commands import (
     ClientCommand,
     Command,
     DefineAsset,
+    Force,
+    LinkedTransfer,
     OpenAccount,
     PlaceHold,
+    Refund,
+    Terms,
     Transaction,
     Transfer,
+    UpTo,
     VoidHold,
 )
 from contracts.messages.frames import (
@@ -139,7 +144,15 @@ def _is_valid(command: Command) -> bool:
         return is_currency(command.currency)
     if isinstance(command, DefineAsset):
         return is_asset_code(command.code)
+    if isinstance(command, Transaction) and command.terms is not None:
+        return not command.hold_id and _has_valid_terms(command.transfers, command.terms)
     return not isinstance(command, Transfer) or bool(command.coordination)
+
+
+def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> bool:
+    if isinstance(terms, Refund):
+        return len(terms.paid_minor) == len(transfers) and not terms.refunded_minor
+    return len(transfers) == 1 and terms in {Force(), UpTo(transfers[0].amount_minor)}
 
 
 def _ids_in(frame: CommandFrame) -> list[str]:
@@ -149,9 +162,13 @@ def _ids_in(frame: CommandFrame) -> list[str]:
             ids += (each.from_account_id, each.to_account_id, each.transaction_id)
         elif isinstance(each, Transaction):
             ids += (each.transaction_id, each.hold_id)
+            if isinstance(each.terms, Refund):
+                ids += (each.terms.from_account_id, each.terms.transaction_id)
             for transfer in each.transfers:
                 ids += (transfer.from_account_id, transfer.to_account_id)
-        elif isinstance(each, PlaceHold | VoidHold):
+        elif isinstance(each, PlaceHold):
+            ids += (each.account_id, each.hold_id, each.replaces)
+        elif isinstance(each, VoidHold):
             ids += (each.account_id, each.hold_id)
         else:
             ids.append(each.routing_account_id)

@@ -47,7 +47,9 @@ def test_an_account_is_certainly_fine_exactly_if_it_passes_the_scalar_checks(
     (is_fine,) = checks.certainly_fine(
         numbers, currency, np.array([paid]), np.array([received]), may_send=may_send
     )
-    debit = checks.debit(Debit("a", currency, paid, "t"), Kind.POSTED_DEBIT if may_send else None)
+    debit = checks.debit(
+        Debit("a", currency, paid, paid, "t"), Kind.POSTED_DEBIT if may_send else None
+    )
     assert is_fine == (debit is None and checks.credit("a", currency, received) is None)
 
 

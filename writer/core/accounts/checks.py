@@ -1,7 +1,7 @@
 """May this account pay, and may it receive? Every engine asks here.
 
-    debit    lock ─▶ exists ─▶ open ───────▶ currency ─▶ funds, or a wait for them
-    credit   lock ─▶ exists ─▶ not closed ─▶ currency ─▶ headroom
+    debit    lock ─▶ exists ─▶ open ───────▶ currency ─▶ funds ─▶ spending limit, or a wait for them
+    credit   lock ─▶ exists ─▶ not closed ─▶ currency ─▶ maximum balance ─▶ headroom
 
 The checks run in the order of the Rejection enum, and the first failure wins. A debit that lacks
 only money which may come back waits for it (`shortfalls`), and so does one that an overdue hold may
@@ -12,6 +12,7 @@ from collections.abc import Collection
 from typing import Any, Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from contracts.accounts import Accounts
 from contracts.limits import AMOUNT_MINOR_MAX
@@ -29,7 +30,9 @@ Verdict = Rejection | Blocked | Awaits | None
 _OPEN: Final = AccountStatus.OPEN  # an enum's members cost more to look up
 _CLOSED: Final = AccountStatus.CLOSED
 _INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
-_DEPEND_ON_HOLDS: Final = frozenset({_INSUFFICIENT_FUNDS, Rejection.BALANCE_LIMIT_EXCEEDED})
+_CREDIT_VOTE: Final = Kind.CREDIT_VOTE
+_SHORTFALLS: Final = frozenset({_INSUFFICIENT_FUNDS, Rejection.SPENDING_LIMIT_EXCEEDED})
+_DEPEND_ON_HOLDS: Final = _SHORTFALLS | {Rejection.BALANCE_LIMIT_EXCEEDED}
 
 
 # These two rules take minor units, as integers or as arrays. So both sides of each comparison must
@@ -64,10 +67,56 @@ class Checks:
         reason = self._reject_debit(debit, reserves)
         return self._await_funds(debit, reason) or reason
 
+    def forced_debit(
+        self, debit: Debit, *, waits_for: Collection[Kind]
+    ) -> Rejection | Blocked | None:
+        """Check a debit that needs neither funds nor allowance, after `payer`."""
+        if blocked := self._reservations.blocked(debit.account_id, waits_for):
+            return blocked
+        accounts, amount_minor = self._accounts, debit.amount_minor
+        number = accounts.numbers[debit.account_id]
+        posted, held = accounts.posted_minor[number], accounts.held_minor[number]
+        fits = _has_funds(posted, held, AMOUNT_MINOR_MAX, amount_minor)  # the widest overdraft
+        if fits and self._fits(number, amount_minor, Kind.HELD_DEBIT):
+            return None
+        return Rejection.BALANCE_LIMIT_EXCEEDED
+
+    def affordable(
+        self, debit: Debit, *, waits_for: Collection[Kind]
+    ) -> Debit | Rejection | Blocked | Awaits:
+        """Return the largest part of a debit that its payer can pay, after `payer`.
+
+        A debit that isn't covered first waits for all that may come back.
+        """
+        if blocked := self._reservations.blocked(debit.account_id, waits_for):
+            return blocked
+        payer = self._accounts.numbers[debit.account_id]
+        lacking_minor, reason = self._shortfall(payer, debit)
+        if lacking_minor > 0 and (overdue := self._holds.overdue(debit.account_id)):
+            return overdue
+        returnable_minor = self._reservations.returnable_minor(payer)
+        if awaits := self._reservations.shortfalls.admit(
+            payer, debit, min(lacking_minor, returnable_minor), returnable_minor
+        ):
+            return awaits
+        amount_minor = debit.amount_minor - max(lacking_minor, 0)
+        if amount_minor <= 0:
+            return _INSUFFICIENT_FUNDS if self._accounts.available_minor(payer) <= 0 else reason
+        return replace(debit, amount_minor=amount_minor, spending_minor=amount_minor)
+
     def credit(
-        self, account_id: str, currency: str, amount_minor: int, reserves: Kind | None = None
+        self,
+        account_id: str,
+        currency: str,
+        amount_minor: int,
+        reserves: Kind | None = None,
+        *,
+        exempt_minor: int = 0,
     ) -> Rejection | None:
         """Check a credit. `reserves` is what it will set aside.
+
+        `exempt_minor` is the part that no maximum balance applies to: all of a refund, or what the
+        same transaction pays out again.
 
         A credit leaves the headroom that a 2PC vote relies on, so it need not wait for the lock.
         If it did, it would stall an inbox, and could deadlock with a vote that waits for the
@@ -77,7 +126,9 @@ class Checks:
             return reason
         accounts = self._accounts
         number = accounts.numbers[account_id]
-        needed_minor = amount_minor + self._reservations.voted_credit_minor(number)
+        if number in accounts.limits and not self._has_room(number, amount_minor - exempt_minor):
+            return Rejection.MAX_BALANCE_EXCEEDED
+        needed_minor = amount_minor + self._reservations.reserved_minor(_CREDIT_VOTE, number)
         posted, incoming = accounts.posted_minor[number], accounts.incoming_minor[number]
         if not _has_headroom(posted, incoming, needed_minor):
             return Rejection.BALANCE_LIMIT_EXCEEDED
@@ -124,15 +175,25 @@ class Checks:
             is_fine &= incoming <= AMOUNT_MINOR_MAX - paid_minor
         if contended := [*self._reservations.locks, *self._reservations.shortfalls.overtaken]:
             is_fine &= ~np.isin(numbers, contended)
+        if accounts.limits:
+            totals = zip(
+                numbers.tolist(), paid_minor.tolist(), received_minor.tolist(), strict=True
+            )
+            is_fine &= [
+                number not in accounts.limits
+                or (self._has_room(number, received) and self._lacking_allowance(number, paid) <= 0)
+                for number, paid, received in totals
+            ]
         return is_fine
 
-    def payer(self, account_id: str, currency: str) -> Rejection | None:
+    def payer(self, account_id: str, currency: str, *, is_forced: bool = False) -> Rejection | None:
         """Run the first part of `debit`, which depends on no balance."""
         accounts = self._accounts
         number = accounts.numbers.get(account_id)
         if number is None:
             return Rejection.FROM_ACCOUNT_NOT_FOUND
-        if accounts.status(number) is not _OPEN:
+        status = accounts.status(number)
+        if status is not _OPEN and (status is _CLOSED or not is_forced):
             return Rejection.FROM_ACCOUNT_NOT_OPEN
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
@@ -153,9 +214,9 @@ class Checks:
         accounts = self._accounts
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
         is_empty = not (posted or held or accounts.incoming_minor[number])
-        if _has_funds(posted, held, overdraft_limit_minor, 0) and (
-            is_empty or status is not _CLOSED
-        ):
+        is_lowered = overdraft_limit_minor < accounts.limit_minor[number]
+        is_covered = not is_lowered or _has_funds(posted, held, overdraft_limit_minor, 0)
+        if is_covered and (is_empty or status is not _CLOSED):
             return None
         return self._holds.overdue(accounts.account_ids[number]) or Rejection.ACCOUNT_IN_USE
 
@@ -165,11 +226,54 @@ class Checks:
         accounts, amount_minor = self._accounts, debit.amount_minor
         number = accounts.numbers[debit.account_id]
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
-        if not _has_funds(posted, held, accounts.limit_minor[number], amount_minor):
-            return _INSUFFICIENT_FUNDS
+        if number in accounts.limits or not _has_funds(
+            posted, held, accounts.limit_minor[number], amount_minor
+        ):
+            lacking_minor, reason = self._shortfall(number, debit)
+            if lacking_minor > 0:
+                return reason
         if reserves is None or self._fits(number, amount_minor, reserves):
             return None
         return Rejection.BALANCE_LIMIT_EXCEEDED
+
+    def _shortfall(self, number: int, debit: Debit) -> tuple[int, Rejection]:
+        """Return what a debit lacks in funds or allowance, if that is positive, and the reason.
+
+        If it lacks both, the reason is one that no unfinished payment can take away.
+        """
+        # A hold that replaces a larger one needs no funds, even if its account is below its limit.
+        available_minor = self._accounts.available_minor(number)
+        funds_minor = debit.amount_minor - available_minor if debit.amount_minor > 0 else 0
+        allowance_minor = self._lacking_allowance(number, debit.spending_minor)
+        if funds_minor >= allowance_minor or funds_minor > self._reservations.returnable_minor(
+            number
+        ):
+            return max(funds_minor, allowance_minor), _INSUFFICIENT_FUNDS
+        return allowance_minor, Rejection.SPENDING_LIMIT_EXCEEDED
+
+    def _lacking_allowance(self, number: int, spending_minor: int) -> int:
+        """Return by how much an amount exceeds a spending limit; 0 if it doesn't."""
+        accounts = self._accounts
+        allowance = accounts.spending.allowance_minor(
+            accounts.account_ids[number], self._holds.due_ms
+        )
+        if allowance is None or spending_minor <= 0:
+            return 0
+        # A vote may abort. Only a transfer's start gets past its lock, and is checked again later.
+        voted_minor = self._reservations.reserved_minor(Kind.DEBIT_VOTE, number)
+        return max(spending_minor - allowance - voted_minor, 0)
+
+    def _has_room(self, number: int, gain_minor: int) -> bool:
+        """Return whether a limited account can gain an amount without exceeding its maximum.
+
+        It keeps no room for payments that may come back, since those always fit.
+        """
+        max_minor = self._accounts.limits[number].max_balance_minor
+        if max_minor is None or gain_minor <= 0:
+            return True
+        reserved = self._reservations.reserved_minor
+        reserved_minor = reserved(Kind.CREDIT, number) + reserved(_CREDIT_VOTE, number)
+        return self._accounts.posted_minor[number] + reserved_minor + gain_minor <= max_minor
 
     def _fits(self, number: int, amount_minor: int, kind: Kind) -> bool:
         """Return whether the column of a new reservation still fits in 64 bits.
@@ -186,10 +290,10 @@ class Checks:
         shortfalls = self._reservations.shortfalls
         if reason in _DEPEND_ON_HOLDS and (awaits := self._holds.overdue(debit.account_id)):
             return awaits
-        if reason is not _INSUFFICIENT_FUNDS and (reason or not shortfalls.payers):
+        if reason not in _SHORTFALLS and (reason or not shortfalls.payers):
             return None
         payer = self._accounts.numbers[debit.account_id]
-        lacking_minor = debit.amount_minor - self._accounts.available_minor(payer)
+        lacking_minor, _ = self._shortfall(payer, debit)
         return shortfalls.admit(
             payer, debit, lacking_minor, self._reservations.returnable_minor(payer)
         )

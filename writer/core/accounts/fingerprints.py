@@ -125,6 +125,11 @@ class TransferFingerprints:
         """Return the fingerprint of a hold's key. Its input is longer than any transfer key's."""
         return self._keys.of(_IDEMPOTENCY_KEY.pack(account_id.encode(), hold_id.encode()) + b"hold")
 
+    def of_refunds(self, original: tuple[str, str], accounts: tuple[str, str]) -> bytes:
+        """Return the fingerprint of a payment's key and two account ids: the longest input."""
+        pairs = (_IDEMPOTENCY_KEY.pack(a.encode(), b.encode()) for a, b in (original, accounts))
+        return self._keys.of(b"".join(pairs))
+
     def accounts(self, ids: list[str]) -> Words:
         """Return fingerprints of account ids."""
         valid_ids = legacy_formats.blank_unchecked_ids(ids)

@@ -6,7 +6,8 @@ and passes the records in, so the core does no I/O.
 
 A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
 (6) and outcome (1). Transactions and closed holds have records of the same shape. A `Tombstone`
-is a record of the same size, with a transfer index in place of the content fingerprint.
+is a record of the same size, with a transfer index in place of the content fingerprint. So is a
+refunded total, which is the only record that is ever superseded: by a greater one.
 """
 
 from typing import Any, Final, Protocol
@@ -27,6 +28,7 @@ _SEQUENCE_BYTES: Final = 6
 _AFTER_SEQUENCE: Final = _KEY_FINGERPRINT_BYTES + _SEQUENCE_BYTES
 _AFTER_CONTENT: Final = _AFTER_SEQUENCE + CONTENT_BYTES
 RECORD_BYTES: Final = _AFTER_CONTENT + 1
+_TOTAL_BYTES: Final = RECORD_BYTES - _KEY_FINGERPRINT_BYTES
 _COMPLETED: Final = b"\0"
 
 _RECORD: Final = np.dtype(
@@ -97,6 +99,9 @@ class IdempotencyStore:
         """All other records that have not been flushed."""
         self.flushing = Memtable(RECORD_BYTES)
         """The immutable memtable: records being flushed to a sorted run."""
+        self._totals: dict[bytes, bytes] = {}
+        """Fingerprint → record, for totals that have not been flushed. A memtable can't update."""
+        self._flushing_totals: dict[bytes, bytes] = {}
         self.known: dict[bytes, bytes] = {}
         """Prefetched records for the keys that may be looked up; empty bytes if there is none."""
 
@@ -170,6 +175,23 @@ class IdempotencyStore:
         index = int.from_bytes(record.content, "little")
         return Tombstone(record.first_sequence, record.reason, index)
 
+    def refund_fingerprint(self, original: IdempotencyKey, accounts: tuple[str, str]) -> bytes:
+        """Return the fingerprint of a payment's refunds from one account to another."""
+        return self._fingerprints().of_refunds(original, accounts)
+
+    def total(self, fingerprint: bytes) -> int:
+        """Return a total; 0 if there is none. Raise KeyError like `get`."""
+        record = (
+            self._totals.get(fingerprint)
+            or self._flushing_totals.get(fingerprint)
+            or self.known[fingerprint]
+        )
+        return int.from_bytes(record[_KEY_FINGERPRINT_BYTES:], "big")
+
+    def put_total(self, fingerprint: bytes, total: int) -> None:
+        """Replace a total with a greater one."""
+        self._totals[fingerprint] = fingerprint + total.to_bytes(_TOTAL_BYTES, "big")
+
     def prefetch(self, keys: FingerprintList, stored: dict[bytes, bytes]) -> None:
         """Prepare lookups of these keys. `stored` holds their records from the sorted runs."""
         self.known = stored | self.memtable.find(keys) | self.flushing.find(keys)
@@ -228,18 +250,24 @@ class IdempotencyStore:
 
         Call `finish_flush` or `abort_flush` before the next flush.
         """
-        assert not len(self.flushing.all), "one flush at a time"
+        assert len(self.flushing) + len(self._flushing_totals) == 0, "one flush at a time"
         self.gather()
         self.flushing, self.memtable = self.memtable, self.flushing
-        return self.flushing.all
+        self._flushing_totals, self._totals = self._totals, {}
+        if not self._flushing_totals:
+            return self.flushing.all
+        totals = np.frombuffer(b"".join(self._flushing_totals.values()), np.uint8)
+        return np.concatenate([self.flushing.all, totals.reshape(-1, RECORD_BYTES)])
 
     def finish_flush(self) -> None:
         """Drop the records that were flushed."""
         self.flushing.clear()
+        self._flushing_totals = {}
 
     def abort_flush(self) -> None:
         """Return the records of a failed flush to the memtable."""
         self.memtable.add(self.flushing.all)
+        self._totals = self._flushing_totals | self._totals
         self.finish_flush()
 
     def dump_state(self) -> bytes:

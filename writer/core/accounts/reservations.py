@@ -5,6 +5,7 @@
     HELD_DEBIT      held       an undecided transaction, or a TCC transfer        may come back
     POSTED_DEBIT    incoming   a saga, which keeps headroom for the refund        may come back
     CREDIT          incoming   an undecided transaction, or a TCC transfer
+    PASSING_CREDIT  incoming   a transaction, for what the account pays out again
     DEBIT_VOTE      none       2PC, which locks the account instead
     CREDIT_VOTE     none       2PC
 
@@ -34,15 +35,15 @@ class Kind(IntEnum):
     HELD_DEBIT = auto()
     POSTED_DEBIT = auto()
     CREDIT = auto()
+    PASSING_CREDIT = auto()
     DEBIT_VOTE = auto()
     CREDIT_VOTE = auto()
 
 
 HELD_KINDS: Final = frozenset({Kind.HOLD, Kind.HELD_DEBIT})
-_INCOMING_KINDS: Final = frozenset({Kind.POSTED_DEBIT, Kind.CREDIT})
+_INCOMING_KINDS: Final = frozenset({Kind.POSTED_DEBIT, Kind.CREDIT, Kind.PASSING_CREDIT})
 _RETURNABLE: Final = frozenset({Kind.HELD_DEBIT, Kind.POSTED_DEBIT})
 VOTES: Final = frozenset({Kind.DEBIT_VOTE, Kind.CREDIT_VOTE})
-_CREDIT_VOTE: Final = Kind.CREDIT_VOTE  # an enum's members cost more to look up
 
 
 class OutboxDebits(Protocol):
@@ -77,9 +78,9 @@ class Reservations:
                 return Blocked(number)
         return None
 
-    def voted_credit_minor(self, account: int) -> int:
-        """Return the headroom that a 2PC vote relies on."""
-        return self._sums[_CREDIT_VOTE].get(account, 0)
+    def reserved_minor(self, kind: Kind, account: int) -> int:
+        """Return the sum of an account's reservations of one kind, except those in outboxes."""
+        return self._sums[kind].get(account, 0)
 
     def returnable_minor(self, account: int) -> int:
         """Return the sum of an account's debits that may still come back."""

@@ -9,6 +9,8 @@ locks the account, so debits wait anyway.)
     those transfers ended, and too little came back ──▶ it is rejected, as of its arrival
     enough came back, but later debits took it ───────▶ it waits again, and now they queue behind it
 
+The same goes for the allowance of a spending limit.
+
 So later debits neither cause a phantom rejection nor postpone the decision forever. None of this is
 journaled: a waiting debit is undecided, and its sender resends it.
 """
@@ -42,15 +44,16 @@ class Debit(Struct, frozen=True, gc=False):
     account_id: str
     currency: str
     amount_minor: int
+    spending_minor: int
+    """What it needs of a spending limit. A refund needs nothing."""
     request_id: str
     namespace: Namespace = Namespace.TRANSACTION
 
 
 def debit_of(transfer: HasContent) -> Debit:
     """Return the debit of a transfer."""
-    return Debit(
-        transfer.from_account_id, transfer.currency, transfer.amount_minor, transfer.transaction_id
-    )
+    payer_id, amount_minor = transfer.from_account_id, transfer.amount_minor
+    return Debit(payer_id, transfer.currency, amount_minor, amount_minor, transfer.transaction_id)
 
 
 class _Wait(Struct):
@@ -94,7 +97,7 @@ class Shortfalls:
     ) -> AwaitsFunds | None:
         """Queue a debit and return its wait, or dequeue it and let the funds check stand.
 
-        `lacking_minor` is its amount minus the available funds, and `returnable_minor` what may
+        `lacking_minor` is what it lacks in funds or allowance, and `returnable_minor` what may
         come back to the account.
         """
         payer = self.payers.get(account) or _Payer()

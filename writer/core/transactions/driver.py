@@ -14,11 +14,12 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct, msgpack
+from msgspec.structs import replace
 
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import DESTINATION_TRANSFERS_MAX, SHARE_RESEND_TICKS_MAX
-from contracts.messages.commands import OfTransaction, Transaction
+from contracts.messages.commands import Force, OfTransaction, Refund, Transaction, UpTo
 from contracts.messages.events import (
     Event,
     SharePosted,
@@ -45,9 +46,13 @@ from writer.core.accounts.layer import AccountLayer
 from writer.core.resends import count_tick
 from writer.core.rules import Awaits, Blocked, Outgoing
 from writer.core.transactions.holds import Holds
+from writer.core.transactions.refunds import Refunds
 from writer.core.transactions.rounds import Round, rounds_of
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks
 from writer.core.transactions.shares import Share, Shares
+
+_Request = Transaction | TransactionBegun | TransactionCompleted | TransactionRejected
+"""A command, or an event that has its content."""
 
 _DECISIONS: Final = (SharePosted, ShareReleased)
 """In the driver's partition, the events that commit or abort a transaction."""
@@ -79,6 +84,7 @@ class Driven(Struct):
 class _Snapshot(Struct, frozen=True, array_like=True):
     driven: list[tuple[TransactionBegun, int, bool, Failure | None]]
     shares: list[tuple[IdempotencyKey, Share]]
+    refunds: bytes
 
 
 class Transactions:
@@ -90,8 +96,9 @@ class Transactions:
         self._outcomes = layer.outcomes
         self._owners = layer.owners
         self._holds = holds
-        self._checks = ShareChecks(layer, holds)
-        self.shares = Shares(layer, self._checks)
+        self._refunds = Refunds(layer)
+        self._checks = ShareChecks(layer, holds, self._refunds)
+        self.shares = Shares(layer, self._checks, self._refunds)
         self.driven: dict[IdempotencyKey, Driven] = {}
         """The unfinished transactions that began here, oldest first."""
         self._counts = Counter[int]()
@@ -120,6 +127,11 @@ class Transactions:
             payer_id = transfer.from_account_id
             if payer_id != first_id and self._owners.is_here(payer_id):
                 keys.append(outcomes.fingerprint(payer_id, transaction_id))
+        if (
+            isinstance(transaction, Transaction | ReserveShare)
+            and type(transaction.terms) is Refund
+        ):
+            keys += self._refunds.keys(transaction.transfers, transaction.terms)
         if hold_id:
             keys.append(outcomes.hold_fingerprint(first_id, hold_id))
         if driven is not None and driven.begun.hold_id:
@@ -164,19 +176,37 @@ class Transactions:
         for other in others:
             if self._counts[other] >= DESTINATION_TRANSFERS_MAX:
                 return None
-        head = (command.transaction_id, command.transfers, command.hold_id, command.caller)
         sides = rounds[0].get(self._owners.partition)
         if sides is None:
-            return TransactionBegun(*head)
-        verdict = self._checks.check(command, sides, command.caller, command.hold_id)
-        if isinstance(verdict, Passed):
-            if others:
-                return TransactionBegun(*head, sides, verdict.payer_ids, verdict.reservations)
-            return TransactionCompleted(*head[:2], self._checks.capture(command, command.hold_id))
+            return _begun(command)
+        payable = self._checks.affordable(command) if type(command.terms) is UpTo else command
+        if not isinstance(payable, Transaction):
+            return self._decide_failed(command, payable)
+        verdict = self._checks.check(payable, sides, command.hold_id)
+        if not isinstance(verdict, Passed):
+            return self._decide_failed(command, verdict)
+        head = (command.transaction_id, payable.transfers)
+        if not others:
+            capture = self._checks.capture(command, command.hold_id)
+            return TransactionCompleted(*head, capture, verdict.terms)
+        return TransactionBegun(
+            *head,
+            command.hold_id,
+            command.caller,
+            sides,
+            verdict.payer_ids,
+            verdict.reservations,
+            verdict.terms,
+        )
+
+    def _decide_failed(
+        self, command: Transaction, verdict: Failure | Blocked | Awaits
+    ) -> Event | Blocked | Awaits:
+        """Decide a new transaction whose driver's share didn't pass."""
         if not isinstance(verdict, Failure):
             return verdict
         if not all(self._owners.is_here(each.from_account_id) for each in command.transfers):
-            return TransactionBegun(*head)  # an abort consumes the other partitions' keys too
+            return _begun(command)  # an abort consumes the other partitions' keys too
         free = self._checks.free_payers(command, command.caller)
         return _rejected(command, verdict, (command.from_account_id, *free))
 
@@ -205,8 +235,14 @@ class Transactions:
             return None
         return self.shares.posted(begun, begun.hold_id)
 
-    def _content(self, transaction: OfTransaction, hold_id: str) -> bytes:
-        return self._outcomes.content_of(transaction.transfers, hold_id)
+    def _content(self, transaction: _Request, hold_id: str) -> bytes:
+        """Return the content fingerprint of what the client sent, not of what was decided."""
+        transfers, terms = transaction.transfers, transaction.terms
+        if type(terms) is Refund:
+            terms = Refund(terms.from_account_id, terms.transaction_id, ())
+        elif type(terms) is UpTo:
+            transfers = (replace(transfers[0], amount_minor=terms.requested_minor),)
+        return self._outcomes.content_of(transfers, hold_id, *filter(None, [terms]))
 
     def _others(self, rounds: list[Round]) -> list[int]:
         return sorted(set().union(*rounds) - {self._owners.partition})
@@ -265,7 +301,7 @@ class Transactions:
         head = (begun.transaction_id, begun.transfers)
         if not driven.is_decided:
             return [
-                Outgoing(partition, ReserveShare(*head, sides, begun.caller))
+                Outgoing(partition, ReserveShare(*head, sides, begun.caller, begun.terms))
                 for partition, sides in progress.rounds[0].items()
             ]
         request = (
@@ -280,7 +316,8 @@ class Transactions:
     def evolve(self, event: TransactionEvent, sequence: int, at_ms: int) -> None:
         """Apply an event of a transaction."""
         key = key_of(event)
-        self._accounts.post(transaction_postings(event))
+        is_forced = type(getattr(event, "terms", None)) is Force
+        self._accounts.post(transaction_postings(event), is_forced=is_forced)
         match event:
             case ShareReserved():
                 self._reserve(key, event, sequence)
@@ -293,14 +330,20 @@ class Transactions:
             case TransactionFinished():
                 self._finish(self.driven.pop(key), sequence, event.reason)
             case TransactionCompleted():
-                if hold_id := event.capture.hold_id if event.capture else "":
-                    self._holds.close((key[0], hold_id), Rejection.HOLD_CAPTURED)
-                self.shares.consume(key, payer_ids_of(event), sequence)
-                self._record(event, hold_id, sequence, None)
+                self._complete(event, sequence)
             case TransactionRejected():
                 if event.payer_ids:
                     self.shares.consume(key, event.payer_ids, sequence)
                     self._record(event, event.hold_id, sequence, event.reason)
+
+    def _complete(self, event: TransactionCompleted, sequence: int) -> None:
+        if hold_id := event.capture.hold_id if event.capture else "":
+            self._holds.close((event.from_account_id, hold_id), Rejection.HOLD_CAPTURED)
+        if type(event.terms) is Refund:
+            self._refunds.reserve(event.transfers, event.terms)
+            self._refunds.end(event.transfers, event.terms, is_posted=True)
+        self.shares.consume(key_of(event), payer_ids_of(event), sequence)
+        self._record(event, hold_id, sequence, None)
 
     def _begin(self, begun: TransactionBegun, at_ms: int) -> Driven:
         rounds = rounds_of(begun.transfers, self._owners.slots)
@@ -348,7 +391,7 @@ class Transactions:
         return key[0], driven.begun.hold_id
 
     def _record(
-        self, transaction: OfTransaction, hold_id: str, sequence: int, reason: Rejection | None
+        self, transaction: _Request, hold_id: str, sequence: int, reason: Rejection | None
     ) -> None:
         fingerprint = self._outcomes.fingerprint(*key_of(transaction))
         self._outcomes.put(fingerprint, sequence, self._content(transaction, hold_id), reason)
@@ -361,11 +404,13 @@ class Transactions:
             (each.begun, each.begun_at_ms, each.is_decided, each.failure)
             for each in self.driven.values()
         ]
-        return map(msgpack.encode, [_Snapshot(driven, [*self.shares.reserved.items()])])
+        shares = [*self.shares.reserved.items()]
+        return map(msgpack.encode, [_Snapshot(driven, shares, self._refunds.dump_state())])
 
     def load_state(self, chunk: bytes) -> None:
         """Restore the output of `dump_state`, after the accounts and the holds."""
         frozen = msgpack.decode(chunk, type=_Snapshot)
+        self._refunds.load_state(frozen.refunds)
         for begun, at_ms, is_decided, failure in frozen.driven:
             driven = self._begin(begun, at_ms)
             driven.is_decided, driven.failure = is_decided, failure
@@ -393,8 +438,16 @@ def _confirms(response: ShareResponse, round_: Round) -> bool:
     return bool(response.reserved & round_.get(response.partition, 0))
 
 
+def _begun(command: Transaction) -> TransactionBegun:
+    """Return the event that begins a transaction without reserving anything."""
+    head = (command.transaction_id, command.transfers, command.hold_id, command.caller)
+    return TransactionBegun(*head, terms=command.terms)
+
+
 def _rejected(
     command: Transaction, failure: Failure, payer_ids: tuple[str, ...] = ()
 ) -> TransactionRejected:
     head = (command.transaction_id, command.transfers, command.hold_id)
-    return TransactionRejected(*head, failure.reason, failure.transfer_index, payer_ids)
+    return TransactionRejected(
+        *head, failure.reason, failure.transfer_index, payer_ids, command.terms
+    )

@@ -1,7 +1,7 @@
 """Clients' holds: funds reserved on one account until they are captured, voided or expire.
 
                           ┌─ a transaction names it and completes ─▶ CAPTURED
-    PlaceHold ─▶ OPEN ────┼─ VoidHold ─────────────────────────────▶ VOIDED
+    PlaceHold ─▶ OPEN ────┼─ VoidHold, or a hold replaces it ──────▶ VOIDED
         └▶ REJECTED       └─ its time comes ───────────────────────▶ EXPIRED
 
 While a cross-partition capture is undecided, whatever else would close the hold waits. Only open
@@ -21,6 +21,7 @@ from contracts.messages.events import (
     HoldRejected,
     HoldVoided,
     HoldVoidRejected,
+    Replaced,
     TransferForbidden,
 )
 from contracts.postings import transaction_postings
@@ -118,22 +119,47 @@ class Holds:
         return None if is_same else Rejection.CURRENCY_MISMATCH
 
     def _decide_new(self, command: PlaceHold) -> Event | Blocked | Awaits:
-        account_id, hold_id, holds = command.account_id, command.hold_id, self._holds
+        account_id, holds = command.account_id, self._holds
         currency = self._accounts.currency(self._accounts.numbers[account_id])
-        debit = Debit(account_id, currency, command.amount_minor, hold_id, Namespace.HOLD)
-        verdict = self._checks.payer(account_id, currency) or self._checks.debit(
-            debit, Kind.HOLD, waits_for=RESERVATIONS_WAIT_FOR
-        )
-        if verdict is not None:
+        if reason := self._checks.payer(account_id, currency):
+            return _rejected(command, reason)
+        old = self.find((account_id, command.replaces)) if command.replaces else None
+        if isinstance(old, Rejection | AwaitsHold):
+            return _rejected(command, old) if isinstance(old, Rejection) else old
+        debit = self._debit(command, currency, old)
+        if verdict := self._checks.debit(debit, Kind.HOLD, waits_for=RESERVATIONS_WAIT_FOR):
             return _rejected(command, verdict) if isinstance(verdict, Rejection) else verdict
         if 0 < command.expires_at_ms <= holds.due_ms:
             return _rejected(command, Rejection.EXPIRY_IN_PAST)
-        if holds.is_full(account_id):
-            if holds.may_expire(holds.due_ms):  # any account's hold may make room
-                return AwaitsExpiries()
-            return holds.overdue(account_id) or _rejected(command, Rejection.TOO_MANY_HOLDS)
-        terms = command.amount_minor, currency, command.expires_at_ms, command.reference
-        return HoldPlaced(account_id, hold_id, *terms)
+        if old is None and holds.is_full(account_id):
+            return self._decide_full(command)
+        return HoldPlaced(
+            account_id,
+            command.hold_id,
+            command.amount_minor,
+            currency,
+            command.expires_at_ms,
+            command.reference,
+            None if old is None else Replaced(old.hold_id, old.amount_minor),
+        )
+
+    def _debit(self, command: PlaceHold, currency: str, old: HoldPlaced | None) -> Debit:
+        """Return what a hold needs beyond what the hold that it replaces gives back."""
+        account_id, amount_minor = command.account_id, command.amount_minor
+        spending_minor = amount_minor
+        if old is not None:
+            amount_minor -= old.amount_minor
+            spending, now_ms = self._accounts.spending, self._holds.due_ms
+            spending_minor -= spending.counted_minor(account_id, old.hold_id, now_ms)
+        return Debit(
+            account_id, currency, amount_minor, spending_minor, command.hold_id, Namespace.HOLD
+        )
+
+    def _decide_full(self, command: PlaceHold) -> Event | Awaits:
+        holds = self._holds
+        if holds.may_expire(holds.due_ms):  # any account's hold may make room
+            return AwaitsExpiries()
+        return holds.overdue(command.account_id) or _rejected(command, Rejection.TOO_MANY_HOLDS)
 
     def _record(self, key: HoldKey) -> IdempotencyRecord | None:
         """Return what is known of a hold id. An open hold has no reason."""
@@ -143,7 +169,13 @@ class Holds:
         return IdempotencyRecord(hold.sequence, self._content(hold.placed), None)
 
     def _content(self, hold: PlaceHold | HoldPlaced | HoldRejected) -> bytes:
-        return self._outcomes.content_of(hold.amount_minor, hold.expires_at_ms, hold.reference)
+        if isinstance(hold, HoldPlaced):
+            replaces = hold.replaced.hold_id if hold.replaced else ""
+        else:
+            replaces = hold.replaces
+        return self._outcomes.content_of(
+            hold.amount_minor, hold.expires_at_ms, hold.reference, *filter(None, [replaces])
+        )
 
     # --- evolve ---
 
@@ -153,6 +185,8 @@ class Holds:
         self._accounts.post(transaction_postings(event))
         match event:
             case HoldPlaced():
+                if event.replaced is not None:
+                    self.close((event.account_id, event.replaced.hold_id), Rejection.HOLD_VOIDED)
                 self._holds.add(Hold(event, sequence))
             case HoldVoided():
                 self.close(key, Rejection.HOLD_VOIDED)
@@ -179,4 +213,5 @@ def _rejected(command: PlaceHold, reason: Rejection) -> HoldRejected:
         command.expires_at_ms,
         reason,
         command.reference,
+        command.replaces,
     )

@@ -1,23 +1,35 @@
 """The checks of a partition's share of a transaction, and what it must reserve if they pass.
 
-    debits    ownership ─▶ idempotency keys ─▶ payers' accounts ─▶ the hold ─▶ funds for net debits
-    credits   payees' accounts ─▶ headroom for the sum of each payee's credits
+    debits    ownership ─▶ idempotency keys ─▶ payers' accounts ─▶ hold or refund ─▶ net debits
+    credits   payees' accounts ─▶ room for each payee's net credit ─▶ headroom for its credits
 
 The first failure wins. Ownership comes first, so that a caller learns nothing about an account that
 it may not debit. Sums are Python integers, so they can't overflow before they are checked.
 """
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from contracts.coordination import Sides
-from contracts.messages.commands import Caller, LinkedTransfer, OfTransaction
+from contracts.messages.commands import (
+    Caller,
+    Force,
+    LinkedTransfer,
+    OfTransaction,
+    Refund,
+    Terms,
+    Transaction,
+    net_debit_minor,
+)
 from contracts.messages.events import Capture, HoldPlaced, Reservation
+from contracts.messages.steps import ReserveShare
 from contracts.rejections import Rejection
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.reservations import Kind
 from writer.core.accounts.shortfalls import Debit
 from writer.core.rules import Awaits, Blocked
 from writer.core.transactions.holds import RESERVATIONS_WAIT_FOR, Holds
+from writer.core.transactions.refunds import Refunds
 
 
 class Failure(Struct, frozen=True, array_like=True):
@@ -32,6 +44,7 @@ class Passed(Struct, frozen=True):
 
     payer_ids: tuple[str, ...]
     reservations: tuple[Reservation, ...]
+    terms: Terms | None
 
 
 ShareVerdict = Passed | Failure | Blocked | Awaits
@@ -40,29 +53,43 @@ ShareVerdict = Passed | Failure | Blocked | Awaits
 class ShareChecks:
     """Checks transactions against one partition's state. It changes nothing that events derive."""
 
-    def __init__(self, layer: AccountLayer, holds: Holds) -> None:
+    def __init__(self, layer: AccountLayer, holds: Holds, refunds: Refunds) -> None:
         self._layer = layer
         self._accounts = layer.accounts
         self._owners = layer.owners
         self._holds = holds
+        self._refunds = refunds
 
     def check(
-        self, transaction: OfTransaction, sides: Sides, caller: Caller | None, hold_id: str
+        self, request: Transaction | ReserveShare, sides: Sides, hold_id: str
     ) -> ShareVerdict:
         """Check sides of the share. The driver has checked the first payer's key."""
-        payer_ids: tuple[str, ...] = ()
-        reservations: tuple[Reservation, ...] = ()
+        passed = Passed((), (), request.terms)
         if sides is not Sides.CREDITS:
-            debits = self._check_debits(transaction, caller, hold_id)
+            debits = self._check_debits(request, hold_id)
             if not isinstance(debits, Passed):
                 return debits
-            payer_ids, reservations = debits.payer_ids, debits.reservations
+            passed = debits
         if sides is not Sides.DEBITS:
-            credits_ = self._check_credits(transaction.transfers)
+            credits_ = self._check_credits(request.transfers, request.terms)
             if isinstance(credits_, Failure):
                 return credits_
-            reservations = merged(reservations, credits_)
-        return Passed(payer_ids, reservations)
+            passed = Passed(passed.payer_ids, merged(passed.reservations, credits_), passed.terms)
+        return passed
+
+    def affordable(self, command: Transaction) -> Transaction | Failure | Blocked | Awaits:
+        """Return an `UpTo` transfer with the amount that its payer can pay."""
+        (transfer,) = command.transfers
+        payer_id, amount_minor = transfer.from_account_id, transfer.amount_minor
+        debit = Debit(
+            payer_id, transfer.currency, amount_minor, amount_minor, command.transaction_id
+        )
+        found = self._check_payer(transfer, command.terms) or self._layer.checks.affordable(
+            debit, waits_for=RESERVATIONS_WAIT_FOR
+        )
+        if isinstance(found, Debit):
+            return replace(command, transfers=(replace(transfer, amount_minor=found.amount_minor),))
+        return Failure(found, 0) if isinstance(found, Rejection) else found
 
     def payers(self, transaction: OfTransaction) -> dict[str, int]:
         """Return the payers in this partition, each with the index of its first transfer."""
@@ -89,72 +116,87 @@ class ShareChecks:
             return None
         payer_id = transaction.from_account_id
         held_minor = self._layer.holds.open[payer_id, hold_id].placed.amount_minor
-        return Capture(hold_id, held_minor, _net_debit_minor(transaction.transfers, payer_id))
+        return Capture(hold_id, held_minor, net_debit_minor(transaction.transfers, payer_id))
 
-    def _check_debits(
-        self, transaction: OfTransaction, caller: Caller | None, hold_id: str
-    ) -> ShareVerdict:
-        payers = self.payers(transaction)
+    def _check_debits(self, request: Transaction | ReserveShare, hold_id: str) -> ShareVerdict:
+        payers, terms = self.payers(request), request.terms
         for payer_id, index in payers.items():
-            if not self._owners.may_debit(caller, payer_id):
+            if not self._owners.may_debit(request.caller, payer_id):
                 return Failure(Rejection.ACCOUNT_NOT_OWNED, index)
         for payer_id, index in payers.items():
-            if index and self._layer.keys.lookup((payer_id, transaction.transaction_id)):
+            if index and self._layer.keys.lookup((payer_id, request.transaction_id)):
                 return Failure(Rejection.IDEMPOTENCY_CONFLICT, index)
-        for index, transfer in enumerate(transaction.transfers):
-            if transfer.from_account_id in payers and (reason := self._check_payer(transfer)):
+        for index, transfer in enumerate(request.transfers):
+            if transfer.from_account_id in payers and (
+                reason := self._check_payer(transfer, terms)
+            ):
                 return Failure(reason, index)
-        if hold_id and (failure := self._check_hold(transaction, hold_id)):
+        if hold_id and (failure := self._check_hold(request, hold_id)):
             return failure
-        return self._check_funds(transaction, payers, has_hold=bool(hold_id))
+        if type(terms) is Refund:
+            if found := self._refunds.check(request.transfers, terms):
+                return Failure(*found) if isinstance(found, tuple) else found
+            terms = self._refunds.with_totals(request.transfers, terms)
+        return self._check_funds(request, payers, terms, has_hold=bool(hold_id))
 
-    def _check_payer(self, transfer: LinkedTransfer) -> Rejection | None:
+    def _check_payer(self, transfer: LinkedTransfer, terms: Terms | None) -> Rejection | None:
         if transfer.from_account_id == transfer.to_account_id:
             return Rejection.SAME_ACCOUNT
-        return self._layer.checks.payer(transfer.from_account_id, transfer.currency)
+        return self._layer.checks.payer(
+            transfer.from_account_id, transfer.currency, is_forced=type(terms) is Force
+        )
 
     def _check_hold(self, transaction: OfTransaction, hold_id: str) -> Failure | Awaits | None:
         transfers, payer_id = transaction.transfers, transaction.from_account_id
         hold = self._holds.find((payer_id, hold_id))
         if not isinstance(hold, HoldPlaced):
             return Failure(hold, 0) if isinstance(hold, Rejection) else hold
-        if _net_debit_minor(transfers, payer_id) <= hold.amount_minor:
+        if net_debit_minor(transfers, payer_id) <= hold.amount_minor:
             return None
         index = _first_uncovered(transfers, payer_id, hold.amount_minor)
         return Failure(Rejection.HOLD_EXCEEDED, index)
 
     def _check_funds(
-        self, transaction: OfTransaction, payers: dict[str, int], *, has_hold: bool
+        self,
+        transaction: OfTransaction,
+        payers: dict[str, int],
+        terms: Terms | None,
+        *,
+        has_hold: bool,
     ) -> ShareVerdict:
         """Check every payer even if one must wait, so that no debit queues behind a funded one."""
-        accounts, transfers = self._accounts, transaction.transfers
+        accounts, checks, transfers = self._accounts, self._layer.checks, transaction.transfers
         failures: list[Failure] = []
         wait: Blocked | Awaits | None = None
         reservations = []
         for payer_id, index in payers.items():
-            number = accounts.numbers[payer_id]
-            net_minor = 0 if has_hold and not index else _net_debit_minor(transfers, payer_id)
+            net_minor = 0 if has_hold and not index else net_debit_minor(transfers, payer_id)
             currency = transfers[index].currency
             reservations.append(Reservation(payer_id, currency, net_minor, 0))
             if not net_minor:
                 continue
-            debit = Debit(payer_id, currency, net_minor, transaction.transaction_id)
-            found = self._layer.checks.debit(
-                debit, Kind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR
+            spending_minor = 0 if type(terms) is Refund else net_minor
+            debit = Debit(payer_id, currency, net_minor, spending_minor, transaction.transaction_id)
+            found = (
+                checks.forced_debit(debit, waits_for=RESERVATIONS_WAIT_FOR)
+                if type(terms) is Force
+                else checks.debit(debit, Kind.HELD_DEBIT, waits_for=RESERVATIONS_WAIT_FOR)
             )
             if found is Rejection.INSUFFICIENT_FUNDS:
-                uncovered = _first_uncovered(transfers, payer_id, accounts.available_minor(number))
-                failures.append(Failure(found, uncovered))
+                available_minor = accounts.available_minor(accounts.numbers[payer_id])
+                failures.append(
+                    Failure(found, _first_uncovered(transfers, payer_id, available_minor))
+                )
             elif isinstance(found, Rejection):
                 failures.append(Failure(found, index))
             else:
                 wait = wait or found
         if failures:
             return min(failures, key=lambda failure: failure.transfer_index)
-        return wait or Passed(tuple(payers), tuple(reservations))
+        return wait or Passed(tuple(payers), tuple(reservations), terms)
 
     def _check_credits(
-        self, transfers: tuple[LinkedTransfer, ...]
+        self, transfers: tuple[LinkedTransfer, ...], terms: Terms | None
     ) -> tuple[Reservation, ...] | Failure:
         found: dict[str, Reservation] = {}
         for index, transfer in enumerate(transfers):
@@ -164,9 +206,13 @@ class ShareChecks:
             sum_minor = transfer.amount_minor
             if payee_id in found:
                 sum_minor += found[payee_id].incoming_minor
-            if reason := self._layer.checks.credit(payee_id, currency, sum_minor, Kind.CREDIT):
+            passing_minor = min(_paid_minor(transfers, payee_id), sum_minor)
+            exempt_minor = sum_minor if type(terms) is Refund else passing_minor
+            if reason := self._layer.checks.credit(
+                payee_id, currency, sum_minor, Kind.CREDIT, exempt_minor=exempt_minor
+            ):
                 return Failure(reason, index)
-            found[payee_id] = Reservation(payee_id, currency, 0, sum_minor)
+            found[payee_id] = Reservation(payee_id, currency, 0, sum_minor, passing_minor)
         return tuple(found.values())
 
 
@@ -179,21 +225,12 @@ def merged(
     found = {each.account_id: each for each in debits}
     for each in credits_:
         held_minor = found[each.account_id].held_minor if each.account_id in found else 0
-        found[each.account_id] = Reservation(
-            each.account_id, each.currency, held_minor, each.incoming_minor
-        )
+        found[each.account_id] = replace(each, held_minor=held_minor)
     return tuple(found.values())
 
 
-def _net_debit_minor(transfers: tuple[LinkedTransfer, ...], account_id: str) -> int:
-    """Return what an account pays minus what it receives, or 0 if it receives more."""
-    net_minor = 0
-    for transfer in transfers:
-        if transfer.from_account_id == account_id:
-            net_minor += transfer.amount_minor
-        elif transfer.to_account_id == account_id:
-            net_minor -= transfer.amount_minor
-    return max(net_minor, 0)
+def _paid_minor(transfers: tuple[LinkedTransfer, ...], account_id: str) -> int:
+    return sum(each.amount_minor for each in transfers if each.from_account_id == account_id)
 
 
 def _first_uncovered(transfers: tuple[LinkedTransfer, ...], payer_id: str, funds_minor: int) -> int:

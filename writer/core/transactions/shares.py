@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.commands import Caller, OfTransaction
+from contracts.messages.commands import Caller, OfTransaction, Refund, Terms
 from contracts.messages.events import (
     Event,
     Reservation,
@@ -35,6 +35,7 @@ from writer.core.accounts.keys import key_of
 from writer.core.accounts.layer import AccountLayer
 from writer.core.accounts.reservations import Kind
 from writer.core.rules import Awaits, Blocked
+from writer.core.transactions.refunds import Refunds
 from writer.core.transactions.share_checks import Failure, Passed, ShareChecks, merged
 
 
@@ -45,12 +46,14 @@ class Share(Struct, frozen=True, array_like=True):
     reservations: tuple[Reservation, ...]
     sequence: int
     """Sequence of its first reservation."""
+    terms: Terms | None
 
 
 class Shares:
     """The reserved shares of one partition, including those of the transactions that it drives."""
 
-    def __init__(self, layer: AccountLayer, checks: ShareChecks) -> None:
+    def __init__(self, layer: AccountLayer, checks: ShareChecks, refunds: Refunds) -> None:
+        self._refunds = refunds
         self._accounts = layer.accounts
         self._outcomes = layer.outcomes
         self._owners = layer.owners
@@ -81,11 +84,16 @@ class Shares:
 
     def posted(self, transaction: OfTransaction, hold_id: str = "") -> SharePosted:
         """Return the event that posts a reserved share."""
+        share = self.reserved[key_of(transaction)]
+        terms = share.terms
+        if type(terms) is Refund:
+            terms = self._refunds.with_totals(transaction.transfers, terms)
         return SharePosted(
             transaction.transaction_id,
             transaction.transfers,
-            self.reserved[key_of(transaction)].reservations,
+            share.reservations,
             self.checks.capture(transaction, hold_id),
+            terms,
         )
 
     def released(
@@ -115,10 +123,16 @@ class Shares:
         return ShareResponse(*head, Sides.NONE, end.sequence, end.reason, end.transfer_index)
 
     def _reserve(self, request: ReserveShare, hold_id: str) -> Event | Blocked | Awaits:
-        verdict = self.checks.check(request, request.sides, request.caller, hold_id)
+        verdict = self.checks.check(request, request.sides, hold_id)
         if isinstance(verdict, Passed):
+            transfers = request.transfers if _debits_refund(request) else ()
             return ShareReserved(
-                *key_of(request), request.sides, verdict.payer_ids, verdict.reservations
+                *key_of(request),
+                request.sides,
+                verdict.payer_ids,
+                verdict.reservations,
+                verdict.terms,
+                transfers,
             )
         if isinstance(verdict, Failure):
             return self.released(request, verdict, request.caller)
@@ -133,13 +147,15 @@ class Shares:
 
     def reserve(self, event: TransactionBegun | ShareReserved, sequence: int) -> None:
         """Add reserved sides to a share, and consume its payers' keys."""
-        key, added = key_of(event), Share(event.sides, event.reservations, sequence)
+        key, added = key_of(event), Share(event.sides, event.reservations, sequence, event.terms)
         debits = self.reserved.get(key)
         self.restore(key, added)
         if debits is not None:
             assert (debits.sides, added.sides) == (Sides.DEBITS, Sides.CREDITS), "debits come first"
             reservations = merged(debits.reservations, added.reservations)
-            self.reserved[key] = Share(Sides.BOTH, reservations, debits.sequence)
+            self.reserved[key] = Share(Sides.BOTH, reservations, debits.sequence, debits.terms)
+        if refund := _debits_refund(event):
+            self._refunds.reserve(event.transfers, refund)
         self.consume(key, event.payer_ids, sequence)
 
     def restore(self, key: IdempotencyKey, share: Share) -> None:
@@ -155,6 +171,8 @@ class Shares:
         assert event.reservations == (share.reservations if share else ()), "all is released"
         for reservation in self._set_aside(event.reservations):
             self._reservations.remove(*reservation, key, is_undone=type(event) is ShareReleased)
+        if share and (refund := _debits_refund(share)):
+            self._refunds.end(event.transfers, refund, is_posted=type(event) is SharePosted)
         tombstone = Tombstone(sequence, None, 0)
         if isinstance(event, ShareReleased):
             self.consume(key, event.payer_ids, sequence)
@@ -174,5 +192,13 @@ class Shares:
             number = self._accounts.numbers[each.account_id]
             if each.held_minor:
                 yield Kind.HELD_DEBIT, number, each.held_minor
-            if each.incoming_minor:
-                yield Kind.CREDIT, number, each.incoming_minor
+            if gain_minor := each.incoming_minor - each.passing_minor:
+                yield Kind.CREDIT, number, gain_minor
+            if each.passing_minor:
+                yield Kind.PASSING_CREDIT, number, each.passing_minor
+
+
+def _debits_refund(share: Share | ReserveShare | TransactionBegun | ShareReserved) -> Refund | None:
+    """Return the terms of a refund if these sides of a share include its debits."""
+    terms = share.terms
+    return terms if type(terms) is Refund and share.sides is not Sides.CREDITS else None
