@@ -32,6 +32,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "progress",  # the responses that a transaction's driver has seen
         "_expiries",  # a heap with lazy deletion
         "due_ms",
+        "_earliest_ms",  # a lower bound
         "_overdue_captures",
         "_transfers_max",  # a setting
         "ticks",  # time since the last progress

@@ -259,10 +259,11 @@ def test_a_backlog_of_expiries_never_causes_a_rejection(market: Market, kind: st
 def test_a_batch_and_an_account_change_wait_for_overdue_holds_too(market: Market) -> None:
     market.run(market.transaction("mint yen 2000 JPY"))
     market.run(changed(market, market.ids["amy"], AccountStatus.OPEN, 70))
+    market.run(market.hold(1, expires_at_ms=2 * LATER_MS))
     back_up_expiries(market, "amy")
     assert market.transfer_batch(market.transfer("amy ann 1")) == [TransferDeferred()]
     events = market.command(market.transfer("ann amy 101", "short"))
-    assert outcome_of(events[-1]) is R.INSUFFICIENT_FUNDS, "an account without holds doesn't wait"
+    assert outcome_of(events[-1]) is R.INSUFFICIENT_FUNDS, "Ann's own hold is not overdue"
     assert market.run(changed(market, market.ids["amy"], AccountStatus.CLOSED, 0)) is None
 
 

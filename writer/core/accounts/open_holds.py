@@ -55,6 +55,8 @@ class OpenHolds:
         """The holds whose capture is undecided."""
         self._expiries: list[tuple[int, HoldKey]] = []
         """A heap of expiry times, Unix ms, with lazy deletion."""
+        self._earliest_ms: dict[str, int] = {}
+        """By account id, a lower bound of the expiry times of its open holds."""
         self._overdue_captures: dict[str, dict[str, None]] = {}
         """By account id, the ids of holds that left the heap while their capture was undecided."""
         self.due_ms = 0
@@ -82,7 +84,8 @@ class OpenHolds:
 
     def overdue(self, account_id: str) -> Awaits | None:
         """Return what a rejection must wait for, if the account may have an overdue hold."""
-        if account_id in self._counts and self.may_expire(self.due_ms):
+        due_ms = self.due_ms
+        if self._earliest_ms.get(account_id, due_ms + 1) <= due_ms and self.may_expire(due_ms):
             return AwaitsExpiries()
         hold_ids = self._overdue_captures.get(account_id)
         return AwaitsHold(account_id, next(iter(hold_ids))) if hold_ids else None
@@ -151,11 +154,14 @@ class OpenHolds:
         self._counts[placed.account_id] += sign
         if not self._counts[placed.account_id]:
             del self._counts[placed.account_id]
+            self._earliest_ms.pop(placed.account_id, None)
         return number
 
     def _schedule(self, key: HoldKey) -> None:
         if expires_at_ms := self.open[key].placed.expires_at_ms:
             heappush(self._expiries, (expires_at_ms, key))
+            earliest_ms = self._earliest_ms.get(key[0], expires_at_ms)
+            self._earliest_ms[key[0]] = min(earliest_ms, expires_at_ms)
             if len(self._expiries) > 2 * self.expiring_count + _CHUNK_HOLDS:
                 self._expiries = [*{each for each in self._expiries if each[1] in self.open}]
                 heapify(self._expiries)
