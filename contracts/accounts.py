@@ -99,9 +99,9 @@ class Accounts:
         self.opened_at_ms = array("q")
         self.changed: dict[int, AccountSettings] = {}
         """Current settings of the accounts that have changed since they were opened."""
-        self.limit_minor = array("q")
-        """Current overdraft limits. With `_statuses`, this is `changed` as columns, for batches."""
-        self._statuses = array("B")
+        self.current_overdraft_minor = array("q")
+        """Current overdraft limits. With `statuses`, this is `changed` as columns, for batches."""
+        self.statuses = array("B")
         self._opening_limits: dict[int, Limits] = {}
         """The limits of the accounts that were opened with any."""
         self.limits: dict[int, Limits] = {}
@@ -125,8 +125,8 @@ class Accounts:
         self.held_minor.append(0)
         self.incoming_minor.append(0)
         self.overdraft_limit_minor.append(opened.overdraft_limit_minor)
-        self.limit_minor.append(opened.overdraft_limit_minor)
-        self._statuses.append(AccountStatus.OPEN)
+        self.current_overdraft_minor.append(opened.overdraft_limit_minor)
+        self.statuses.append(AccountStatus.OPEN)
         self.opened_sequence.append(sequence)
         self.opened_at_ms.append(at_ms)
         if opened.limits != NO_LIMITS:
@@ -143,8 +143,8 @@ class Accounts:
 
     def _set(self, number: int, settings: AccountSettings) -> None:
         self.changed[number] = settings
-        self.limit_minor[number] = settings.overdraft_limit_minor
-        self._statuses[number] = settings.status
+        self.current_overdraft_minor[number] = settings.overdraft_limit_minor
+        self.statuses[number] = settings.status
         if settings.limits == NO_LIMITS:
             self.limits.pop(number, None)
         else:
@@ -187,7 +187,11 @@ class Accounts:
 
         It can be up to 2^64 - 2, and is negative only after a forced debit.
         """
-        return self.posted_minor[number] - self.held_minor[number] + self.limit_minor[number]
+        return (
+            self.posted_minor[number]
+            - self.held_minor[number]
+            + self.current_overdraft_minor[number]
+        )
 
     def headroom_minor(self, number: int) -> int:
         """Return the amount an account can receive before its balance overflows 64 bits."""
@@ -290,7 +294,7 @@ class Accounts:
         """Return which accounts have this currency, and are neither frozen nor closed."""
         is_wanted = np.array([code == currency for code in self.currencies], np.bool_)
         are_open = is_wanted[np.frombuffer(self.currency_numbers, np.uint16)[numbers]]
-        are_open &= np.frombuffer(self._statuses, np.uint8)[numbers] == AccountStatus.OPEN.value
+        are_open &= np.frombuffer(self.statuses, np.uint8)[numbers] == AccountStatus.OPEN.value
         return are_open
 
     def funds_and_headroom(self, numbers: Numbers) -> tuple[Numbers, Numbers]:
@@ -363,7 +367,7 @@ class Accounts:
                 self.posted_minor,
                 self.held_minor,
                 self.incoming_minor,
-                self.limit_minor,
+                self.current_overdraft_minor,
             )
         )
         return posted, held, incoming, limit
@@ -426,8 +430,8 @@ class Accounts:
             self.opened_sequence.frombytes(columns.opened_sequence)
             self.opened_at_ms.frombytes(columns.opened_at_ms)
             self.owner += columns.owners
-            self.limit_minor.frombytes(columns.overdraft_limit_minor)
-            self._statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
+            self.current_overdraft_minor.frombytes(columns.overdraft_limit_minor)
+            self.statuses.extend([AccountStatus.OPEN] * len(columns.account_ids))
             self._opening_limits |= columns.opening_limits
             self.limits |= columns.opening_limits
             for number, settings in columns.changed.items():

@@ -27,7 +27,6 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "_sequences",  # an index, which a snapshot restores without its sequences
         "_oldest",  # an index built on demand
         "_indexed",
-        "claims",  # the outboxes' entries by key, once for each of their transfers
         "is_probing",
         "progress",  # the responses that a transaction's driver has seen
         "_expiries",  # a heap with lazy deletion
@@ -80,7 +79,8 @@ def state_of(obj: Any) -> Any:
 
 def _fields_of(obj: Any) -> list[tuple[str, Any]]:
     return [
-        (name, state_of(getattr(obj, name)))
+        # Claims are compared by key: an outbox's entry would be repeated for each of its transfers.
+        (name, sorted(obj.claims) if name == "claims" else state_of(getattr(obj, name)))
         for name in _names(obj)
         if name not in _NOT_DERIVED_FROM_EVENTS and name not in _SHARED_PARTS
     ]

@@ -12,11 +12,17 @@ from contracts.messages.commands import (
     CloseTimestamp,
     Command,
     DefineAsset,
+    Force,
+    Limits,
     LinkedTransfer,
     OpenAccount,
+    Period,
     PlaceHold,
+    Refund,
+    SpendingLimit,
     Transaction,
     Transfer,
+    UpTo,
     VoidHold,
 )
 from contracts.messages.events import (
@@ -57,6 +63,8 @@ def play_scenario() -> World:
     _issue_an_asset(world)
     _make_transactions(world, ids)
     _place_holds(world, ids)
+    _pay_with_terms(world, ids)
+    _reach_limits(world, ids)
     world.command(CloseTimestamp(ids["alice"]))
     _add_what_machines_do_not_decide(world, ids)
     for partition in (0, 1, COORDINATOR):
@@ -240,6 +248,49 @@ def _place_holds(world: World, ids: dict[str, str]) -> None:
         _transaction("too-late", (alice, bob, 1), hold_id="void"),
     )
     world.pass_time(10)
+
+
+def _pay_with_terms(world: World, ids: dict[str, str]) -> None:
+    """Refund the sale in parts, force debits, pay what is available, and replace a hold."""
+    alice, carol, bob, dave = (ids[name] for name in ("alice", "carol", "bob", "dave"))
+    shopper = world.account("shopper", 0)
+
+    def refund(name: str, *legs: tuple[str, str, int], paid: tuple[int, ...]) -> Transaction:
+        return replace(_transaction(name, *legs), terms=Refund(alice, "sale", paid))
+
+    _run(
+        world,
+        refund("refund", (bob, alice, 4), (carol, alice, 1), paid=(20, 2)),
+        refund("fee-refund", (carol, alice, 1), paid=(2,)),
+        refund("too-much", (bob, alice, 17), paid=(20,)),
+        refund("not-paid", (dave, alice, 1), paid=(0,)),
+        OpenAccount(shopper, "USD", 0),
+        transfer(carol, shopper, 12, "top-up"),
+        PlaceHold(shopper, "fare", 4),
+        PlaceHold(shopper, "fare-and-tip", 5, replaces="fare"),
+        PlaceHold(shopper, "again", 5, replaces="fare"),
+        replace(_transaction("payout", (shopper, bob, 50)), terms=UpTo(50)),
+        replace(_transaction("nothing", (shopper, carol, 50)), terms=UpTo(50)),
+        replace(_transaction("chargeback", (shopper, carol, 12)), terms=Force(), caller=BANK),
+        replace(_transaction("penalty", (shopper, bob, 1)), terms=Force(), caller=BANK),
+        _transaction("ride", (shopper, bob, 5), hold_id="fare-and-tip"),
+    )
+
+
+def _reach_limits(world: World, ids: dict[str, str]) -> None:
+    """Exceed both limits of an account, and change them."""
+    capped, carol, bob = world.account("capped", 0), ids["carol"], ids["bob"]
+    _run(
+        world,
+        OpenAccount(capped, "USD", 0, limits=Limits(10, SpendingLimit(3, Period.DAY))),
+        transfer(carol, capped, 10, "fill-up"),
+        transfer(bob, capped, 1, "overfill"),
+        _transaction("through", (bob, capped, 2), (capped, carol, 2)),
+        transfer(capped, bob, 3, "allowed"),
+        transfer(capped, carol, 1, "beyond"),
+    )
+    monthly = Limits(None, SpendingLimit(5, Period.MONTH))
+    world.command(replace(changed(world, capped, AccountStatus.OPEN, 0), limits=monthly))
 
 
 def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:

@@ -1,4 +1,4 @@
-"""Messages that wait for a locked account or for a settlement.
+"""Messages that wait for a locked account, or for something unfinished to settle (`Awaits`).
 
 They are kept only in memory: they are not decided yet, and their senders resend them. An unlock
 decides its messages at once, so that a new vote can't overtake them. Thousands may wait for one

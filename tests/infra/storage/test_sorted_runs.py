@@ -72,6 +72,15 @@ def test_sorted_runs_behave_like_a_dict(
         assert find([merged], list(known)) == known
 
 
+def test_the_greatest_record_of_a_key_wins_in_any_run_and_after_compaction(tmp_path: Path) -> None:
+    (name,), others = random_names(0, 1), [*map(record_of, random_names(1, 100))]
+    totals = [record_of(name, total.to_bytes(13, "big")) for total in (*range(1, 80), 256, 80)]
+    runs = [write_run(tmp_path / str(at), rows([each])) for at, each in enumerate(totals)]
+    runs.append(write_run(tmp_path / "others", rows(others)))
+    merged = merge(tmp_path / "merged", runs, check_interrupt)
+    assert find(runs, [name]) == find([merged], [name]) == {name: totals[-2]}
+
+
 def test_many_ids_are_found_before_and_after_compaction(tmp_path: Path) -> None:
     names, runs = random_names(1, 40_000), list[Run]()
     for number, at in enumerate(range(0, len(names), 5_000)):

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.limits import AMOUNT_MINOR_MAX as MAX
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Limits, Period, SpendingLimit
 from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.postings import Posting
 from contracts.slot_map import SlotMap
@@ -17,6 +17,8 @@ from writer.core.accounts.reservations import Kind
 from writer.core.accounts.shortfalls import Debit
 
 amounts = st.integers(0, 3) | st.integers(MAX - 3, MAX)
+spending_limits = st.builds(SpendingLimit, amounts, st.just(Period.DAY))
+limits = st.builds(Limits, st.none() | amounts, st.none() | spending_limits)
 
 
 @st.composite
@@ -29,7 +31,7 @@ def layers(draw: st.DrawFn) -> AccountLayer:
     held, incoming = min(draw(amounts), posted + limit_minor), min(draw(amounts), MAX - posted)
     layer.accounts.post((Posting("a", "USD", posted, held, incoming),))
     status = draw(st.sampled_from([AccountStatus.OPEN, *AccountStatus]))
-    layer.accounts.change(AccountChanged("a", "", limit_minor, status), 2)
+    layer.accounts.change(AccountChanged("a", "", limit_minor, status, draw(limits)), 2)
     if vote := draw(st.sampled_from([None, None, Kind.DEBIT_VOTE, Kind.CREDIT_VOTE])):
         layer.reservations.add(vote, 0, 1, ("a", "vote"), 3)
     return layer

@@ -15,7 +15,7 @@ from contracts.messages.commands import (
     Transfer,
     VoidHold,
 )
-from contracts.messages.events import Event, TransferDeduplicated
+from contracts.messages.events import Event, OutboxSettled, TransferDeduplicated
 from contracts.rejections import Rejection
 from tests.writer.world import World, changed
 
@@ -97,6 +97,8 @@ class Market(World):
     def run(self, command: Command) -> Outcome:
         """Like `last_event`, but return its reason and transfer index, or the original's."""
         event = self.last_event(command)
+        if isinstance(event, OutboxSettled) and isinstance(command, Transfer):
+            return self.decided()[command.from_account_id, command.transaction_id][1]
         if isinstance(event, TransferDeduplicated):
             partition = self.slots.partition_of(command.routing_account_id)
             event = self.events(partition)[event.first_sequence - 1]

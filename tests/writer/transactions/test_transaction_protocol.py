@@ -20,6 +20,7 @@ from contracts.messages.commands import (
     Caller,
     LinkedTransfer,
     OpenAccount,
+    Refund,
     Transaction,
 )
 from contracts.messages.events import (
@@ -234,11 +235,12 @@ def test_a_partition_without_a_leader_takes_only_its_own_capacity(market: Market
     assert len(market.command(market.transaction("bank cat 1", "elsewhere"))) == 1
 
 
+@pytest.mark.parametrize("is_refund", [False, True])
 @pytest.mark.parametrize("is_rejected", [False, True])
 @pytest.mark.parametrize("payer_partitions", [1, 2])
 @pytest.mark.parametrize("count", [1, TRANSACTION_TRANSFERS_MAX])
 def test_the_largest_transaction_and_its_events_are_no_larger_than_their_weight(
-    count: int, payer_partitions: int, *, is_rejected: bool
+    count: int, payer_partitions: int, *, is_rejected: bool, is_refund: bool
 ) -> None:
     world, caller = World(2), Caller("c" * CALLER_LENGTH_MAX, may_debit_any=True)
     names = (f"{number:0{ID_LENGTH_MAX}}" for number in range(1_000))
@@ -250,7 +252,9 @@ def test_the_largest_transaction_and_its_events_are_no_larger_than_their_weight(
             world.command(OpenAccount(account_id, currency, AMOUNT_MINOR_MAX))
         reference = "\U0001f600" * REFERENCE_LENGTH_MAX
         transfers.append(LinkedTransfer(ids[0], ids[1], AMOUNT_MINOR_MAX, currency, reference))
-    command = Transaction("t" * ID_LENGTH_MAX, tuple(transfers), "", caller)
+    longest = "t" * ID_LENGTH_MAX
+    terms = Refund(longest, longest, (AMOUNT_MINOR_MAX,) * count) if is_refund else None
+    command = Transaction(longest, tuple(transfers), "", caller, terms)
 
     def check(message: Message, partition: int, *, has_event: bool) -> None:
         size = len(world.journals[partition][-1]) if has_event else 0

@@ -1,7 +1,7 @@
 """May this account pay, and may it receive? Every engine asks here.
 
     debit    lock ─▶ exists ─▶ open ───────▶ currency ─▶ funds ─▶ spending limit, or a wait for them
-    credit   lock ─▶ exists ─▶ not closed ─▶ currency ─▶ maximum balance ─▶ headroom
+    credit           exists ─▶ not closed ─▶ currency ─▶ maximum balance ─▶ headroom
 
 The checks run in the order of the Rejection enum, and the first failure wins. A debit that lacks
 only money which may come back waits for it (`shortfalls`), and so does one that an overdue hold may
@@ -30,7 +30,6 @@ Verdict = Rejection | Blocked | Awaits | None
 _OPEN: Final = AccountStatus.OPEN  # an enum's members cost more to look up
 _CLOSED: Final = AccountStatus.CLOSED
 _INSUFFICIENT_FUNDS: Final = Rejection.INSUFFICIENT_FUNDS
-_CREDIT_VOTE: Final = Kind.CREDIT_VOTE
 _SHORTFALLS: Final = frozenset({_INSUFFICIENT_FUNDS, Rejection.SPENDING_LIMIT_EXCEEDED})
 _DEPEND_ON_HOLDS: Final = _SHORTFALLS | {Rejection.BALANCE_LIMIT_EXCEEDED}
 
@@ -91,7 +90,7 @@ class Checks:
         if blocked := self._reservations.blocked(debit.account_id, waits_for):
             return blocked
         payer = self._accounts.numbers[debit.account_id]
-        lacking_minor, reason = self._shortfall(payer, debit)
+        lacking_minor, _ = self._shortfall(payer, debit)
         if lacking_minor > 0 and (overdue := self._holds.overdue(debit.account_id)):
             return overdue
         returnable_minor = self._reservations.returnable_minor(payer)
@@ -101,7 +100,8 @@ class Checks:
             return awaits
         amount_minor = debit.amount_minor - max(lacking_minor, 0)
         if amount_minor <= 0:
-            return _INSUFFICIENT_FUNDS if self._accounts.available_minor(payer) <= 0 else reason
+            has_funds = self._accounts.available_minor(payer) > 0
+            return Rejection.SPENDING_LIMIT_EXCEEDED if has_funds else _INSUFFICIENT_FUNDS
         return replace(debit, amount_minor=amount_minor, spending_minor=amount_minor)
 
     def credit(
@@ -128,7 +128,9 @@ class Checks:
         number = accounts.numbers[account_id]
         if number in accounts.limits and not self._has_room(number, amount_minor - exempt_minor):
             return Rejection.MAX_BALANCE_EXCEEDED
-        needed_minor = amount_minor + self._reservations.reserved_minor(_CREDIT_VOTE, number)
+        needed_minor = amount_minor
+        if self._reservations.locks:
+            needed_minor += self._reservations.reserved_minor(Kind.CREDIT_VOTE, number)
         posted, incoming = accounts.posted_minor[number], accounts.incoming_minor[number]
         if not _has_headroom(posted, incoming, needed_minor):
             return Rejection.BALANCE_LIMIT_EXCEEDED
@@ -150,6 +152,8 @@ class Checks:
         of_payer = self._reject_debit(debit, None)
         of_payee = self.credit(payee_id, transfer.currency, transfer.amount_minor)
         reason = min(of_payer, of_payee) if of_payer and of_payee else of_payer or of_payee
+        if reason is None and not reservations.shortfalls.payers:
+            return None
         return self._await_funds(debit, reason) or reason
 
     def certainly_fine(
@@ -192,8 +196,8 @@ class Checks:
         number = accounts.numbers.get(account_id)
         if number is None:
             return Rejection.FROM_ACCOUNT_NOT_FOUND
-        status = accounts.status(number)
-        if status is not _OPEN and (status is _CLOSED or not is_forced):
+        status = accounts.statuses[number]
+        if status != _OPEN and (status == _CLOSED or not is_forced):
             return Rejection.FROM_ACCOUNT_NOT_OPEN
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
@@ -203,7 +207,7 @@ class Checks:
         number = accounts.numbers.get(account_id)
         if number is None:
             return Rejection.TO_ACCOUNT_NOT_FOUND
-        if accounts.status(number) is _CLOSED:
+        if accounts.statuses[number] == _CLOSED:
             return Rejection.TO_ACCOUNT_CLOSED
         return None if accounts.currency(number) == currency else Rejection.CURRENCY_MISMATCH
 
@@ -214,7 +218,7 @@ class Checks:
         accounts = self._accounts
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
         is_empty = not (posted or held or accounts.incoming_minor[number])
-        is_lowered = overdraft_limit_minor < accounts.limit_minor[number]
+        is_lowered = overdraft_limit_minor < accounts.current_overdraft_minor[number]
         is_covered = not is_lowered or _has_funds(posted, held, overdraft_limit_minor, 0)
         if is_covered and (is_empty or status is not _CLOSED):
             return None
@@ -227,7 +231,7 @@ class Checks:
         number = accounts.numbers[debit.account_id]
         posted, held = accounts.posted_minor[number], accounts.held_minor[number]
         if number in accounts.limits or not _has_funds(
-            posted, held, accounts.limit_minor[number], amount_minor
+            posted, held, accounts.current_overdraft_minor[number], amount_minor
         ):
             lacking_minor, reason = self._shortfall(number, debit)
             if lacking_minor > 0:
@@ -272,7 +276,7 @@ class Checks:
         if max_minor is None or gain_minor <= 0:
             return True
         reserved = self._reservations.reserved_minor
-        reserved_minor = reserved(Kind.CREDIT, number) + reserved(_CREDIT_VOTE, number)
+        reserved_minor = reserved(Kind.CREDIT, number) + reserved(Kind.CREDIT_VOTE, number)
         return self._accounts.posted_minor[number] + reserved_minor + gain_minor <= max_minor
 
     def _fits(self, number: int, amount_minor: int, kind: Kind) -> bool:

@@ -1,0 +1,342 @@
+"""Maximum balances, spending limits and holds that change, in one partition and in four."""
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from contracts.coordination import Step
+from contracts.messages.commands import (
+    AccountStatus,
+    Command,
+    Limits,
+    OpenAccount,
+    Period,
+    PlaceHold,
+    SpendingLimit,
+)
+from contracts.messages.events import HoldDeduplicated
+from contracts.protocols import PROTOCOLS
+from contracts.rejections import Rejection as R  # noqa: N817  # keeps the tables readable
+from contracts.spending import window_end_ms
+from simulation.checks.states import state_of
+from tests.strategies import examples
+from tests.writer.core.test_snapshot import frozen, replayed, restored
+from tests.writer.transactions.market import Market, Outcome, outcome_of
+from tests.writer.transactions.test_terms import forced, refund, up_to
+from tests.writer.transactions.test_transaction_protocol import lock
+from tests.writer.world import changed, shake
+
+DAY_MS = 86_400_000
+Pay = Callable[[Market, str, str], Command]
+
+WAYS: dict[str, Pay] = {
+    **{
+        protocol.name: lambda market, text, name, protocol=protocol: market.transfer(  # type: ignore[misc]
+            text, name, protocol
+        )
+        for protocol in PROTOCOLS
+    },
+    "transaction": Market.transaction,
+}
+
+
+@pytest.fixture(params=[1, 4], ids=["one partition", "four partitions"])
+def market(request: pytest.FixtureRequest) -> Market:
+    return Market(request.param)
+
+
+def limit(
+    market: Market,
+    name: str,
+    *,
+    balance: int | None = None,
+    spending: int | None = None,
+    per: Period = Period.DAY,
+) -> None:
+    limits = Limits(balance, None if spending is None else SpendingLimit(spending, per))
+    change = changed(market, market.ids[name], AccountStatus.OPEN, 0, name)
+    assert market.run(replace(change, limits=limits)) is None
+
+
+def spent(market: Market, name: str = "ann") -> int:
+    account_id = market.ids[name]
+    accounts = market.partitions()[market.slots.partition_of(account_id)].accounts
+    return accounts.spending.windows[account_id].spent_at(market.now_ms)
+
+
+def reason(outcome: Outcome) -> R | None:
+    return outcome[0] if isinstance(outcome, tuple) else outcome
+
+
+def run_batch(market: Market, text: str, count: int) -> None:
+    """Send equal transfers as a batch, and again until none is deferred."""
+    transfers = [market.transfer(text, f"{text.replace(' ', '-')}-{at}") for at in range(count)]
+    for _ in range(count + 1):
+        market.transfer_batch(*transfers)
+        market.settle()
+
+
+def test_a_retry_of_an_opening_repeats_its_limits() -> None:
+    market, opening = Market(1), OpenAccount("new", "USD", 0, limits=Limits(5))
+    market.run(opening)
+    market.run(replace(changed(market, "new", AccountStatus.OPEN), limits=Limits()))
+    market.machines[0] = restored(list(frozen(market, 0)), 0, market.slots)
+    assert market.run(opening) is None
+    assert market.run(replace(opening, limits=Limits())) is R.ACCOUNT_EXISTS
+
+
+# --- the maximum balance ---
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_no_payment_takes_an_account_past_its_maximum(market: Market, way: str) -> None:
+    limit(market, "bob", balance=150)
+    over, fits = (WAYS[way](market, f"ann bob {amount}", f"t{amount}") for amount in (51, 50))
+    assert [reason(market.run(over)), market.run(fits)] == [R.MAX_BALANCE_EXCEEDED, None]
+    assert market.posted("ann bob") == [50, 150]
+
+
+@pytest.mark.parametrize("payer", ["ann", "bank"])
+def test_a_batch_fills_an_account_to_its_maximum(market: Market, payer: str) -> None:
+    limit(market, "amy", balance=20)
+    run_batch(market, f"{payer} amy 3", 32)
+    assert market.posted("amy") == [18]
+
+
+@pytest.mark.parametrize(
+    ("text", "outcome"),
+    [
+        ("ann bob 90, bob cat 90", None),
+        ("ann bob 50, bob cat 60", None),
+        ("ann bob 50, dan bob 41, bob cat 90", (R.MAX_BALANCE_EXCEEDED, 1)),
+    ],
+)
+def test_money_may_pass_through_an_account_above_its_maximum(
+    market: Market, text: str, outcome: Outcome
+) -> None:
+    limit(market, "bob", balance=0)
+    assert market.run(market.transaction(text)) == outcome
+
+
+def test_a_refund_and_a_returned_payment_always_fit() -> None:
+    market = Market(4)
+    limit(market, "ann", balance=100)
+    market.command(market.transfer("ann nobody 60"))
+    market.command(market.transfer("bank ann 60"))
+    market.deliver_to("ann")
+    market.settle()
+    assert market.run(refund(market, "bob ann 25")) is None
+    assert market.posted("ann") == [185]
+
+
+@pytest.mark.parametrize(("rest", "room"), [("dan nobody 1", 0), ("amy nobody 30", 30)])
+def test_a_reserved_net_credit_counts_against_the_maximum(rest: str, room: int) -> None:
+    market = Market(4)
+    limit(market, "amy", balance=50)
+    market.command(market.transaction(f"dan amy 50, {rest}"))
+    market.deliver_to("dan", "amy")
+    market.machines[1] = restored(list(frozen(market, 1)), 1, market.slots)
+    (event,) = market.command(market.transfer(f"ann amy {room + 1}", "over"))
+    assert outcome_of(event) is R.MAX_BALANCE_EXCEEDED
+    if room:
+        assert outcome_of(market.command(market.transfer(f"ann amy {room}", "fits"))[0]) is None
+
+
+def test_a_credit_leaves_the_room_of_a_payees_vote() -> None:
+    market = Market(4)
+    limit(market, "ann", balance=110)
+    lock(market, "bob ann 10", Step.PREPARE_CREDIT)
+    pending, market.bag = market.bag, []
+    market.command(market.transfer("dan ann 1"))
+    assert outcome_of(market.deliver_all()[0]) is R.MAX_BALANCE_EXCEEDED
+    market.bag = pending
+    market.settle()
+
+
+# --- the spending limit ---
+
+
+@pytest.mark.parametrize(
+    ("at", "period", "end"),
+    [
+        ("2028-02-28T23:59:59.999", Period.DAY, "2028-02-29"),
+        ("2028-02-29T00:00:00.000", Period.DAY, "2028-03-01"),
+        ("2028-02-01T00:00:00.000", Period.MONTH, "2028-03-01"),
+        ("2027-12-31T23:59:59.999", Period.MONTH, "2028-01-01"),
+    ],
+)
+def test_a_window_is_a_utc_day_or_month(at: str, period: Period, end: str) -> None:
+    at_ms, end_ms = (
+        round(datetime.fromisoformat(each).replace(tzinfo=UTC).timestamp() * 1_000)
+        for each in (at, end)
+    )
+    assert window_end_ms(period, at_ms) == end_ms
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_no_payment_spends_past_the_limit_and_a_failed_one_does_not_count(
+    market: Market, way: str
+) -> None:
+    market.run(market.transfer("ann bob 10", "before-the-limit"))
+    limit(market, "ann", spending=30)
+    story = ["ann bob 20", "ann nobody 10", "ann bob 11", "ann bob 10", "ann amy 1"]
+    outcomes = [market.run(WAYS[way](market, text, f"t{at}")) for at, text in enumerate(story)]
+    over = R.SPENDING_LIMIT_EXCEEDED
+    assert [*map(reason, outcomes)] == [None, R.TO_ACCOUNT_NOT_FOUND, over, None, over]
+    market.pass_time(DAY_MS)
+    assert market.run(WAYS[way](market, "ann bob 30", "tomorrow")) is None
+
+
+@pytest.mark.parametrize("payee", ["amy", "bob"])
+@pytest.mark.parametrize(("allowance", "paid"), [(20, 18), (96, 96)])
+def test_a_batch_spends_up_to_the_limit(
+    market: Market, payee: str, allowance: int, paid: int
+) -> None:
+    limit(market, "ann", spending=allowance)
+    run_batch(market, f"ann {payee} 3", 32)
+    market.restart(market.slots.partition_of(market.ids["ann"]))
+    assert (market.posted("ann"), spent(market)) == ([100 - paid], paid)
+
+
+@pytest.mark.parametrize("first", WAYS)
+@pytest.mark.parametrize("second", WAYS)
+def test_a_debit_waits_for_allowance_that_may_come_back(first: str, second: str) -> None:
+    for delivered in range(5):
+        market = Market(4)
+        limit(market, "ann", spending=10)
+        market.command(WAYS[first](market, "ann nobody 10", "fails"))
+        for _ in range(delivered):
+            if market.bag:
+                market.deliver()
+        market.command(WAYS[second](market, "ann bob 10", "good"))
+        market.deliver_all()
+        assert (market.posted("ann"), spent(market)) == ([90], 10)
+
+
+@pytest.mark.parametrize("way", ["CHOREOGRAPHY", "transaction"])
+def test_a_payment_that_fails_after_midnight_returns_nothing_to_the_new_day(way: str) -> None:
+    market = Market(4)
+    limit(market, "ann", spending=10)
+    market.command(WAYS[way](market, "ann nobody 10", "fails"))
+    market.now_ms += DAY_MS
+    market.command(market.transfer("ann amy 7"))
+    market.settle()
+    assert spent(market) == 7
+
+
+@pytest.mark.parametrize(("days", "after"), [(0, 12), (1, 0)])
+def test_a_hold_counts_in_its_own_window_until_it_is_released(
+    market: Market, days: int, after: int
+) -> None:
+    limit(market, "ann", spending=30)
+    market.run(market.hold(20))
+    market.run(market.hold(10, "voided"))
+    assert market.run(market.hold(1, "over")) is R.SPENDING_LIMIT_EXCEEDED
+    market.pass_time(days * DAY_MS)
+    limit(market, "ann", spending=0)
+    market.run(market.void("voided"))
+    assert market.run(market.transaction("ann bob 12", hold_id="h")) is None
+    assert spent(market) == after
+
+
+def test_only_net_debits_count_and_neither_refunds_nor_forced_ones(market: Market) -> None:
+    limit(market, "bob", spending=10)
+    limit(market, "ann", spending=10)
+    assert market.run(market.transaction("dan bob 50, bob cat 60")) is None
+    assert market.run(market.transfer("ann bob 10")) is None
+    assert market.run(refund(market, "bob ann 25")) is None
+    assert market.run(forced(market, "bob cat 5")) is None
+    assert (spent(market, "bob"), spent(market)) == (10, 10)
+
+
+def test_up_to_stops_at_the_limit(market: Market) -> None:
+    limit(market, "ann", spending=30)
+    assert market.run(up_to(market, "ann bob 500")) is None
+    assert market.run(up_to(market, "ann bob 500", "more")) == (R.SPENDING_LIMIT_EXCEEDED, 0)
+    assert market.posted("ann") == [70]
+
+
+def test_a_new_amount_keeps_the_count_and_a_new_period_restarts_it(market: Market) -> None:
+    limit(market, "ann", spending=30)
+    market.run(market.hold(20))
+    limit(market, "ann", spending=25)
+    assert spent(market) == 20
+    limit(market, "ann", spending=25, per=Period.MONTH)
+    market.run(market.transfer("ann bob 5"))
+    market.run(market.void())
+    assert spent(market) == 5
+
+
+@examples(20)
+@given(st.integers(0, 2**32))
+def test_concurrent_payments_pass_neither_limit_and_survive_a_snapshot(seed: int) -> None:
+    market, rng = Market(4), Random(seed)
+    limit(market, "ann", spending=40)
+    limit(market, "cat", balance=130)
+    commands = []
+    for number in range(25):
+        text = f"{rng.choice(['ann', 'dan'])} {rng.choice(['cat', 'bob', 'nobody'])} 7"
+        commands.append(rng.choice([*WAYS.values()])(market, text, f"t{number}"))
+        market.command(commands[-1])
+        shake(market, rng, 4)
+        assert market.posted("cat")[0] <= 130
+        assert market.posted("ann")[0] >= 60
+    snapshot = restored(list(frozen(market, 1)), 1, market.slots)
+    assert state_of(snapshot) == state_of(replayed(market, 1)) == state_of(market.machines[1])
+    for command in commands:
+        market.run(command)
+    assert spent(market) == 100 - market.posted("ann")[0] <= 40
+
+
+# --- holds that change ---
+
+
+def replacing(market: Market, amount: int, old: str = "h") -> PlaceHold:
+    return replace(market.hold(amount, "new"), replaces=old)
+
+
+@pytest.mark.parametrize(
+    ("amount", "spending", "outcome"),
+    [
+        (100, None, None),
+        (5, None, None),
+        (101, None, R.INSUFFICIENT_FUNDS),
+        (80, 80, None),
+        (81, 80, R.SPENDING_LIMIT_EXCEEDED),
+    ],
+)
+def test_a_hold_replaces_another_in_one_step_or_changes_nothing(
+    market: Market, amount: int, spending: int | None, outcome: Outcome
+) -> None:
+    limit(market, "ann", spending=spending)
+    market.run(market.hold(70))
+    assert market.run(replacing(market, amount)) is outcome
+    market.restart(market.slots.partition_of(market.ids["ann"]))
+    assert isinstance(market.last_event(replacing(market, amount)), HoldDeduplicated)
+    assert market.run(market.hold(amount, "new")) is R.IDEMPOTENCY_CONFLICT
+    assert market.held() == (70 if outcome else amount)
+    captured = market.run(market.transaction("ann bob 1", hold_id="h"))
+    assert captured == (None if outcome else (R.HOLD_VOIDED, 0))
+
+
+def test_replacing_a_hold_that_is_not_open_leaves_the_new_id_free(market: Market) -> None:
+    market.run(market.hold(70))
+    market.run(market.transaction("ann bob 1", hold_id="h"))
+    assert market.run(replacing(market, 5)) is R.HOLD_CAPTURED
+    assert market.run(replacing(market, 5, "missing")) is R.HOLD_NOT_FOUND
+    assert market.run(market.hold(5, "new")) is None
+
+
+@pytest.mark.parametrize(("payee", "held"), [("bob", 0), ("nobody", 5)])
+def test_a_replacement_waits_for_an_undecided_capture(payee: str, held: int) -> None:
+    market = Market(4)
+    market.run(market.hold(70))
+    market.command(market.transaction(f"ann {payee} 10", hold_id="h"))
+    assert market.command(replacing(market, 5)) == []
+    market.deliver_all()
+    assert market.held() == held
