@@ -12,6 +12,8 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
+from urllib.request import getproxies, proxy_bypass
 
 import aiohttp
 import jwt
@@ -19,7 +21,6 @@ import msgspec
 from msgspec import Struct
 
 from contracts.messages.frames import DECODE_ERRORS
-from infra.runtime.forward_proxy import forward_proxy
 from proxy.access.identity import Identity, identify
 from proxy.config import TokenSettings
 from proxy.problems import UNAUTHENTICATED, UNAVAILABLE, Problem
@@ -212,7 +213,7 @@ async def _fetch(url: str) -> bytes:
     timeout, proxy = aiohttp.ClientTimeout(total=_FETCH_S), None
     try:
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
-            proxy = forward_proxy(url)
+            proxy = _forward_proxy(url)
             async with session.get(url, proxy=proxy, allow_redirects=False) as response:
                 if response.status == 200:  # noqa: PLR2004
                     return await response.read()
@@ -227,3 +228,11 @@ async def _fetch(url: str) -> bytes:
     except (OSError, ValueError, aiohttp.ClientError) as error:
         why = str(error)
     raise JwksError(f"{url}{' through https_proxy' if proxy else ''}: {why}")
+
+
+def _forward_proxy(url: str) -> str | None:
+    """Return the forward proxy for a URL. As in curl, its scheme defaults to http."""
+    proxy = getproxies().get("https")
+    if not proxy or proxy_bypass(urlsplit(url).netloc):
+        return None
+    return proxy if "://" in proxy else f"http://{proxy}"

@@ -55,7 +55,7 @@ async def test_every_kind_of_request_asks_for_a_tunnel_without_showing_the_key(
         ):
             with pytest.raises((UnavailableError, UnknownOutcomeError)) as failed:
                 await call()
-            assert f"The proxy http://{proxy.address} did not connect" in str(failed.value)
+            assert f"The forward proxy http://{proxy.address} did not connect" in str(failed.value)
             assert "hunter2" not in str(failed.value)
     assert len(proxy.heads) == 4
     for head in proxy.heads:
@@ -92,6 +92,7 @@ async def test_netrc_adds_no_credentials(
         ("pay.bank.test", "ank.test,", False),
         ("pay.bank.test", "bank.test:443", True),
         ("pay.bank.test:8443", "bank.test:443", False),
+        ("me:password@bank.test:8443", "bank.test:8443", True),
         ("10.1.2.3", "10.0.0.0/8", True),
         ("11.1.2.3", "10.0.0.0/8", False),
         ("localhost:8080", "", True),
@@ -99,7 +100,7 @@ async def test_netrc_adds_no_credentials(
         ("[::1]:8080", "", True),
     ],
 )
-def test_this_machine_and_the_hosts_in_no_proxy_are_reached_directly(
+def test_loopback_and_the_hosts_in_no_proxy_are_reached_directly(
     monkeypatch: pytest.MonkeyPatch, host: str, no_proxy: str, *, is_direct: bool
 ) -> None:
     monkeypatch.setenv("https_proxy", "proxy:3128")

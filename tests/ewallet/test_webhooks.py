@@ -30,7 +30,6 @@ from ewallet.cli.events.delivery import (
 from ewallet.cli.events.lag import LAG_METRIC, Lag
 from ewallet.cli.events.webhooks import PAGE_EVENTS, SECRET_VARIABLE
 from ewallet.cli.main import main
-from infra.runtime.forward_proxy import forward_proxy
 from proxy.requests.feed_cursor import FeedCursor
 from tests.proxy.conftest import Wallet, run_wallet
 from tests.system.commands import COMMAND_S_MAX, environment
@@ -180,28 +179,6 @@ async def test_webhooks_take_the_forward_proxy_and_nothing_from_netrc(
         await scene.receive()
     assert scene.headers["Host"] == "receiver.invalid"
     assert not [name for name in scene.headers if "authorization" in name.lower()]
-
-
-@pytest.mark.parametrize(
-    ("url", "no_proxy", "proxy"),
-    [
-        ("https://app.example/hooks", "other.example", "http://proxy:3128"),
-        ("http://app.example/hooks", "", None),
-        ("https://me:password@app.example:8443/hooks", "app.example:8443", None),
-        ("https://hooks.app.example:8443", ".app.example", None),
-        ("https://[::1]:8443", "::1", None),
-    ],
-)
-def test_https_proxy_applies_unless_no_proxy_names_the_host(
-    url: str, no_proxy: str, proxy: str | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name, value in {
-        "https_proxy": "proxy:3128",
-        "http_proxy": "",
-        "no_proxy": no_proxy,
-    }.items():
-        monkeypatch.setenv(name, value)
-    assert forward_proxy(url) == proxy
 
 
 @pytest.mark.parametrize(

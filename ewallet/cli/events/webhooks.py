@@ -8,7 +8,6 @@ import signal
 import time
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext, suppress
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, TextIO, get_args, get_type_hints
 from urllib.parse import urlsplit
@@ -26,8 +25,8 @@ from ewallet.cli.events.delivery import EndpointGoneError, Receiver, new_session
 from ewallet.cli.events.lag import Lag, serve_lag
 from ewallet.cli.requests import Wallet, connection_options
 from ewallet_client import AsyncWalletClient, RejectedError, UnavailableError
+from ewallet_client._connection import forward_proxy, public_url
 from ewallet_client.types import Event
-from infra.runtime.forward_proxy import forward_proxy
 from infra.runtime.waits import first_of
 
 _log = logging.getLogger(__name__)
@@ -103,10 +102,12 @@ def webhooks(
     Events are sent one at a time, and each is retried with backoff until the receiver responds with
     2xx. With authentication, the command needs the scopes `read` and `every-account`.
     """
-    route = host = _host_of(receiver_url, "URL")
-    proxy = None if _is_loopback(host) else forward_proxy(receiver_url)
-    if proxy is not None:
-        route += f" through {_host_of(proxy, 'The proxy in https_proxy or http_proxy')}"
+    host = _host_of(receiver_url)
+    try:
+        proxy = forward_proxy(receiver_url)
+    except RejectedError as error:
+        raise click.UsageError(str(error)) from error
+    target = f"{host} through {public_url(proxy)}" if proxy else host
     if not all(map(_EVENT_ID.fullmatch, skipped)):
         raise click.UsageError("--skip takes an event's id from the log, such as evt_0_7_9c1185a5.")
     keys = parse_secrets(secret_file.read() if secret_file else os.environ.get(SECRET_VARIABLE, ""))
@@ -119,7 +120,7 @@ def webhooks(
 
     async def run(client: AsyncWalletClient) -> None:
         async with new_session(wallet.options["timeout_s"], proxy) as session:
-            _log.info("Delivering events to %s, with the cursor in %s", route, cursor_file)
+            _log.info("Delivering events to %s, with the cursor in %s", target, cursor_file)
             receiver = Receiver(session, receiver_url, keys)
             await _Relay(client, receiver, stored, lag, types=types, skipped=skipped).run()
 
@@ -137,19 +138,12 @@ def webhooks(
             ) from error
 
 
-def _host_of(url: str, name: str) -> str:
+def _host_of(url: str) -> str:
     with suppress(ValueError):
         parts = urlsplit(url)
         if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
             return parts.hostname
-    raise click.UsageError(f"{name} must be a valid URL that starts with https:// or http://.")
-
-
-def _is_loopback(host: str) -> bool:
-    """Return whether a host is this machine, which a forward proxy would take for its own."""
-    with suppress(ValueError):
-        return ip_address(host).is_loopback
-    return host == "localhost"
+    raise click.UsageError("URL must be a valid URL that starts with https:// or http://.")
 
 
 class _Relay:

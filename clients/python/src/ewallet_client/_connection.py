@@ -1,4 +1,7 @@
-"""How a client reaches its wallet: the URL, the credentials and the forward proxy."""
+"""How a client reaches its wallet: the URL, the credentials and the forward proxy.
+
+`ewallet webhooks` chooses the forward proxy for its receiver by the same rule.
+"""
 
 import re
 from contextlib import suppress
@@ -44,7 +47,7 @@ def forward_proxy(url: str) -> str | None:
     """Return the proxy that `https_proxy` or `http_proxy` names, unless `no_proxy` exempts the URL.
 
     aiohttp's `trust_env` would also send passwords from `~/.netrc`, and costs two thread switches
-    for each request. As in Go, this machine is never reached through a proxy.
+    for each request. As in Go, loopback addresses never use a proxy.
     """
     parts, variables = urlsplit(url), getproxies_environment()
     proxy = variables.get(parts.scheme)

@@ -272,8 +272,8 @@ class Transport:
             # The text of a response error would quote the proxy's password.
             why = f"HTTP status {cause.status}" if hasattr(cause, "status") else cause
             return UnavailableError(
-                f"The proxy {public_url(self._proxy)} did not connect to {self.url} ({why}). Check"
-                " https_proxy, http_proxy and no_proxy"
+                f"The forward proxy {public_url(self._proxy)} did not connect to {self.url}"
+                f" ({why}). Check https_proxy, http_proxy and no_proxy"
             )
         return UnavailableError(f"No wallet responds at {self.url} ({cause})")
 
