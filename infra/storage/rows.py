@@ -1,12 +1,12 @@
-"""Serialisation of rows in stripes, from which one row can be decoded without the others.
+"""Serialisation of rows in granules, from which one row can be decoded without the others.
 
-    list     kind, count, the low byte of each sequence, offsets in the stripe, rows as MessagePack
+    list     kind, count, the low byte of each sequence, offsets in the granule, rows as MessagePack
     table    kind, count, the length of a `struct` format, that format, rows of that fixed size
 
 A table holds consecutive rows that share a timestamp. It is much faster to write than a list,
 because no Python object is created per row.
 
-A stripe lies within one block of its file, unless its only row is larger. Looking up a row
+A granule lies within one block of its file, unless its only row is larger. Looking up a row
 therefore reads and verifies one block.
 """
 
@@ -117,16 +117,16 @@ Rows = Table | Iterable[Row]
 """Rows in sequence order."""
 
 
-class RowStripes:
-    """Encodes rows, in sequence order, as the stripes of a file."""
+class RowGranules:
+    """Encodes rows, in sequence order, as the granules of a file."""
 
     def __init__(self, offset: int) -> None:
-        """The first stripe will be at `offset` in the file's content."""
+        """The first granule will be at `offset` in the file's content."""
         self.data: list[bytes] = []
-        """The stripes and the padding between them, in chunks."""
+        """The granules and the padding between them, in chunks."""
         self.size = 0
         self.positions: list[tuple[int, int, int]] = []
-        """The first sequence and first timestamp of each stripe, and its offset in `data`."""
+        """The first sequence and first timestamp of each granule, and its offset in `data`."""
         self.last_sequence = 0
         self._offset = offset
 
@@ -234,9 +234,9 @@ def _table_row(
 
 
 def row_until(data: _Data, at: int, first_sequence: int, first_ms: int, sequence: int) -> StoredRow:
-    """Return the last row at or before a sequence, in the stripe that starts at `data[at]`.
+    """Return the last row at or before a sequence, in the granule that starts at `data[at]`.
 
-    The sequence is at least the stripe's first.
+    The sequence is at least the granule's first.
     """
     start = at + _HEAD_BYTES
     if data[at] == _TABLE:
@@ -250,17 +250,17 @@ def row_until(data: _Data, at: int, first_sequence: int, first_ms: int, sequence
     return _list_row(data, at, found - start)
 
 
-def first_row(stripe: bytes, first_sequence: int, first_ms: int) -> StoredRow:
-    """Return a stripe's first row. The next may have the same sequence."""
-    if stripe[0] == _LIST:
-        return _list_row(stripe, 0, 0)
-    return row_until(stripe, 0, first_sequence, first_ms, first_sequence)
+def first_row(granule: bytes, first_sequence: int, first_ms: int) -> StoredRow:
+    """Return a granule's first row. The next may have the same sequence."""
+    if granule[0] == _LIST:
+        return _list_row(granule, 0, 0)
+    return row_until(granule, 0, first_sequence, first_ms, first_sequence)
 
 
-def row_after(stripe: bytes, at_ms: int) -> tuple[int, StoredRow] | None:
-    """Return the first row after a time with its sequence, in a stripe that begins by that time."""
-    indexes = range(stripe[1] if stripe[0] == _LIST else 0)
-    row_at = partial(_list_row, stripe, 0)
+def row_after(granule: bytes, at_ms: int) -> tuple[int, StoredRow] | None:
+    """Return the sequence and first row after a time, in a granule that begins by that time."""
+    indexes = range(granule[1] if granule[0] == _LIST else 0)
+    row_at = partial(_list_row, granule, 0)
     index = bisect_right(indexes, at_ms, key=lambda each: _decode_head(row_at(each)).at_ms)
     if index == len(indexes):
         return None

@@ -4,9 +4,9 @@ A row can be looked up by sequence, by timestamp, or through a secondary index o
 as its account numbers. A segment holds:
 
     header    magic, level, and the sizes of the other parts
-    rows      in sequence order, in stripes (`infra.storage.rows`)
+    rows      in sequence order, in granules (`infra.storage.rows`)
     index     sorted entries, each a key and a row's sequence packed into one integer
-    stripes   first sequence, first timestamp and offset of each stripe
+    granules  first sequence, first timestamp and offset of each granule
     marks     sparse index: every 512th index entry
 
 Tiered compaction merges eight adjacent segments of one level into one of the next level, so a
@@ -25,7 +25,7 @@ import numpy as np
 
 from contracts.messages.batches import Numbers
 from infra.storage.checked_file import CONTENT_BYTES, CheckedFile, CorruptFileError, write_file
-from infra.storage.rows import Rows, RowStripes, StoredRow, first_row, row_after, row_until
+from infra.storage.rows import RowGranules, Rows, StoredRow, first_row, row_after, row_until
 
 KEYS_MAX: Final = 1 << 30
 """Exclusive upper limit of keys."""
@@ -57,7 +57,7 @@ class _Head(NamedTuple):
     last_sequence: int
     row_bytes: int
     index_count: int
-    stripe_count: int
+    granule_count: int
 
 
 class Segment:
@@ -72,21 +72,21 @@ class Segment:
         self.head = _Head(*head)
         self.first_sequence = self.head.first_sequence
         self._index_at = _HEAD.size + self.head.row_bytes
-        stripes, index_count = self.head.stripe_count, self.head.index_count
+        granules, index_count = self.head.granule_count, self.head.index_count
         marks = -(-index_count // _MARK_DISTANCE)
-        numbers = self._numbers(index_count, 3 * stripes + marks)
-        self.stripes = numbers[: 3 * stripes].reshape(3, stripes)
-        self.marks = numbers[3 * stripes :]
+        numbers = self._numbers(index_count, 3 * granules + marks)
+        self.granules = numbers[: 3 * granules].reshape(3, granules)
+        self.marks = numbers[3 * granules :]
         # Single numbers are read from a memoryview several times as fast as from an array.
-        self._firsts, self._times, _ = (each.data for each in self.stripes)
-        self._starts = (_HEAD.size + np.append(self.stripes[2], self.head.row_bytes)).data
-        """Where each stripe starts in the file, and where the last one ends."""
+        self._firsts, self._times, _ = (each.data for each in self.granules)
+        self._starts = (_HEAD.size + np.append(self.granules[2], self.head.row_bytes)).data
+        """Where each granule starts in the file, and where the last one ends."""
         self._marks = self.marks.data
 
     @property
     def memory_bytes(self) -> int:
         """Memory used by the sparse indexes."""
-        return self.stripes.nbytes + self._starts.nbytes + self.marks.nbytes
+        return self.granules.nbytes + self._starts.nbytes + self.marks.nbytes
 
     def until(self, sequence: int) -> StoredRow | None:
         """Return the last row at or before a sequence, or None. Raise CorruptFileError."""
@@ -107,23 +107,23 @@ class Segment:
             if start + starts[number + 1] - at <= CONTENT_BYTES:
                 yield row_until(block, start, firsts[number], times[number], sequence)
             else:
-                yield row_until(self._stripe(number), 0, firsts[number], times[number], sequence)
+                yield row_until(self._granule(number), 0, firsts[number], times[number], sequence)
 
     def row_after(self, at_ms: int) -> StoredRow | None:
         """Return the first row after `at_ms`, or None. Raise CorruptFileError."""
         number = bisect_right(self._times, at_ms)
-        if number and (found := row_after(self._stripe(number - 1), at_ms)):
+        if number and (found := row_after(self._granule(number - 1), at_ms)):
             return found[1]
-        if number == self.head.stripe_count:
+        if number == self.head.granule_count:
             return None
-        return first_row(self._stripe(number), self._firsts[number], self._times[number])
+        return first_row(self._granule(number), self._firsts[number], self._times[number])
 
     def first_after(self, at_ms: int) -> int | None:
         """Return the sequence of the first row after `at_ms`, or None. Raise CorruptFileError."""
         number = bisect_right(self._times, at_ms)
-        if number and (found := row_after(self._stripe(number - 1), at_ms)):
+        if number and (found := row_after(self._granule(number - 1), at_ms)):
             return found[0]
-        return self._firsts[number] if number < self.head.stripe_count else None
+        return self._firsts[number] if number < self.head.granule_count else None
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return a key's newest `count` sequences strictly between `after` and `before`.
@@ -151,7 +151,7 @@ class Segment:
         size = max(min(end, self.head.index_count) - first, 0) * _NUMBER_BYTES
         return memoryview(self.file.read(self._index_at + first * _NUMBER_BYTES, size)).cast("q")
 
-    def _stripe(self, number: int) -> bytes:
+    def _granule(self, number: int) -> bytes:
         start = self._starts[number]
         return self.file.read(start, self._starts[number + 1] - start)
 
@@ -196,15 +196,15 @@ def write_segment(path: Path, rows: Iterable[Rows], index: Numbers) -> Segment:
 
     `index` has shape (2, n): keys, and the sequence of a row for each key, in any order.
     """
-    stripes = RowStripes(_HEAD.size)
+    granules = RowGranules(_HEAD.size)
     for each in rows:
-        stripes.add(each)
-    stripes.finish()
-    positions = np.array(stripes.positions, np.int64).T
-    first, stripe_count = stripes.positions[0][0], len(stripes.positions)
+        granules.add(each)
+    granules.finish()
+    positions = np.array(granules.positions, np.int64).T
+    first, granule_count = granules.positions[0][0], len(granules.positions)
     numbers = sorted_index(index, first)
-    head = _Head(0, first, stripes.last_sequence, stripes.size, len(numbers), stripe_count)
-    return _write(path, head, stripes.data, [numbers], positions)
+    head = _Head(0, first, granules.last_sequence, granules.size, len(numbers), granule_count)
+    return _write(path, head, granules.data, [numbers], positions)
 
 
 def due_for_compaction(segments: Iterable[Segment]) -> Sequence[Segment]:
@@ -231,11 +231,11 @@ def merge(path: Path, segments: Sequence[Segment], check_interrupt: Callable[[],
         last_sequence=heads[-1].last_sequence,
         row_bytes=starts[-1],
         index_count=sum(head.index_count for head in heads),
-        stripe_count=sum(head.stripe_count for head in heads),
+        granule_count=sum(head.granule_count for head in heads),
     )
-    stripes = np.concatenate(
+    granules = np.concatenate(
         [
-            segment.stripes + np.array([[0], [0], [start]])
+            segment.granules + np.array([[0], [0], [start]])
             for segment, start in zip(segments, starts, strict=False)
         ],
         axis=1,
@@ -246,7 +246,7 @@ def merge(path: Path, segments: Sequence[Segment], check_interrupt: Callable[[],
             check_interrupt()
             yield part
 
-    return _write(path, head, rows(), _merged_index(segments, check_interrupt), stripes)
+    return _write(path, head, rows(), _merged_index(segments, check_interrupt), granules)
 
 
 def _merged_index(
@@ -264,7 +264,7 @@ def _merged_index(
 
 
 def _write(
-    path: Path, head: _Head, rows: Iterable[bytes], index: Iterable[Numbers], stripes: Numbers
+    path: Path, head: _Head, rows: Iterable[bytes], index: Iterable[Numbers], granules: Numbers
 ) -> Segment:
     def content() -> Iterator[bytes]:
         yield _HEAD.pack(_MAGIC, *head)
@@ -275,7 +275,7 @@ def _write(
             before += len(part)
             yield part.tobytes()
         assert before == head.index_count, "every index entry is written once"
-        yield stripes.tobytes()
+        yield granules.tobytes()
         yield from (each.tobytes() for each in marks)
 
     write_file(path, content())

@@ -31,7 +31,7 @@ FINGERPRINT: Final = np.dtype(f"V{KEY_BYTES}")
 
 _HEAD: Final = struct.Struct("<8sQQ")
 _MAGIC: Final = b"ids\0\0\0\0\4"
-_STRIPE_RECORDS: Final = 32
+_GRANULE_RECORDS: Final = 32
 _FILTER_BITS: Final = 22
 _RUNS_PER_TIER: Final = 8
 _PART_RECORDS: Final = 65_536
@@ -92,8 +92,8 @@ class Run:
         if magic != _MAGIC:
             raise CorruptFileError(f"{path} is not a sorted run of ids")
         at = _HEAD.size + self.count * self.width
-        words, stripes = _word_count(self.count), -(-self.count // _STRIPE_RECORDS)
-        numbers = np.empty(words + stripes, np.uint64)
+        words, granules = _word_count(self.count), -(-self.count // _GRANULE_RECORDS)
+        numbers = np.empty(words + granules, np.uint64)
         for chunk in _chunks(numbers):
             chunk[:] = np.frombuffer(self.file.read(at, chunk.nbytes), np.uint64)
             at += chunk.nbytes
@@ -107,11 +107,11 @@ class Run:
     def records(self, fingerprints: Sequence[bytes], keys: Keys) -> Iterator[tuple[bytes, bytes]]:
         """Yield (fingerprint, record) for their records in this run. Raise CorruptFileError."""
         known, records = (0, 0), b""
-        for stripes, fingerprint in sorted(
-            zip(self._stripes(keys, keys), fingerprints, strict=True)
+        for granules, fingerprint in sorted(
+            zip(self._granules(keys, keys), fingerprints, strict=True)
         ):
-            if stripes != known:  # in a large lookup, many fingerprints share their stripes
-                known, records = stripes, self._read(*stripes)
+            if granules != known:  # in a large lookup, many fingerprints share their granules
+                known, records = granules, self._read(*granules)
             at = records.find(fingerprint)
             while at >= 0:
                 if not at % self.width:  # skip matches not aligned with a record
@@ -121,22 +121,22 @@ class Run:
     def between(self, low: int, high: int) -> Records:
         """Return the records with low <= key <= high, in order. Raise CorruptFileError."""
         lowest, highest = np.array([[low], [high]], np.uint64)
-        (stripes,) = self._stripes(lowest, highest)
-        records = _rows(self._read(*stripes), self.width)
+        (granules,) = self._granules(lowest, highest)
+        records = _rows(self._read(*granules), self.width)
         keys = _keys(records)
         chosen: Records = records[(keys >= lowest) & (keys <= highest)]
         return chosen
 
-    def _stripes(self, low: Keys, high: Keys) -> Iterator[tuple[int, int]]:
-        """Yield for each key range [low, high] the half-open range of stripes that may hold it."""
+    def _granules(self, low: Keys, high: Keys) -> Iterator[tuple[int, int]]:
+        """Yield for each key range [low, high] the half-open range of granules that may hold it."""
         firsts = np.maximum(self._fence_keys.searchsorted(low) - 1, 0)
         return zip(
             firsts.tolist(), self._fence_keys.searchsorted(high, "right").tolist(), strict=True
         )
 
-    def _read(self, first_stripe: int, end_stripe: int) -> bytes:
-        first = first_stripe * _STRIPE_RECORDS
-        count = min(end_stripe * _STRIPE_RECORDS, self.count) - first
+    def _read(self, first_granule: int, end_granule: int) -> bytes:
+        first = first_granule * _GRANULE_RECORDS
+        count = min(end_granule * _GRANULE_RECORDS, self.count) - first
         return self.file.read(_HEAD.size + first * self.width, max(count, 0) * self.width)
 
 
@@ -200,7 +200,7 @@ def _write(path: Path, parts: Iterable[Records], count: int, width: int) -> Run:
         for records in parts:
             keys = _keys(records)
             _fill(words, keys)
-            firsts.append(keys[-before % _STRIPE_RECORDS :: _STRIPE_RECORDS].copy())
+            firsts.append(keys[-before % _GRANULE_RECORDS :: _GRANULE_RECORDS].copy())
             before += len(records)
             yield records.tobytes()
         assert before == count, "every record is written once"

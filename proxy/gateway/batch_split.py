@@ -228,10 +228,10 @@ def batch_frames_of(
 
 def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> TransferBatch:
     """Build a batch frame of the given transfers. Its first number is assigned when sent."""
-    parties = np.concatenate([transfers.payers[indexes], transfers.payees[indexes]])
+    accounts = np.concatenate([transfers.payers[indexes], transfers.payees[indexes]])
     is_involved = np.zeros(len(transfers.account_ids), np.bool_)
-    is_involved[parties] = True
-    parties = (np.cumsum(is_involved) - 1)[parties].astype("<u4")
+    is_involved[accounts] = True
+    accounts = (np.cumsum(is_involved) - 1)[accounts].astype("<u4")
     ids = transfers.transaction_ids.take(indexes)
     references = [] if transfers.references is None else transfers.references[indexes].tolist()
     return TransferBatch(
@@ -240,8 +240,8 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
         caller=transfers.caller,
         currency=transfers.currency_codes[transfers.currencies[indexes[0]]],
         account_ids=" ".join(transfers.account_ids[is_involved].tolist()),
-        payers=parties[: len(indexes)].tobytes(),
-        payees=parties[len(indexes) :].tobytes(),
+        payers=accounts[: len(indexes)].tobytes(),
+        payees=accounts[len(indexes) :].tobytes(),
         amounts_minor=transfers.amounts_minor[indexes].astype("<i8").tobytes(),
         transaction_ids=ids.tobytes().replace(b"\0", b"").decode(),
         id_ends=np.cumsum(np.strings.str_len(ids)).astype("<u4").tobytes(),

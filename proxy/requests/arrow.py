@@ -98,12 +98,12 @@ def _columns(
 ) -> Transfers:
     both = [table[name].combine_chunks() for name in ("from_account_id", "to_account_id")]
     accounts = pa.concat_arrays(both).dictionary_encode()
-    legs = accounts.indices.to_numpy().astype(np.int64)
+    numbers = accounts.indices.to_numpy().astype(np.int64)
     currencies = table["currency"].combine_chunks().dictionary_encode()
     return Transfers(
         account_ids=_strings(accounts.dictionary),
-        payers=legs[: table.num_rows],
-        payees=legs[table.num_rows :],
+        payers=numbers[: table.num_rows],
+        payees=numbers[table.num_rows :],
         amounts_minor=table["amount_minor"].to_numpy(),
         currency_codes=np.array([*map(lookup, currencies.dictionary.to_pylist())], object),
         currencies=currencies.indices.to_numpy().astype(np.int64),

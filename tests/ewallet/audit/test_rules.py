@@ -226,7 +226,7 @@ FORGERIES: dict[str, tuple[str, list[Line]]] = {
         "protocol",
         [SAGA, step(0, Step.DEBIT), (COORDINATOR, CoordinationTimedOut(A, "t"))],
     ),
-    "a capture that nobody requested": (
+    "a confirmation that nobody requested": (
         "protocol",
         [TCC, step(0, Step.TRY_DEBIT), step(0, Step.CONFIRM_DEBIT)],
     ),

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from infra.storage.rows import Rows, RowStripes, Table
+from infra.storage.rows import RowGranules, Rows, Table
 from infra.storage.segments import NO_KEYS, merge, write_segment
 from tests.infra.storage.notes import Note
 from tests.infra.storage.reads import BLOCK, counted_reads
@@ -57,9 +57,9 @@ def test_a_table_is_read_as_its_rows(
 
 def test_a_long_string_does_not_widen_other_rows() -> None:
     """Any client may send one, and each reader stores the rows."""
-    texts, stripes = np.array([b"rent"] * 13_999 + [b"x" * 560]), RowStripes(0)
-    stripes.add(Table(1, 7, [np.arange(len(texts)), texts]))
-    assert stripes.size < 20 * len(texts)
+    texts, granules = np.array([b"rent"] * 13_999 + [b"x" * 560]), RowGranules(0)
+    granules.add(Table(1, 7, [np.arange(len(texts)), texts]))
+    assert granules.size < 20 * len(texts)
 
 
 def test_a_row_costs_one_block_also_after_a_compaction(

@@ -138,7 +138,7 @@ queries = st.lists(
 
 @contextmanager
 def _tiny_segments() -> Iterator[None]:
-    """Give a short journal many stripes, marks and compactions."""
+    """Give a short journal many granules, marks and compactions."""
     with pytest.MonkeyPatch.context() as patch:
         for name in ("_MARK_DISTANCE", "_MERGED_SEGMENTS", "_PART_MARKS"):
             patch.setattr(segments, name, 2)
