@@ -12,6 +12,7 @@ from contracts.coordination import Coordination, Step
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
     BATCH_FRAME_TRANSFERS_MAX,
+    OUTBOX_TRANSFERS_MAX,
     RESEND_TICKS_MAX,
     WAIT_MS_DEFAULT,
 )
@@ -223,6 +224,25 @@ def test_a_lost_acknowledgement_is_covered_by_the_next_unless_it_had_a_rejection
     assert outcomes(world, ids["alice"]) == [None, None]
     world.settle()
     assert outcomes(world, ids["alice"])[2:] == [Rejection.TO_ACCOUNT_NOT_FOUND, None]
+
+
+def test_a_full_outbox_returns_its_oldest_credit_although_all_acknowledgements_are_lost() -> None:
+    """If the inbox forgot the rejection, the payer would lose an amount that nobody received."""
+    world, count = World(2), OUTBOX_TRANSFERS_MAX - 1
+    alice, bob = world.account("alice", 0), opened(world, bob=1)["bob"]
+    world.command(OpenAccount(alice, "USD", 2 * count))
+    world.command(transfer(alice, world.account("nobody", 1), 500, "rejected"))
+    transfers = payments(alice, bob, count + 1)
+    for at in range(0, len(transfers), BATCH_FRAME_TRANSFERS_MAX):
+        events = world.transfer_batch(*transfers[at : at + BATCH_FRAME_TRANSFERS_MAX])
+    assert [*map(outcome, events[-2:])] == ["sent", "deferred"], "the outbox is full"
+    for _ in range(len(world.bag)):
+        world.deliver()
+    world.lose_all()
+    assert world.columns(bob) == (count, 0, 0)
+    world.settle()
+    assert world.columns(alice) == (-count, 0, 0)
+    world.check_settled()
 
 
 @EVERY_SIZE
