@@ -13,6 +13,7 @@ import pytest
 from contracts.messages.frames import HASH_BYTES
 from contracts.slot_map import SlotMap
 from ewallet.nats.permissions import Role
+from ewallet_client import AsyncWalletClient
 from infra.broker.high_water_mark import HighWaterMarkFile, high_water_mark_path
 from infra.broker.port import JournalLostError
 from infra.runtime.connection import connect
@@ -42,12 +43,17 @@ async def scrape(wallet: Stack, until: Callable[[Scraped], bool] = lambda _: Tru
             raise TimeoutError(f"the last scrape was:\n{text.decode()}")
 
 
+async def open_in_each_partition(wallet: Stack) -> list[str]:
+    names = [f"metered-{number}" for number in range(20)]
+    chosen = [next(n for n in names if SlotMap(2).partition_of(n) == p) for p in range(2)]
+    await open_accounts(wallet.url, chosen, "100.00")
+    return chosen
+
+
 async def test_the_next_scrape_counts_every_transfer_whichever_proxy_responds(
     wallet: Stack,
 ) -> None:
-    names = [f"metered-{number}" for number in range(20)]
-    payer, payee = (next(n for n in names if SlotMap(2).partition_of(n) == p) for p in range(2))
-    await open_accounts(wallet.url, [payer, payee], "100.00")
+    payer, payee = await open_in_each_partition(wallet)
 
     def body(transaction_id: str, amount: str = "1.00") -> dict[str, str]:
         accounts = {"from_account_id": payer, "to_account_id": payee}
@@ -75,8 +81,19 @@ async def test_the_next_scrape_counts_every_transfer_whichever_proxy_responds(
 
 
 async def test_a_healthy_wallet_reports_its_partitions_disks_and_nats(wallet: Stack) -> None:
-    await open_accounts(wallet.url, ["metered"])
-    found = await scrape(wallet, lambda seen: len(seen.by("disk", "disk_size_bytes")) == 2)
+    def has_measured(seen: Scraped) -> bool:
+        """Each process measures periodically, so one that has just started reports nothing."""
+        delays = seen.by("process", "event_loop_delay_seconds_count")
+        return (
+            delays.keys() == seen.by("process", "build_info").keys()
+            and all(delays.values())
+            and len(seen.by("disk", "disk_size_bytes")) == 2
+        )
+
+    payer, payee = await open_in_each_partition(wallet)
+    async with AsyncWalletClient(wallet.url, timeout_s=STALL_S_MAX) as client:
+        await client.transfer(payer, payee, "1.00", "USD", "in-transit")
+    found = await scrape(wallet, has_measured)
     leaders = found.by("partition", "partition_writers", state="leader")
     assert leaders == {"0": 1, "1": 1, "coordinator": 1}
     assert found.by("partition", "partition_readers") == {"0": 1, "1": 1}
@@ -88,7 +105,6 @@ async def test_a_healthy_wallet_reports_its_partitions_disks_and_nats(wallet: St
         )
     processes = found.by("process", "build_info").keys()
     assert found.by("process", "memory_used_ratio").keys() == processes
-    assert all(found.by("process", "event_loop_delay_seconds_count").values())
 
 
 async def test_proxies_count_a_reader_or_writer_that_exits_because_of_damage(
