@@ -62,7 +62,8 @@ def state_of(obj: Any) -> Any:
     if isinstance(obj, Counter):  # the order of its items has no meaning
         obj = {(key, count) for key, count in obj.items() if count}
     match obj:
-        case None | Enum() | SlotMap() | str() | bytes() | int() | float():
+        # A class is a value. Its attributes are code, and would be most of what is compared.
+        case None | int() | str() | bytes() | float() | Enum() | SlotMap() | type():
             return obj
         case bytearray() | array():
             return bytes(obj)
