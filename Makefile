@@ -11,6 +11,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 RUN    := $(VENV)/.installed
 DEV    := $(VENV)/.installed-dev
+PYC    := $(VENV)/.compiled
 SITE   := .tools/site/.installed
 TS     := clients/typescript
 NODE   := $(TS)/node_modules/.installed
@@ -27,8 +28,9 @@ export PATH := $(PATH):$(CURDIR)/.tools/bin
 # Tests that start no server keep their files in memory, if a gigabyte is available there.
 IN_MEMORY = $(shell df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 && $$4 > 1000000 { print "TMPDIR=/dev/shm" }')
 
-# Server tests are idle a third of the time, so they run with more workers than cores.
 CORES = $(shell getconf _NPROCESSORS_ONLN)
+# Server tests are idle a third of the time, so they run with more workers than cores.
+WORKERS ?= $$((2 * $(CORES)))
 
 .PHONY: install external site workflow
 .PHONY: up test pytest unit fuzz coverage browser docs screenshots e2e chaos lint format sim bench scale requirements wheels clean
@@ -63,13 +65,16 @@ install: $(DEV)         ## only install what the tests need
 up: $(RUN)              ## install and run the whole wallet on this machine, until Ctrl-C
 	$(BIN)/ewallet up
 
-# Collect the tests once, in parallel with mypy, so that pytest's workers find them compiled.
-test: $(DEV)          ## everything that needs neither Docker nor a browser; CI runs more: see .ci/run
-	$(BIN)/pytest --collect-only --quiet >/dev/null & $(MAKE) --no-print-directory lint && wait
+# Collect the tests once, or each of pytest's workers would compile them. The workers report errors.
+$(PYC): $(DEV)
+	$(BIN)/pytest --collect-only --quiet --ignore tests/browser >/dev/null || true
+	touch $@
+
+test: lint            ## everything that needs neither Docker nor a browser; CI runs more: see .ci/run
 	$(MAKE) --no-print-directory pytest
 
-pytest: $(DEV)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
-	$(NICE) $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $$((2 * $(CORES))) --dist loadgroup --durations 10
+pytest: $(PYC)        ## the same without `make lint`, or a part: make pytest TESTS="not server"
+	$(NICE) $(BIN)/pytest -m "not e2e and not external and ($(TESTS))" --ignore tests/browser --numprocesses $(WORKERS) --dist loadgroup --durations 10
 
 unit: $(DEV)          ## the inner loop: no server is started, and properties get few examples
 	$(IN_MEMORY) $(BIN)/pytest --hypothesis-profile "inner loop" -m "not server and not faults and not simulation and not e2e and not external and not browser" --ignore tests/browser --ignore tests/system -q --numprocesses auto
@@ -97,7 +102,7 @@ browser: $(DEV)       ## the console in a real browser, which is installed if mi
 monitoring: $(DEV)    ## the alerts and the dashboard, with promtool and a real Prometheus, which are fetched if missing
 	tests/provide-program prometheus deb:prometheus
 	tests/provide-program promtool deb:prometheus
-	$(BIN)/pytest -m external tests/monitoring
+	$(NICE) $(BIN)/pytest -m "external and ($(TESTS))" tests/monitoring
 
 .PHONY: chart k8s
 chart: $(DEV)         ## lint, render and validate the Helm chart; helm is fetched if missing
@@ -133,7 +138,7 @@ screenshots: $(DEV)   ## regenerate the screenshots in docs/images
 	$(BIN)/python -m tests.browser.screenshots
 
 e2e: $(DEV)           ## a whole cluster under docker compose, its containers killed and replaced under load
-	$(BIN)/pytest -m e2e -o faulthandler_timeout=1350 tests/e2e
+	$(BIN)/pytest -m e2e -o faulthandler_timeout=1350 --durations 10 tests/e2e
 
 chaos: $(DEV)         ## random fault injection on such a cluster: make chaos MINUTES=<at most> SEED=<number>
 	$(BIN)/python -m tests.e2e.chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
@@ -146,8 +151,8 @@ s3: $(DEV)            ## the archive and backups against a real S3 server, which
 lint: $(DEV)          ## style, types, layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports
+	$(NICE) $(BIN)/mypy
+	$(NICE) $(BIN)/lint-imports
 
 workflow:             ## lint the GitHub Actions workflows
 	tests/provide-program actionlint actionlint

@@ -1,4 +1,4 @@
-"""`.ci/run` stops only a Docker engine that was started for it, and retries only timeouts.
+"""`.ci/run` times its phases, stops only its own Docker engine, and retries only timeouts.
 
 The tools that it calls are stub scripts here, and the engine is a sleeping process.
 """
@@ -17,10 +17,14 @@ RUN: Final = Path(__file__).parent.parent / ".ci" / "run"
 DEADLINE_S: Final = 60.0
 
 MAKE: Final = 'echo "make $*" >>$CALLS; [ "$*" != "$FAILS" ]'
-LAST: Final = "--jobs 3 --output-sync e2e pytest site workflow chart TESTS=not server NICE=nice"
+LAST: Final = (
+    "--jobs 3 --output-sync e2e pytest lint monitoring site workflow chart"
+    " TESTS=not server NICE=nice WORKERS=auto"
+)
 """The arguments of the call that needs a Docker engine."""
 PHASES: Final = [
-    "make --jobs 2 --output-sync test external TESTS=server",
+    "make install",
+    "make --jobs 2 --output-sync pytest external TESTS=server",
     "make browser",
     f"make {LAST}",
 ]
@@ -114,6 +118,21 @@ def test_an_engine_that_the_script_only_reports_keeps_running(machine: Machine) 
 def test_no_engine_is_started_if_one_is_reachable(machine: Machine) -> None:
     assert machine.run(RUN, docker_host="unix:///there") == 0
     assert machine.calls() == PHASES
+
+
+@pytest.mark.parametrize(
+    ("fails", "phases"),
+    [
+        ("", ["install", "servers", "browser", "cluster", "total"]),
+        ("browser", ["install", "servers", "browser, FAILED", "total"]),
+    ],
+)
+def test_a_run_ends_with_the_time_of_each_phase_even_if_one_fails(
+    machine: Machine, capfd: pytest.CaptureFixture[str], fails: str, phases: list[str]
+) -> None:
+    assert bool(machine.run(RUN, fails=fails, docker_host="unix:///there")) == bool(fails)
+    summary = capfd.readouterr().out.rpartition("\n\n")[2]
+    assert re.sub(r" +\d+ min \d\d s, +\d+ s of CPU", "", summary).splitlines() == phases
 
 
 FLAKY_TESTS: Final = """
