@@ -4,6 +4,8 @@ Subcommands are imported lazily, so `ewallet up` does not load the HTTP client a
 does not load the supervisor.
 """
 
+import atexit
+import gc
 from importlib import import_module
 from typing import Final
 
@@ -38,6 +40,9 @@ COMMANDS: Final = {
     "cluster-config": "ewallet.cli.operator.cluster_config",
 }
 """Each subcommand and its module. The function there has the same name, with `_` for `-`."""
+
+# Python would search all modules for reference cycles when it exits: a fifth of a short command.
+atexit.register(gc.freeze)
 
 
 class LazyGroup(click.Group):
