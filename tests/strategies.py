@@ -11,10 +11,19 @@ _T = TypeVar("_T")
 
 
 def examples(count: int) -> settings:
-    """Return settings for `count` examples of a property. `make unit` tries a tenth of them."""
+    """Return settings for `count` examples of a property. `make unit` tries a twentieth."""
+    return settings(max_examples=_scaled(count))
+
+
+def seeds(count: int) -> range:
+    """Return `count` seeds for a test's parameter, scaled like `examples`."""
+    return range(_scaled(count))
+
+
+def _scaled(count: int) -> int:
     profile = settings.default
     assert profile is not None
-    return settings(max_examples=ceil(count * profile.max_examples / 100))
+    return ceil(count * profile.max_examples / 100)
 
 
 def combinations_of(make: Callable[..., _T], *choices: Sequence[Any]) -> st.SearchStrategy[_T]:

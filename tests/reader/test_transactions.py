@@ -33,6 +33,7 @@ from tests.reader.journal_writer import Writer
 from tests.reader.running import Journals, Running
 from tests.reader.test_changes import Heard
 from tests.reader.transaction_events import Proceed, Share
+from tests.strategies import seeds
 
 
 def transaction(name: str, *transfers: tuple[str, str, int], hold_id: str = "") -> Transaction:
@@ -95,7 +96,7 @@ async def test_only_the_driver_publishes_a_transaction_whatever_partition_count_
     assert [each.transaction_id for each in published if isinstance(each, kind)] == ["here"]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 def test_results_and_changes_of_transactions_match_the_model(tmp_path: Path, seed: int) -> None:
     writer, desk, changes = marketplace_writer(seed), Desk(tmp_path), list[Change]()
     assert [desk.take(frame, changes) for frame in writer.frames] == writer.expected

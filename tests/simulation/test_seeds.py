@@ -61,6 +61,7 @@ def test_a_few_seeds_are_clean_and_reach_every_hard_case() -> None:
     assert [each.failure for each in outcomes if each.failure] == []
     reached = {case for each in outcomes for case, times in each.cases.items() if times}
     assert set(REQUIRED) - reached == set()
+    assert len({each.journals for each in outcomes}) == len(outcomes), "seeds differ"
 
 
 @pytest.mark.parametrize("seed", FOUND_BUGS)
@@ -108,11 +109,11 @@ def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
     return list(found.values())
 
 
-def test_a_seed_gives_the_same_journals_in_any_process_and_another_seed_gives_others() -> None:
-    runs = [(2, "0"), (2, "4242"), (7, "0")]
+def test_a_seed_gives_the_same_journals_in_any_process() -> None:
     with ThreadPoolExecutor() as at_the_same_time:
-        first, first_again, second = at_the_same_time.map(_journals, runs)
-    assert first == first_again != second
+        first, again = at_the_same_time.map(_journals, [(2, "0"), (2, "4242")])
+    assert first.strip()
+    assert first == again
 
 
 def _journals(run: tuple[int, str]) -> str:

@@ -29,6 +29,7 @@ from tests.ewallet.backup.backup_world import (
     until,
 )
 from tests.journals.recorded import FOLDER, read
+from tests.strategies import seeds
 from tests.writer.transactions.market import ANN, BOB, Market
 from tests.writer.transactions.test_transaction_properties import NAMES, random_request
 from tests.writer.world import World, changed, shake, transfer
@@ -71,7 +72,7 @@ def test_journals_of_every_format_are_verified(name: str) -> None:
         assert found[account.account_id] == (account.posted_minor, account.held_minor)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6))
 def test_all_protocols_are_verified_at_any_moment_despite_crashes(seed: int) -> None:
     world = history(seed)
     check(world)
@@ -81,7 +82,7 @@ def test_all_protocols_are_verified_at_any_moment_despite_crashes(seed: int) -> 
     check(world)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_a_wallet_that_was_restored_to_a_point_in_time_is_verified(seed: int) -> None:
     written = history(seed).written
     for _, data in Random(seed).sample(written, 3):
@@ -91,7 +92,7 @@ def test_a_wallet_that_was_restored_to_a_point_in_time_is_verified(seed: int) ->
 
 
 @pytest.mark.parametrize("scale", [1, 2**55], ids=["small amounts", "amounts that may overflow"])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(4))
 def test_batches_with_rejections_duplicates_and_refunds_are_verified(seed: int, scale: int) -> None:
     rng, world = Random(seed), History(2)
     ids = [[world.account(f"a{n}-", partition) for n in range(8)] for partition in (0, 1)]
@@ -118,7 +119,7 @@ def test_batches_with_rejections_duplicates_and_refunds_are_verified(seed: int, 
     check(world)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", seeds(12))
 def test_transactions_and_holds_are_verified_among_conflicts_and_changes(seed: int) -> None:
     rng, market = Random(seed), Market([1, 2, 4, 4][seed % 4])
     for number in range(40):

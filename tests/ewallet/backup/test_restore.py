@@ -45,6 +45,7 @@ from tests.ewallet.backup.backup_world import (
 )
 from tests.infra.broker.implementations import Connect, in_memory, over_nats
 from tests.journals.recorded import FOLDER, read
+from tests.strategies import seeds
 
 SLOTS = SlotMap(PARTITIONS)
 
@@ -232,7 +233,7 @@ async def test_servers_with_journals_are_not_changed_by_a_restore(
             await read_slot_map(broker)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 async def test_a_wallet_recovers_from_a_restore_to_any_time(seed: int, tmp_path: Path) -> None:
     world, path = history(seed), tmp_path / "a.backup"
     path.write_bytes(sealed(world.written))

@@ -28,6 +28,7 @@ from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING, code_of
 from tests.proxy.tapped_gateway import TappedGateway
 from tests.proxy.world import WAIT_MS, World, stored, submit
+from tests.strategies import seeds
 
 pytestmark = pytest.mark.virtual_time
 
@@ -90,7 +91,7 @@ async def test_a_line_can_spend_earlier_credits_but_not_later_ones(
 
 
 @EVERY_PROTOCOL
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3))
 async def test_a_random_batch_has_the_outcomes_of_single_requests(
     tmp_path: Path, protocol: Coordination, seed: int
 ) -> None:

@@ -1,5 +1,6 @@
 """If a stopped wallet's journal is corrupted, the next start quarantines that partition."""
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 
 from contracts.messages.events import TransferCompleted
 from contracts.slot_map import SlotMap
-from tests.system.bank import PATIENT, some_transfers
+from tests.system.bank import PATIENT, RETRY_S, some_transfers
 from tests.system.embedded_stack import Stack
 
 pytestmark = [pytest.mark.server, pytest.mark.faults]
@@ -27,6 +28,7 @@ def damages(sound: bytes) -> list[bytes]:
 
 async def missing(session: aiohttp.ClientSession) -> list[tuple[str, str]] | None:
     """Return what a ready wallet lacks, or None if the wallet is not ready."""
+    await asyncio.sleep(RETRY_S)  # callers poll, and the wallet needs the CPU
     async with session.get("/readyz") as response:
         if response.status != 200:
             return None
