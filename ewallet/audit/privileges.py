@@ -1,4 +1,4 @@
-"""What the rules allow on the journals' word alone, which an auditor must therefore review.
+"""Overdrafts and privileged callers, which break no rule but which an auditor must review.
 
 An overdraft creates money, and a privileged caller may debit any account. Journals record both, but
 can't prove that they were authorised. Counts and sums are exact, and the lists are bounded.

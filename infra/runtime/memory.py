@@ -4,7 +4,7 @@ from pathlib import Path
 from typing import Final
 
 MEMORY_PERCENT_MAX: Final = 90
-"""Above this usage no accounts are opened and no holds placed. Nothing else stays in memory."""
+"""Above this usage no accounts are opened and no holds placed. Other requests add little."""
 
 _LIMITS: Final = {
     "sys/fs/cgroup/memory.max": "anon",

@@ -1,7 +1,7 @@
 """A proxy's cache of the currencies of accounts, which saves a query before each hold.
 
-An account's currency never changes, except by a restore from a backup. Entries are only hints all
-the same: a hold's command states the currency in which it was parsed, and the writer checks it.
+An account's currency never changes, except by a restore from a backup. Even so, entries are only
+hints: a hold's command states the currency in which it was parsed, and the writer checks it.
 """
 
 from collections import OrderedDict

@@ -134,7 +134,7 @@ archive:
 backup:
   url: "" # s3://bucket/prefix/ enables a CronJob that adds a backup there
   schedule: "0 3 * * *"
-  deadlineSeconds: 21600 # a job that takes longer is ended, or it would block all later backups
+  deadlineSeconds: 21600 # a job that takes longer is terminated, or it would block later backups
   overdueHours: 36 # EwalletBackupOverdue fires this long after the last successful backup
   resources: # also of the restore job
     requests: {cpu: 100m, memory: 256Mi}

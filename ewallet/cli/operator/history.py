@@ -117,8 +117,9 @@ def warn_if_unproven(history: History, until_ms: int | None) -> None:
     if until_ms is not None and until_ms > (complete_ms := proven_ms(history.tips)):
         click.echo(
             f"warning: the journals prove that they are complete only through"
-            f" {format_timestamp(complete_ms)}. That no event up to {format_timestamp(until_ms)} is"
-            " missing rests on the clock of whoever read them from the wallet.",
+            f" {format_timestamp(complete_ms)}. Events between then and"
+            f" {format_timestamp(until_ms)} may be missing if the history was truncated, or if the"
+            " machine that read it from the wallet had a wrong clock.",
             err=True,
         )
 

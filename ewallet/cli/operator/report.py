@@ -163,7 +163,7 @@ def _lists(part: Document, when: str) -> Iterator[str]:
             _table(_CALLER_FIELDS, listed, len(listed)),
         ]
         if unlisted := _requests(**callers["unlisted"]):
-            lines.append(f"Further ones made {unlisted}.")
+            lines.append(f"Other privileged callers made {unlisted}.")
         yield "\n".join(lines)
     else:
         yield f"No request of a privileged caller was accepted{when}."
@@ -214,7 +214,7 @@ def _verdict(report: Document) -> Iterator[str]:
         yield "The readers that responded serve the same accounts and totals."
     if since is None:
         yield (
-            "Without --checkpoint, this rests on the journals' own word: whoever can write to them"
+            "Without --checkpoint, the journals are taken on trust: whoever can write to them"
             " could have added, changed or removed events."
         )
         return

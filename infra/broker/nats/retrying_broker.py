@@ -1,7 +1,7 @@
-"""A connection for commands, which waits for the end of a NATS election.
+"""A connection for the command line, which waits for the end of a NATS election.
 
-A service handles a failed request by starting over from its snapshot. A command has nothing to
-start from, so its requests are retried.
+A service handles a failed request by starting over from its snapshot. The command line has no
+snapshot, so its requests are retried.
 """
 
 import asyncio

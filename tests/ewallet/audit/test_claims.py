@@ -229,7 +229,7 @@ def test_a_flood_keeps_the_report_short_and_hides_no_large_overdraft(wallet: Sto
     assert overdrafts["sums"][0]["granted"] == "1000000000010.04"
     assert len(privileged["listed"]) == LISTED_MAX
     assert privileged["unlisted"] == {"debits": 0, "other_requests": 5}
-    assert "Further ones made 5 other requests." in text
+    assert "Other privileged callers made 5 other requests." in text
     assert f"and {count - SHOWN_MAX} more" in text
     assert len(text.splitlines()) < 9 * SHOWN_MAX
     assert (max(map(len, text.splitlines())) < 400, "\033" in text) == (True, False)
