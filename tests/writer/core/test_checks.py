@@ -55,6 +55,12 @@ def test_an_account_is_certainly_fine_exactly_if_it_passes_the_scalar_checks(
     assert is_fine == (debit is None and checks.credit("a", currency, received) is None)
 
 
+def test_a_batch_may_name_no_known_account_in_a_partition_that_has_limits() -> None:
+    layer, none = AccountLayer(0, SlotMap(1), NO_OWNER_LIMITS), np.zeros(0, np.int64)
+    layer.accounts.open(AccountOpened("a", "USD", 0, "", Limits(max_balance_minor=5)), 1, 0)
+    assert layer.checks.certainly_fine(none, "USD", none, none, may_send=False).tolist() == []
+
+
 @pytest.mark.parametrize(("held", "incoming"), [(1, 0), (0, 1)])
 def test_an_amount_that_is_set_aside_without_a_reservation_stops_the_partition(
     held: int, incoming: int

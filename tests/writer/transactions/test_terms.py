@@ -236,6 +236,17 @@ def test_up_to_first_waits_for_money_that_may_come_back(payee: str, paid: int) -
     assert market.posted("amy") == [paid]
 
 
+@pytest.mark.parametrize("later", [30, 60])
+def test_up_to_is_not_reduced_by_a_later_transfer_that_fails(later: int) -> None:
+    market = Market(4)
+    market.command(market.transfer("ann bob 40"))
+    assert market.command(up_to(market, "ann amy 500")) == []
+    market.command(market.transfer(f"ann yen {later}", "later"))
+    market.deliver_to("ann", "bob")
+    market.settle()
+    assert market.posted("ann amy") == [0, 60]
+
+
 # --- forged commands ---
 
 

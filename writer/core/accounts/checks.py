@@ -95,7 +95,7 @@ class Checks:
             return overdue
         returnable_minor = self._reservations.returnable_minor(payer)
         if awaits := self._reservations.shortfalls.admit(
-            payer, debit, min(lacking_minor, returnable_minor), returnable_minor
+            payer, debit, min(lacking_minor, returnable_minor), returnable_minor, takes_any=True
         ):
             return awaits
         amount_minor = debit.amount_minor - max(lacking_minor, 0)
@@ -179,7 +179,7 @@ class Checks:
             is_fine &= incoming <= AMOUNT_MINOR_MAX - paid_minor
         if contended := [*self._reservations.locks, *self._reservations.shortfalls.overtaken]:
             is_fine &= ~np.isin(numbers, contended)
-        if accounts.limits:
+        if accounts.limits and len(numbers):
             totals = zip(
                 numbers.tolist(), paid_minor.tolist(), received_minor.tolist(), strict=True
             )

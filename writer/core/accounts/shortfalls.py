@@ -93,12 +93,18 @@ class Shortfalls:
         return [number for number, payer in self.payers.items() if payer.overtaken]
 
     def admit(
-        self, account: int, debit: Debit, lacking_minor: int, returnable_minor: int
+        self,
+        account: int,
+        debit: Debit,
+        lacking_minor: int,
+        returnable_minor: int,
+        *,
+        takes_any: bool = False,
     ) -> AwaitsFunds | None:
         """Queue a debit and return its wait, or dequeue it and let the funds check stand.
 
         `lacking_minor` is what it lacks in funds or allowance, and `returnable_minor` what may
-        come back to the account.
+        come back to the account. A debit that `takes_any` amount is overtaken by every later one.
         """
         payer = self.payers.get(account) or _Payer()
         wait = payer.waits.get(debit)
@@ -117,7 +123,8 @@ class Shortfalls:
             payer.overtaken = payer.overtaken or debit
         if wait is not None or self._count < _DEBITS_MAX:
             self._count += wait is None
-            payer.waits[debit] = _Wait(self.sequence, payer.returned_minor + lacking_minor)
+            needed_minor = 0 if takes_any else payer.returned_minor + lacking_minor
+            payer.waits[debit] = _Wait(self.sequence, needed_minor)
             self.payers[account] = payer
         return AwaitsFunds(account, payer.overtaken == debit)
 
