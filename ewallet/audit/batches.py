@@ -176,7 +176,7 @@ def may_pay(books: Books, batch: Batch, changes: Changes) -> bool:
     posted = np.frombuffer(books.posted_minor, np.int64)[changes.numbers]
     available[changes.accounts] = posted - held + np.minimum(limit, 4 * _SAFE_MINOR)
     is_tight = np.zeros(len(available), np.bool_)
-    is_tight[changes.accounts] = changes.paid_minor > available[changes.accounts]
+    is_tight[changes.accounts] = changes.paid_minor > np.maximum(available[changes.accounts], 0)
     is_short = batch.codes == Rejection.INSUFFICIENT_FUNDS
     is_tight[batch.columns.payers[is_short]] = True
     return not is_tight.any() or _holds_in_order(batch, available, is_tight, is_short)
@@ -196,4 +196,4 @@ def _holds_in_order(batch: Batch, available: Numbers, is_tight: Mask, is_short: 
     rows, is_credit = np.divmod(entries, 2)
     is_rejected = is_short[rows] & (is_credit == 0)
     are_justified = batch.columns.amounts_minor[rows[is_rejected]] > after[is_rejected]
-    return bool((after >= 0).all() and are_justified.all())
+    return bool((after[posted < 0] >= 0).all() and are_justified.all())

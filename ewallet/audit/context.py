@@ -51,16 +51,19 @@ class Context(Struct, gc=False):
         if not self.books.may_debit(caller, self.books.number_of(account_id)):
             raise ViolationError("authorisation", f"{caller.name} does not own {account_id}")
 
-    def check_payer(self, account_id: str, caller: Caller | None) -> None:
-        """Check that a caller may begin a debit of an account now."""
+    def check_payer(
+        self, account_id: str, caller: Caller | None, *, is_forced: bool = False
+    ) -> None:
+        """Check that a caller may begin a debit of an account now. A forced one passes a freeze."""
         self.check_owner(account_id, caller)
-        if self.books.statuses[self.books.number_of(account_id)] != AccountStatus.OPEN:
+        status = self.books.statuses[self.books.number_of(account_id)]
+        if status != AccountStatus.OPEN and not (is_forced and status == AccountStatus.FROZEN):
             raise ViolationError("account", f"{account_id} pays although it is frozen or closed")
 
     def check_shortfall(self, account_id: str, amount_minor: int) -> None:
         """Check that a rejection for insufficient funds is justified."""
         available_minor = self.books.available_minor(self.books.number_of(account_id))
-        if amount_minor <= available_minor:
+        if amount_minor <= max(available_minor, 0):
             raise ViolationError(
                 "rejection",
                 f"a debit of {amount_minor} minor units is rejected for funds, but {account_id}"

@@ -1,4 +1,4 @@
-"""Checks that each hold is authorised, and ends once: captured, voided or expired."""
+"""Checks that each hold is authorised, and ends once: captured, voided, replaced or expired."""
 
 from typing import NamedTuple
 
@@ -27,16 +27,21 @@ class Holds:
         return hold.amount_minor
 
     def place(self, at: Context, event: HoldPlaced) -> None:
-        """Open a hold."""
+        """Open a hold, and end the one that it replaces."""
         check_amount(event.amount_minor)
         at.check_payer(event.account_id, at.caller)
         _consume(at, event)
+        if event.replaced is not None:
+            self._end(event.account_id, event.replaced.hold_id, event.replaced.amount_minor)
         self._open[event.account_id, event.hold_id] = _Hold(event.amount_minor, event.expires_at_ms)
 
     def reject(self, at: Context, event: HoldRejected) -> None:
         """Check a rejected hold."""
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
-            at.check_shortfall(event.account_id, event.amount_minor)
+            freed_minor = (
+                self.amount_minor(event.account_id, event.replaces) if event.replaces else 0
+            )
+            at.check_shortfall(event.account_id, event.amount_minor - freed_minor)
         if event.reason not in HOLD_ID_NOT_CONSUMED:
             _consume(at, event)
 

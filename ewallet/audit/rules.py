@@ -10,7 +10,7 @@ from contracts.assets import ASSET_PARTITION
 from contracts.coordination import Step
 from contracts.messages import events
 from contracts.messages.batches import Numbers, ReceivedRange, SentRange, sent_ranges
-from contracts.messages.commands import AccountStatus, Caller
+from contracts.messages.commands import AccountStatus, Caller, Force
 from contracts.messages.frames import DecidedBatch
 from contracts.money import asset_currency, currency_code
 from contracts.partitions import COORDINATOR
@@ -133,7 +133,7 @@ class Rules:
         if is_coordinator != (kind in COORDINATOR_EVENTS):
             raise ViolationError("encoding", f"{kind.__name__} does not belong in this journal")
         self.checks[kind](at, event)
-        _check_postings(at.books, at.books.apply(event))
+        _check_postings(at.books, event, at.books.apply(event))
         if kind in _DEBITS:
             # A begun transaction is authorised by the caller that it names, not by its frame's.
             _count(
@@ -160,7 +160,8 @@ class Rules:
         posted_minor, held_minor = books.posted_minor[number], books.held_minor[number]
         if event.status is AccountStatus.CLOSED and (posted_minor or held_minor):
             raise ViolationError("account", f"{event.account_id} is closed with a balance")
-        _check_limit(books, event.account_id, number, event.overdraft_limit_minor)
+        if event.overdraft_limit_minor < books.limit_minor[number]:
+            _check_limit(books, event.account_id, number, event.overdraft_limit_minor)
         kept_minor = books.limit_minor[number] if event.owner == books.owners[number] else 0
         if (granted_minor := event.overdraft_limit_minor - kept_minor) > 0:
             _grant(at, event, [*books.currencies][books.currency_numbers[number]], granted_minor)
@@ -295,7 +296,7 @@ def _grant(
         privileges.add_grant(grant)
 
 
-def _check_postings(books: Books, postings: Postings) -> None:
+def _check_postings(books: Books, event: events.Event, postings: Postings) -> None:
     """Check the accounts that an event has posted to."""
     for posting in postings:
         if (account_id := posting.account_id) is not IN_TRANSIT:
@@ -303,7 +304,24 @@ def _check_postings(books: Books, postings: Postings) -> None:
             if books.statuses[number] == AccountStatus.CLOSED:
                 raise ViolationError("account", f"{account_id} is used although it is closed")
             if posting.posted_minor < posting.held_minor:
-                _check_limit(books, account_id, number, books.limit_minor[number])
+                try:
+                    _check_limit(books, account_id, number, books.limit_minor[number])
+                except ViolationError:
+                    if not _may_leave_below_limit(event, postings, account_id):
+                        raise
+
+
+def _may_leave_below_limit(event: events.Event, postings: Postings, account_id: str) -> bool:
+    """Return whether an event is a forced debit of an account, or takes none of its funds.
+
+    So an account that is below its limit can still pay what it had set aside, or pass money on.
+    """
+    if isinstance(event, events.TransactionCompleted | events.TransactionBegun) and (
+        isinstance(event.terms, Force) and event.from_account_id == account_id
+    ):
+        return True
+    own = (each for each in postings if each.account_id == account_id)
+    return sum(each.posted_minor - each.held_minor for each in own) >= 0
 
 
 def _check_limit(books: Books, account_id: str, number: int, limit_minor: int) -> None:

@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.commands import OfTransaction
+from contracts.messages.commands import Force, OfTransaction
 from contracts.messages.events import (
     Reservation,
     SharePosted,
@@ -78,7 +78,7 @@ class Transactions:
     def complete(self, at: Context, event: TransactionCompleted) -> None:
         """Check a transaction within one partition."""
         for payer in dict.fromkeys(each.from_account_id for each in event.transfers):
-            at.check_payer(payer, at.caller)
+            at.check_payer(payer, at.caller, is_forced=isinstance(event.terms, Force))
             at.consume(payer, event.transaction_id)
         self._capture(event)
 
@@ -132,7 +132,7 @@ class Transactions:
         if not event.sides & Sides.DEBITS:
             return
         for payer in sorted(share.payers):
-            at.check_payer(payer, begun.caller)
+            at.check_payer(payer, begun.caller, is_forced=isinstance(begun.terms, Force))
             covered_minor = share.held_minor[payer]
             if payer != begun.from_account_id:
                 at.consume(payer, begun.transaction_id)

@@ -18,6 +18,7 @@ from contracts.messages.events import Event
 from contracts.slot_map import SlotMap
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.audit.rules import COORDINATOR_EVENTS, WITHOUT_EFFECT, Rules
+from tests.ewallet.audit.consumer_history import consumer_history
 from tests.ewallet.audit.forgery import decoded, journal_by_journal, places, verified
 from tests.ewallet.backup.backup_world import (
     PARTITIONS,
@@ -132,6 +133,14 @@ def test_transactions_and_holds_are_verified_among_conflicts_and_changes(seed: i
         shake(market, rng, rng.randrange(10))
         if number == 20:
             check(market)
+    market.settle()
+    check(market)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_refunds_forced_debits_limits_and_replaced_holds_are_verified(seed: int) -> None:
+    market = consumer_history(seed)
+    check(market)
     market.settle()
     check(market)
 
