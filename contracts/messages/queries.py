@@ -8,9 +8,13 @@ from msgspec import Meta, Raw, Struct
 
 from contracts.assets import Assets
 from contracts.coordination import Coordination, Step
-from contracts.limits import CHANGES_QUERY_ACCOUNTS_MAX, OUTCOMES_QUERY_KEYS_MAX
+from contracts.limits import (
+    CHANGES_QUERY_ACCOUNTS_MAX,
+    OUTCOMES_QUERY_KEYS_MAX,
+    TRANSACTION_TRANSFERS_MAX,
+)
 from contracts.messages.changes import Change, Kind
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Refund, Terms
 from contracts.messages.feed import FeedQuery, FeedResponse, TipQuery
 from contracts.rejections import Rejection
 
@@ -90,6 +94,22 @@ class TransferQuery(Struct, frozen=True, array_like=True, tag=3):
     """
     owner: str | None = None
     """Required owner of the payer's account, either now or when the transfer was made."""
+    consistency: Consistency = "linearizable"
+    with_refunded: bool = False
+    """Whether to fill in `TransferResponse.refunded`."""
+
+
+Pair = tuple[str, str]
+"""A payer and a payee of one payment."""
+
+
+class RefundedQuery(Struct, frozen=True, array_like=True, tag=33):
+    """Get what refunds have returned of a payment, from the partition of its payees."""
+
+    from_account_id: str
+    """The payment's first payer."""
+    transaction_id: str
+    pairs: Annotated[list[Pair], Meta(max_length=TRANSACTION_TRANSFERS_MAX)]
     consistency: Consistency = "linearizable"
 
 
@@ -235,6 +255,7 @@ Query = (
     | EntriesQuery
     | StatementQuery
     | TransferQuery
+    | RefundedQuery
     | CreditStepsQuery
     | UnfinishedQuery
     | ChangesQuery
@@ -357,6 +378,8 @@ class TransactionRecord(Struct, frozen=True, array_like=True):
     """The first payer's hold that it captures; empty for none."""
     rejected_index: int | None = None
     """Index of the transfer that caused the rejection, if a particular one did."""
+    terms: Terms | None = None
+    """Those of a refund only name the original: they have no amounts."""
 
 
 class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
@@ -396,11 +419,39 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     """None for a plain transfer."""
     sequences: tuple[tuple[int, int], ...] = ()
     """See `Result.sequences`."""
+    refunded: tuple[tuple[Pair, int], ...] = ()
+    """If requested, `RefundedResponse.refunded` for the pairs whose payee is in this partition."""
+
+    @property
+    def paid_minor(self) -> dict[Pair, int]:
+        """The sum that each payer pays to each payee, in the order of the transfers."""
+        sums: dict[Pair, int] = {}
+        for each in self.transaction.transfers if self.transaction else (self,):
+            pair = each.from_account_id, each.to_account_id
+            sums[pair] = sums.get(pair, 0) + each.amount_minor
+        return sums
+
+    @property
+    def is_refund(self) -> bool:
+        """Whether it names an original."""
+        return self.transaction is not None and type(self.transaction.terms) is Refund
+
+    @property
+    def is_refundable(self) -> bool:
+        """Whether it can be the original of a refund."""
+        return self.is_finished and self.rejection is None and not self.is_refund
 
     @property
     def rank(self) -> Rank:
         """Its rank among the transfers of all partitions."""
         return self.debit or Rank(self.at_ms, self.partition, self.sequence)
+
+
+class RefundedResponse(Struct, frozen=True, array_like=True, tag=33):
+    """What completed refunds have returned of a payment."""
+
+    refunded: tuple[tuple[Pair, int], ...]
+    """Each pair of the query, with the minor units that its payee has returned to its payer."""
 
 
 class CreditStepsResponse(Struct, frozen=True, array_like=True, tag=5):
@@ -581,6 +632,7 @@ Response = (
     | AssetsResponse
     | EntriesResponse
     | TransferResponse
+    | RefundedResponse
     | CreditStepsResponse
     | UnfinishedResponse
     | ChangesResponse

@@ -41,6 +41,8 @@ class Result(Struct, frozen=True, array_like=True, gc=False):
     """For a completed transaction, `TransactionFinished.sequences`: (partition, sequence at which
     it includes its share) of each other partition.
     """
+    paid_minor: int = 0
+    """For a completed `UpTo` transfer, the amount that it paid."""
 
 
 class BatchResult(Struct, frozen=True, array_like=True, omit_defaults=True):

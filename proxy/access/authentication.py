@@ -60,16 +60,19 @@ class Authenticator:
         self._cache: dict[str, Identity] = {}
         """Cache of verified credentials, oldest first: API keys, and digests of tokens."""
 
-    async def authorize(self, request: web.BaseRequest, scope: Scope | None) -> Identity:
-        """Return the client's identity. Raise Problem if it is unknown or lacks the scope."""
+    async def authorize(
+        self, request: web.BaseRequest, scope: Scope | None, alternative: Scope | None = None
+    ) -> Identity:
+        """Return the client's identity. Raise Problem if it is unknown or has neither scope."""
         if scope is None or self.is_off:
             return UNRESTRICTED
         identity = await self.identity_of(request)
-        if scope in identity.scopes:
+        if scope in identity.scopes or alternative in identity.scopes:
             return identity
+        names = f"`{scope}`" if alternative is None else f"`{scope}` or `{alternative}`"
         raise Problem(
             INSUFFICIENT_SCOPE,
-            f"Your API key or token does not have the scope `{scope}`. Use another one.",
+            f"Your API key or token does not have the scope {names}. Use another one.",
         )
 
     async def identity_of(self, request: web.BaseRequest) -> Identity:

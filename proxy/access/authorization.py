@@ -4,7 +4,14 @@ An overdraft creates money, so only the scope `issue` grants one. There are thre
 opening an account with a limit, raising a limit, and giving an account with a limit a new owner.
 """
 
-from contracts.messages.commands import ChangeAccount, OpenAccount
+from contracts.messages.commands import (
+    ChangeAccount,
+    Force,
+    OpenAccount,
+    Refund,
+    Transaction,
+    Transfer,
+)
 from contracts.messages.queries import AccountResponse
 from proxy.access.identity import Identity, Scope
 from proxy.problems import INSUFFICIENT_SCOPE, Problem
@@ -31,6 +38,22 @@ def check_change(command: ChangeAccount, known: AccountResponse, identity: Ident
         _check_issues(identity, "Raising an overdraft limit")
     if limit_minor and owner != known.owner:
         _check_issues(identity, "Changing the owner of an account with an overdraft limit")
+
+
+def check_payment(command: Transfer | Transaction, identity: Identity) -> None:
+    """Raise Problem if a client with the scope `transfer` or `refund` may not make this payment."""
+    terms = command.terms if type(command) is Transaction else None
+    if Scope.TRANSFER not in identity.scopes and type(terms) is not Refund:
+        raise Problem(
+            INSUFFICIENT_SCOPE,
+            "The scope `refund` only allows payments with `refund_of`. Use an API key or token that"
+            " has the scope `transfer`.",
+        )
+    if type(terms) is Force and Scope.FORCE not in identity.scopes:
+        raise Problem(
+            INSUFFICIENT_SCOPE,
+            "A forced debit needs the scope `force`. Use an API key or token that has it.",
+        )
 
 
 def check_reads_all(identity: Identity) -> None:

@@ -17,7 +17,7 @@ from contracts.assets import ASSET_PARTITION, Assets
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTCOMES_QUERY_KEYS_MAX, SEQUENCE_WAIT_MS
 from contracts.messages.batches import COMPLETED, DUPLICATE
-from contracts.messages.commands import Command, Transaction, Transfer
+from contracts.messages.commands import Command, Refund, Transaction, Transfer, UpTo
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -66,6 +66,7 @@ from proxy.gateway.feed import EventFeed
 from proxy.gateway.openings import OpeningSender
 from proxy.gateway.outages import Roster, enrol, observe
 from proxy.gateway.readers import Readers
+from proxy.gateway.refunds import Refunds
 from proxy.problems import BY_MISSING, Problem
 from proxy.requests.columns import Transfers
 from proxy.responses.outcomes import PENDING, OutcomeColumns
@@ -79,6 +80,9 @@ _T = TypeVar("_T")
 
 _REPLAY_LOOKUP_S: Final = 0.5
 """Time to fetch the outcomes of a batch's duplicates, even if other transfers used up its wait."""
+
+WAIT_MS_MIN: Final = 100
+"""Long enough for a command to be sent, unless the broker is unreachable."""
 
 _STATUS_WAIT_S: Final = 0.3
 _STATUS_EVERY_S: Final = 2.0
@@ -119,6 +123,7 @@ class Gateway:
         self.openings: Final = OpeningSender(self._commands, slots)
         """Opens batches of accounts."""
         self.feed: Final = EventFeed(self._readers, slots.partition_count)
+        self.refunds: Final = Refunds(self.query_partition, slots)
         delivery = Delivery(self._commands)
         self._commands.on_batch_results = delivery.receive
         self._batch_sender = BatchSender(delivery, slots, self.query_partition)
@@ -142,13 +147,21 @@ class Gateway:
     ) -> Result | None:
         """Send a command and return its result, or None if it is not known within `wait_ms`.
 
-        A duplicate transfer or transaction returns its original outcome. `timing` records the
-        timestamps of the stages. Raise Problem if nothing was sent.
+        A duplicate transfer or transaction returns its original outcome. A refund that doesn't
+        cite its original's amounts yet gets them here. `timing` records the timestamps of the
+        stages. Raise Problem if nothing was sent.
         """
         if not isinstance(command, PAYMENTS):
             return await self._commands.enqueue(command, wait_ms, timing).waiter
         started_s = perf_counter()
+        terms = command.terms if type(command) is Transaction else None
         try:
+            if type(terms) is Refund and not terms.paid_minor:
+                assert isinstance(command, Transaction)
+                until_s = self._loop.time() + wait_ms / 1_000
+                command = await self.refunds.cite(command, terms, until_s)
+                left_ms = int((until_s - self._loop.time()) * 1_000)
+                wait_ms = max(left_ms, min(wait_ms, WAIT_MS_MIN))
             held = self._commands.enqueue(command, wait_ms, timing)
             result = await held.waiter
         except Problem:
@@ -174,6 +187,7 @@ class Gateway:
                 to_sequence=first.to_sequence,
                 transfer_index=first.transaction.rejected_index if first.transaction else None,
                 sequences=first.sequences,
+                paid_minor=first.amount_minor if type(terms) is UpTo and not first.rejection else 0,
             )
         self.metrics.record(perf_counter() - started_s, result.rejection)
         return result

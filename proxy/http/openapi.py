@@ -177,7 +177,11 @@ def _operation(endpoint: Endpoint) -> dict[str, Any]:
         replies["200"]["content"] = _batches_of(endpoint, *endpoint.replies[0].kinds)
     if endpoint.scope is not None:
         # The empty requirement covers wallets that run without authentication.
-        described["security"] = [{}, *({name: [endpoint.scope]} for name in _SECURITY_SCHEMES)]
+        scopes = filter(None, (endpoint.scope, endpoint.other_scope))
+        described["security"] = [
+            {},
+            *({name: [scope]} for scope in scopes for name in _SECURITY_SCHEMES),
+        ]
     described["responses"] = replies | _problems(endpoint.problems) | {"default": _ANY_PROBLEM}
     return described
 

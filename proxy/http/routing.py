@@ -110,7 +110,7 @@ class Routes:
             raise Problem(METHOD_NOT_ALLOWED, headers=[("Allow", ", ".join(sorted(methods)))])
         endpoint = methods[request.method]
         connection.route = endpoint.path
-        identity = await app.authenticator.authorize(request, endpoint.scope)
+        identity = await app.authenticator.authorize(request, endpoint.scope, endpoint.other_scope)
         CALLER.set(identity.name)
         is_trusted = endpoint.scope is not None or app.authenticator.is_off
         timing = connection.sample(request, is_trusted=is_trusted) if app.tracer else None

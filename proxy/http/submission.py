@@ -35,7 +35,7 @@ from contracts.messages.queries import (
 from contracts.messages.results import Result
 from contracts.rejections import Rejection
 from infra.runtime.wall_clock import unix_us
-from proxy.gateway.gateway import PAYMENTS, OneAccountQuery
+from proxy.gateway.gateway import PAYMENTS, WAIT_MS_MIN, OneAccountQuery
 from proxy.http.app import App, Request
 from proxy.http.whole_response import WholeResponse, json_response, problem_response
 from proxy.problems import BY_MISSING, BY_REJECTION, HOLD_DETAILS, TRANSACTION_DETAILS, Problem
@@ -55,8 +55,8 @@ from proxy.responses.representations import (
 )
 from proxy.responses.timing import Timing
 from proxy.responses.transactions import (
-    capture_completed,
-    capture_pending,
+    single_completed,
+    single_pending,
     transaction_completed,
     transaction_pending,
 )
@@ -67,9 +67,6 @@ _FINAL_AFTER_MS: Final = COMMAND_AGE_MS_MAX + 3 * WAIT_MS_DEFAULT
 The proxy resends it for WAIT_MS_DEFAULT, the queue retains it for COMMAND_AGE_MS_MAX, and it may
 then wait WAIT_MS_DEFAULT for a locked account. The remainder allows for clock skew.
 """
-
-_WAIT_MS_MIN: Final = 100
-"""Long enough for a command to be sent, unless the broker is unreachable."""
 
 _OF_HOLDS: Final = (PlaceHold, VoidHold)
 _WRONG_ACCOUNT: Final = (Rejection.ACCOUNT_NOT_OWNED, Rejection.CURRENCY_MISMATCH)
@@ -113,7 +110,7 @@ async def submit(
     preferences = preferences_of(request.http)
     wait_ms = WAIT_MS_DEFAULT
     if preferences.wait_ms is not None:
-        wait_ms = max(preferences.wait_ms, _WAIT_MS_MIN)
+        wait_ms = max(preferences.wait_ms, WAIT_MS_MIN)
     timing = request.timing
     if timing is None and preferences.is_timed:
         timing = Timing(unix_us, unix_us())
@@ -167,7 +164,7 @@ def _pending(app: App, command: ClientCommand, *, is_transfer: bool) -> WholeRes
         case Transfer():
             body = transfer_pending(command, final_at)
         case Transaction() if is_transfer:
-            body = capture_pending(command, final_at)
+            body = single_pending(command, final_at)
         case Transaction():
             body = transaction_pending(command, final_at)
         case PlaceHold() | VoidHold():
@@ -194,7 +191,7 @@ def _body(
             to_partition = partition_of(command.to_account_id)
             body = transfer_completed(command, result, partition, to_partition, result.to_sequence)
         case Transaction() if is_transfer:
-            body = capture_completed(command, result, partition)
+            body = single_completed(command, result, partition)
         case Transaction():
             body = transaction_completed(command, result, partition)
         case PlaceHold() if not result.duplicate:

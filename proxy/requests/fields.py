@@ -184,6 +184,8 @@ FIELD_ERRORS: Final = {
     ),
     "invalid_transfers": f"must be an array of 1 to {TRANSACTION_TRANSFERS_MAX} transfers",
     "invalid_transfer": "must be a JSON object with the fields of a transfer",
+    "invalid_original": "must be a JSON object with from_account_id and transaction_id",
+    "invalid_boolean": "must be true or false",
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
     "unknown_consistency": "must be linearizable or stale",
@@ -194,7 +196,7 @@ FIELD_ERRORS: Final = {
     "number_out_of_range": "is out of range",
     "invalid_page_token": "must be the next_page_token of the previous page",
     "invalid_cursor": "must be the cursor of an earlier message",
-    "conflicting_fields": "at and sequence are mutually exclusive",
+    "conflicting_fields": "can't be combined with another field of the request",
     "unknown_coordination": "must be exactly one of the allowed commit protocols",
 }
 """Field-level error codes and their messages."""
@@ -203,6 +205,11 @@ FIELD_ERRORS: Final = {
 def invalid(code: str) -> InvalidValue:
     """Return the validation error for a code."""
     return InvalidValue(code, FIELD_ERRORS[code])
+
+
+def conflict(field: str, other: str) -> FieldProblem:
+    """Return the validation error for a field that excludes another."""
+    return InvalidValue("conflicting_fields", f"can't be combined with {other}").of(field)
 
 
 def _text(is_valid: Callable[[str], object], code: str) -> Callable[[str], str | InvalidValue]:
@@ -295,6 +302,15 @@ def _decimals(value: object) -> int | InvalidValue:
     return invalid("invalid_decimals")
 
 
+def _boolean(value: object) -> bool | InvalidValue:
+    return value if type(value) is bool else invalid("invalid_boolean")
+
+
+def _original(value: object) -> object:
+    """Check that `refund_of` is not null, which would read as omitted. It is validated later."""
+    return invalid("invalid_original") if value is None else value
+
+
 def _feed_cursor(text: str) -> object:
     found = text if text == NOW else parse_feed_cursor(text)
     return found or InvalidValue("invalid_cursor", "must be the cursor of an earlier page, or now")
@@ -343,6 +359,9 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
 
 JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
     "transfers": _transfers,
+    "refund_of": _original,
+    "force": _boolean,
+    "up_to": _boolean,
     "decimals": _decimals,
 }
 """The same for the fields that are not strings. Each takes any JSON value."""

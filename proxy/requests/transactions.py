@@ -1,4 +1,4 @@
-"""Request bodies of transactions, holds and captures, and their parsers."""
+"""Request bodies of single transfers, transactions and holds, and their parsers."""
 
 from typing import Annotated, Any, Final
 
@@ -6,7 +6,17 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from contracts.coordination import Coordination
 from contracts.limits import TRANSACTION_TRANSFERS_MAX
-from contracts.messages.commands import Caller, LinkedTransfer, PlaceHold, Transaction, Transfer
+from contracts.messages.commands import (
+    Caller,
+    Force,
+    LinkedTransfer,
+    PlaceHold,
+    Refund,
+    Terms,
+    Transaction,
+    Transfer,
+    UpTo,
+)
 from contracts.money import CurrencyLookup, iso_currency
 from proxy.problems import INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
@@ -15,6 +25,7 @@ from proxy.requests.fields import (
     PositiveAmount,
     Reference,
     Timestamp,
+    conflict,
     invalid,
 )
 from proxy.requests.schemas import (
@@ -24,10 +35,22 @@ from proxy.requests.schemas import (
     valid_values,
     validate_body,
 )
-from proxy.requests.validation import Members
+from proxy.requests.validation import Members, validate
 
 _ERRORS_MAX: Final = 100
 """Field errors in one response, so that a small request cannot cause a huge response."""
+
+_EXCLUSIVE: Final = ("hold_id", "refund_of", "force", "up_to")
+"""A payment may have one of these fields."""
+
+
+class OriginalRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """The key of the completed payment to refund, which must not be a refund itself."""
+
+    from_account_id: Annotated[
+        Identifier, Meta(description="Its payer; for a transaction, its first payer.")
+    ]
+    transaction_id: Identifier
 
 
 class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=True):
@@ -36,6 +59,31 @@ class SingleTransferRequest(TransferRequest, frozen=True, forbid_unknown_fields=
     hold_id: Annotated[Identifier, Meta(description="The payer's hold to capture.")] | UnsetType = (
         UNSET
     )
+    refund_of: OriginalRequest | UnsetType = UNSET
+    force: (
+        Annotated[
+            bool,
+            Meta(
+                description=(
+                    "Debit the payer even if it lacks the funds, is frozen or has reached its"
+                    " spending limit. Requires the `force` scope."
+                )
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
+    up_to: (
+        Annotated[
+            bool,
+            Meta(
+                description=(
+                    "Pay the least of `amount`, the payer's `available` and what is left of its"
+                    " spending limit. The transfer is rejected if that is nothing."
+                )
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 class LegRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,6 +107,7 @@ class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
     hold_id: (
         Annotated[Identifier, Meta(description="The first payer's hold to capture.")] | UnsetType
     ) = UNSET
+    refund_of: OriginalRequest | UnsetType = UNSET
 
 
 class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -79,26 +128,52 @@ class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
     reference: Annotated[Reference, Meta(description="Free text, as in a transfer.")] = ""
 
 
-def parse_transfer_or_capture(
+def parse_single_transfer(
     body: bytes,
     coordination: Coordination,
     caller: Caller | None,
     lookup: CurrencyLookup = iso_currency,
 ) -> Transfer | Transaction:
-    """Parse a transfer. With a `hold_id` it is a transaction of one transfer.
+    """Parse a transfer. With a `hold_id` or terms, it is a transaction of one transfer.
 
     Raise Problem listing all validation errors.
     """
     if fast := parse_transfer_fast(body, coordination, caller, lookup):
         return fast
-    values = valid_values(SingleTransferRequest, members_of(body), lookup=lookup)
+    values, problems = validate_body(SingleTransferRequest, members_of(body), lookup=lookup)
+    terms = _pop_terms(values, problems)
+    if problems:
+        raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX])
     transaction_id, hold_id = values.pop("transaction_id"), values.pop("hold_id")
     values["amount_minor"] = values.pop("amount")
-    if hold_id is None:
+    if hold_id is None and terms is None:
         return Transfer(
             **values, transaction_id=transaction_id, coordination=coordination, caller=caller
         )
-    return Transaction(transaction_id, (LinkedTransfer(**values),), hold_id, caller)
+    return Transaction(transaction_id, (LinkedTransfer(**values),), hold_id or "", caller, terms)
+
+
+def _pop_terms(values: dict[str, Any], problems: list[FieldProblem]) -> Terms | None:
+    """Take a payment's terms out of its values, and add their errors to `problems`.
+
+    A refund's terms lack the original's amounts, which the gateway looks up.
+    """
+    given = [name for name in _EXCLUSIVE if values.get(name)]
+    problems += [conflict(name, given[0]) for name in given[1:]]
+    original, is_forced, is_up_to = (values.pop(name, None) for name in _EXCLUSIVE[1:])
+    key: dict[str, Any] = {}
+    if isinstance(original, Members):
+        key, its_problems = validate(OriginalRequest, original)
+        problems += _within("refund_of", its_problems)
+    elif original is not None:
+        problems.append(invalid("invalid_original").of("refund_of"))
+    if problems:
+        return None
+    if key:
+        return Refund(**key, paid_minor=())
+    if is_forced:
+        return Force()
+    return UpTo(values["amount"]) if is_up_to else None
 
 
 def parse_transaction(
@@ -106,6 +181,7 @@ def parse_transaction(
 ) -> Transaction:
     """Parse a transaction. Raise Problem with the errors of all legs, and the first invalid leg."""
     values, problems = validate_body(TransactionRequest, members_of(body), lookup=lookup)
+    terms = _pop_terms(values, problems)
     legs = [
         _validate_leg(index, item, lookup) for index, item in enumerate(values.get("transfers", ()))
     ]
@@ -114,7 +190,7 @@ def parse_transaction(
         first = next((index for index, (_, found) in enumerate(legs) if found), None)
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX], leg=first)
     transfers = tuple(LinkedTransfer(amount_minor=leg.pop("amount"), **leg) for leg, _ in legs)
-    return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller)
+    return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller, terms)
 
 
 def _validate_leg(
@@ -125,7 +201,12 @@ def _validate_leg(
     if not isinstance(item, Members):
         return {}, [invalid("invalid_transfer").of(path)]
     values, problems = validate_body(LegRequest, item, lookup=lookup)
-    return values, [{**problem, "field": f"{path}.{problem['field']}"} for problem in problems]
+    return values, _within(path, problems)
+
+
+def _within(path: str, problems: list[FieldProblem]) -> list[FieldProblem]:
+    """Return the errors of a nested object, with their full paths."""
+    return [{**problem, "field": f"{path}.{problem['field']}"} for problem in problems]
 
 
 def parse_hold(

@@ -6,7 +6,7 @@ from msgspec import Meta
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.messages import events
-from contracts.messages.commands import LinkedTransfer
+from contracts.messages.commands import LinkedTransfer, Refund
 from contracts.messages.feed import FeedRecord
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, RejectionCode
@@ -17,9 +17,13 @@ from proxy.responses.representations import (
     AccountId,
     CoordinationName,
     Currency,
+    RefundFields,
+    TermsFields,
     Text,
     Timestamp,
     TransactionId,
+    original_of,
+    terms_fields,
 )
 
 
@@ -79,20 +83,20 @@ class _Outcome(_Event):
     code: Annotated[RejectionCode | None, Meta(description="The error code, if it was rejected.")]
 
 
-class TransferEvent(_Outcome, EventTransfer):
+class TransferEvent(_Outcome, EventTransfer, TermsFields):
     """A transfer's start or outcome. Only `transfer_completed` says that money moved."""
 
     type: Literal["transfer_started", "transfer_completed", "transfer_rejected"]
     kind: Annotated[
         Literal["transfer", "capture", "return"],
-        Meta(description="`return`: rejected after the payer was debited, and refunded."),
+        Meta(description="`return`: rejected after the payer was debited, and credited back."),
     ]
     coordination: Annotated[
         CoordinationName | None, Meta(description="Null except in `transfer_started`.")
     ]
 
 
-class TransactionEvent(_Outcome):
+class TransactionEvent(_Outcome, RefundFields):
     """A transaction's start or outcome. Only `transaction_completed` says that money moved."""
 
     type: Literal["transaction_started", "transaction_completed", "transaction_rejected"]
@@ -215,8 +219,13 @@ def _transaction(
         kind = "capture" if hold_id else "transfer"
         coordination = COORDINATION_NAMES[Coordination.TCC] if status == "started" else None
         content = _content(event.transfers[0]) | {"coordination": coordination}
+        content |= terms_fields(event.terms, event.transfers[0].currency)
+        if code is not None:  # an `up_to` transfer may have failed after it was sized
+            content["amount"] = content.get("requested_amount", content["amount"])
         return {"type": f"transfer_{status}", "kind": kind, **shared, **content}
-    transfers = {"transfers": [*map(_content, event.transfers)], "leg": leg}
+    transfers: Fields = {"transfers": [*map(_content, event.transfers)], "leg": leg}
+    if type(event.terms) is Refund:
+        transfers["refund_of"] = original_of(event.terms)
     return {"type": f"transaction_{status}", "kind": "transaction", **shared, **transfers}
 
 

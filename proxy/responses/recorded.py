@@ -5,7 +5,7 @@ of which records its steps in its own partition's journal. With an outbox, the p
 knows them all.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from heapq import merge
 from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
@@ -13,6 +13,7 @@ from msgspec import Meta
 
 from contracts.coordination import COORDINATION_NAMES, Coordination, Step
 from contracts.messages.queries import (
+    Pair,
     StepRecord,
     TransferResponse,
     UnfinishedResponse,
@@ -27,12 +28,14 @@ from proxy.responses.representations import (
     NextPage,
     PartitionNumber,
     PayeePartition,
+    Text,
     Timestamp,
     TransferCompleted,
     TransferFields,
+    terms_fields,
     transfer_fields,
 )
-from proxy.responses.transactions import Leg, legs_of
+from proxy.responses.transactions import ONLY_IN_RECORDS, Leg, legs_of
 
 _START = "start"
 
@@ -68,9 +71,9 @@ Steps = Annotated[
     list[TransferStep],
     Meta(
         description=(
-            "Ordered by time. Empty within one partition, for a capture, and for a transaction of"
-            " one transfer. The payee's newest steps may be missing briefly. `status` does not"
-            " depend on them."
+            "Ordered by time. Empty within one partition, with `hold_id`, `refund_of`, `force` or"
+            " `up_to`, and for a transaction of one transfer. The payee's newest steps may be"
+            " missing briefly. `status` does not depend on them."
         )
     ),
 ]
@@ -90,6 +93,9 @@ class RecordedCompleted(TransferCompleted):
     """A completed transfer, with its steps."""
 
     steps: Steps
+    refunded: NotRequired[
+        Annotated[Text, Meta(description="Sum of its completed refunds." + ONLY_IN_RECORDS)]
+    ]
 
 
 class RecordedRejected(_Recorded):
@@ -157,7 +163,10 @@ def credited_at(credit_steps: Iterable[StepRecord]) -> int | None:
 
 
 def transfer_record(
-    response: TransferResponse, credit_steps: Sequence[StepRecord], to_partition: int
+    response: TransferResponse,
+    credit_steps: Sequence[StepRecord],
+    to_partition: int,
+    refunded: Mapping[Pair, int] | None = None,
 ) -> RecordedCompleted | RecordedRejected | RecordedPending:
     """Describe a recorded transfer. A completed one matches the original response."""
     steps = merge(response.steps, credit_steps, key=lambda each: (each.at_ms, _rank(each.step)))
@@ -177,13 +186,17 @@ def transfer_record(
         if response.sequences:  # it ran as a transaction
             ((_, to_sequence),) = response.sequences
         is_one_event = response.coordination is Coordination.NONE
-        return {
+        completed: RecordedCompleted = {  # type: ignore[typeddict-item]  # `refunded` is optional
             "status": "completed",
             **shared,
             "balance": format_amount(response.balance_minor, response.currency),
             "to_sequence": response.sequence if is_one_event else to_sequence,
             "completed_at": at,
         }
+        if refunded:
+            (refunded_minor,) = refunded.values()
+            completed["refunded"] = format_amount(refunded_minor, response.currency)
+        return completed
     reason = BY_REJECTION[response.rejection]
     return {
         "status": "rejected",
@@ -195,9 +208,14 @@ def transfer_record(
 
 
 def _recorded_fields(response: TransferResponse) -> TransferFields:
-    fields = transfer_fields(response)
-    if response.transaction is not None and response.transaction.hold_id:
-        fields["hold_id"] = response.transaction.hold_id
+    fields, record = transfer_fields(response), response.transaction
+    if record is None:
+        return fields
+    if record.hold_id:
+        fields["hold_id"] = record.hold_id
+    fields = {**fields, **terms_fields(record.terms, response.currency)}
+    if response.rejection is not None:  # an `up_to` transfer may have failed after it was sized
+        fields["amount"] = fields.get("requested_amount", fields["amount"])
     return fields
 
 

@@ -13,7 +13,16 @@ from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES
 from contracts.cursors import EventCursor
 from contracts.messages.changes import Kind
-from contracts.messages.commands import ChangeAccount, DefineAsset, OpenAccount, Transfer
+from contracts.messages.commands import (
+    ChangeAccount,
+    DefineAsset,
+    Force,
+    OpenAccount,
+    Refund,
+    Terms,
+    Transfer,
+    UpTo,
+)
 from contracts.messages.queries import (
     AccountResponse,
     EntriesQuery,
@@ -111,7 +120,37 @@ class AssetList(TypedDict):
     assets: Annotated[list[AssetDefinition], Meta(description="Sorted by code.")]
 
 
-class TransferFields(TypedDict):
+class Original(TypedDict):
+    """The key of the payment that a refund returns money of."""
+
+    from_account_id: AccountId
+    transaction_id: TransactionId
+
+
+class RefundFields(TypedDict):
+    """The field that only a refund has."""
+
+    refund_of: NotRequired[Original]
+
+
+class TermsFields(RefundFields):
+    """The fields that only a refund, a forced debit or an `up_to` transfer has."""
+
+    force: NotRequired[Annotated[bool, Meta(description="True for a forced debit, or absent.")]]
+    requested_amount: NotRequired[
+        Annotated[
+            Text,
+            Meta(
+                description=(
+                    "With `up_to`, the `amount` of the request. Once the transfer has completed,"
+                    " `amount` is what it paid."
+                )
+            ),
+        ]
+    ]
+
+
+class TransferFields(TermsFields):
     """The fields that define a transfer."""
 
     transaction_id: TransactionId
@@ -295,6 +334,20 @@ def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) 
         "currency": currency_code(transfer.currency),
         "reference": transfer.reference,
     }
+
+
+def original_of(refund: Refund) -> Original:
+    """Describe the payment that a refund names."""
+    return {"from_account_id": refund.from_account_id, "transaction_id": refund.transaction_id}
+
+
+def terms_fields(terms: Terms | None, currency: str) -> TermsFields:
+    """Return the fields that describe a single transfer's terms."""
+    if type(terms) is UpTo:
+        return {"requested_amount": format_amount(terms.requested_minor, currency)}
+    if type(terms) is Refund:
+        return {"refund_of": original_of(terms)}
+    return {"force": True} if type(terms) is Force else {}
 
 
 def transfer_completed(

@@ -1,16 +1,16 @@
 """Responses about transactions: their types, and the functions that build them.
 
 They show the first payer's balance and no other, because the caller may not own the other accounts.
-A transfer that captures a hold runs as a transaction, but is described as a transfer.
+A transfer that captures a hold or has terms runs as a transaction, but is described as a transfer.
 """
 
-from collections.abc import Sequence
-from typing import Annotated, Literal, NotRequired, TypedDict
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from contracts.messages.commands import LinkedTransfer, Transaction, Transfer
-from contracts.messages.queries import TransferRecord, TransferResponse
+from contracts.messages.commands import LinkedTransfer, Refund, Terms, Transaction, Transfer
+from contracts.messages.queries import Pair, TransferRecord, TransferResponse
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, LegIndex, RejectionCode
@@ -21,11 +21,14 @@ from proxy.responses.representations import (
     Currency,
     FinalTimestamp,
     HoldId,
+    RefundFields,
     Text,
     Timestamp,
     TransactionId,
     TransferCompleted,
     TransferPending,
+    original_of,
+    terms_fields,
     transfer_completed,
     transfer_pending,
 )
@@ -48,7 +51,23 @@ class PartitionSequence(TypedDict):
     sequence: int
 
 
-class _Fields(TypedDict):
+class RefundedPair(TypedDict):
+    """What a transaction paid from one account to another, and how much of it was refunded."""
+
+    from_account_id: AccountId
+    to_account_id: AccountId
+    currency: Currency
+    amount: Annotated[Text, Meta(description="Sum of the transfers between the two accounts.")]
+    refunded: Annotated[Text, Meta(description="Sum of the completed refunds.")]
+
+
+ONLY_IN_RECORDS: Final = (
+    " Only in the record that is retrieved by its key, not in listings. Absent for a refund, and if"
+    " a payee's partition can't be read right now."
+)
+
+
+class _Fields(RefundFields):
     """The fields that define a transaction."""
 
     transaction_id: TransactionId
@@ -78,6 +97,11 @@ class TransactionCompleted(_Journaled):
         ),
     ]
     completed_at: Timestamp
+    refunds: NotRequired[
+        Annotated[
+            list[RefundedPair], Meta(description="One for each pair of accounts." + ONLY_IN_RECORDS)
+        ]
+    ]
 
 
 class TransactionPending(_Fields):
@@ -121,10 +145,17 @@ def legs_of(transfers: Transfers) -> list[Leg]:
     ]
 
 
-def _fields(transaction_id: str, transfers: Transfers, hold_id: str) -> _Fields:
-    fields: _Fields = {"transaction_id": transaction_id, "transfers": legs_of(transfers)}
+def _fields(
+    transaction_id: str, transfers: Transfers, hold_id: str, terms: Terms | None
+) -> _Fields:
+    fields: _Fields = {
+        "transaction_id": transaction_id,
+        "transfers": legs_of(transfers),
+    }
     if hold_id:
         fields["hold_id"] = hold_id
+    if type(terms) is Refund:
+        fields["refund_of"] = original_of(terms)
     return fields
 
 
@@ -132,7 +163,7 @@ def _completed(
     fields: _Fields, outcome: Result | TransferResponse, currency: str, partition: int
 ) -> TransactionCompleted:
     sequences = sorted([(partition, outcome.sequence), *outcome.sequences])
-    return {
+    return {  # type: ignore[typeddict-item]  # mypy wants `**` to have every optional key
         "status": "completed",
         **fields,
         "balance": format_amount(outcome.balance_minor, currency),
@@ -147,35 +178,42 @@ def transaction_completed(
     command: Transaction, result: Result, partition: int
 ) -> TransactionCompleted:
     """Describe a completed transaction. `partition` is that of its first payer."""
-    fields = _fields(command.transaction_id, command.transfers, command.hold_id)
+    fields = _fields(command.transaction_id, command.transfers, command.hold_id, command.terms)
     return _completed(fields, result, command.transfers[0].currency, partition)
 
 
 def transaction_pending(command: Transaction, final_at: str) -> TransactionPending:
     """Describe a transaction whose outcome is not known yet."""
-    fields = _fields(command.transaction_id, command.transfers, command.hold_id)
+    fields = _fields(command.transaction_id, command.transfers, command.hold_id, command.terms)
     return {"status": "pending", **fields, "final_at": final_at}
 
 
-def capture_completed(command: Transaction, result: Result, partition: int) -> TransferCompleted:
-    """Describe a completed transfer that captured a hold. `partition` is that of its payer."""
+def single_completed(command: Transaction, result: Result, partition: int) -> TransferCompleted:
+    """Describe a completed transfer that ran as a transaction. `partition` is its payer's."""
     payee = result.sequences[0] if result.sequences else (partition, result.sequence)
-    completed = transfer_completed(_capture(command), result, partition, *payee)
-    return {**completed, "hold_id": command.hold_id}
+    transfer = _only_transfer(command, result.paid_minor)
+    completed = transfer_completed(transfer, result, partition, *payee)
+    if command.hold_id:
+        completed["hold_id"] = command.hold_id
+    return {**completed, **terms_fields(command.terms, transfer.currency)}
 
 
-def capture_pending(command: Transaction, final_at: str) -> TransferPending:
-    """Describe a transfer that names a hold, and whose outcome is not known yet."""
-    return {**transfer_pending(_capture(command), final_at), "hold_id": command.hold_id}
+def single_pending(command: Transaction, final_at: str) -> TransferPending:
+    """Describe a transfer that runs as a transaction, and whose outcome is not known yet."""
+    transfer = _only_transfer(command)
+    pending = transfer_pending(transfer, final_at)
+    if command.hold_id:
+        pending["hold_id"] = command.hold_id
+    return {**pending, **terms_fields(command.terms, transfer.currency)}
 
 
-def _capture(command: Transaction) -> Transfer:
-    """Return the only transfer of a transaction."""
+def _only_transfer(command: Transaction, paid_minor: int = 0) -> Transfer:
+    """Return the only transfer of a transaction, with the amount paid if that was decided."""
     (only,) = command.transfers
     return Transfer(
         only.from_account_id,
         only.to_account_id,
-        only.amount_minor,
+        paid_minor or only.amount_minor,
         only.currency,
         command.transaction_id,
         reference=only.reference,
@@ -183,18 +221,21 @@ def _capture(command: Transaction) -> Transfer:
 
 
 def transaction_record(
-    response: TransferResponse,
+    response: TransferResponse, refunded: Mapping[Pair, int] | None = None
 ) -> TransactionCompleted | TransactionRejected | TransactionStarted:
-    """Describe a recorded transaction. A completed one equals the original response."""
+    """Describe a recorded transaction. A completed one is the original response, plus refunds."""
     record = response.transaction
     assert record is not None
-    fields = _fields(response.transaction_id, record.transfers, record.hold_id)
+    fields = _fields(response.transaction_id, record.transfers, record.hold_id, record.terms)
     shared: _Journaled = {**fields, "partition": response.partition, "sequence": response.sequence}
     at = format_timestamp(response.at_ms)
     if not response.is_finished:
         return {"status": "pending", **shared, "started_at": at}
     if response.rejection is None:
-        return _completed(fields, response, response.currency, response.partition)
+        completed = _completed(fields, response, response.currency, response.partition)
+        if refunded:
+            completed["refunds"] = _refunds(record.transfers, response.paid_minor, refunded)
+        return completed
     reason = BY_REJECTION[response.rejection]
     return {
         "status": "rejected",
@@ -204,3 +245,19 @@ def transaction_record(
         "leg": record.rejected_index,
         "rejected_at": at,
     }
+
+
+def _refunds(
+    transfers: Transfers, paid: Mapping[Pair, int], refunded: Mapping[Pair, int]
+) -> list[RefundedPair]:
+    currencies = {(each.from_account_id, each.to_account_id): each.currency for each in transfers}
+    return [
+        {
+            "from_account_id": pair[0],
+            "to_account_id": pair[1],
+            "currency": currency_code(currency),
+            "amount": format_amount(paid[pair], currency),
+            "refunded": format_amount(refunded[pair], currency),
+        }
+        for pair, currency in currencies.items()
+    ]

@@ -17,6 +17,7 @@ from contracts.messages import events
 from contracts.messages.changes import Kind
 from contracts.messages.feed import FeedRecord, PublicEvent
 from contracts.messages.frames import EventFrame, JournalFrame
+from contracts.messages.queries import TransactionRecord
 from contracts.postings import PAYING_STEPS
 from contracts.rejections import KEY_NOT_CONSUMED
 
@@ -45,8 +46,8 @@ class Publisher(Struct, frozen=True):
     """The currency of one of its accounts."""
     transfer_of: Callable[[IdempotencyKey], _Content]
     """A transfer that one of its accounts has started."""
-    hold_of: Callable[[IdempotencyKey], str]
-    """The hold id of a transaction that it drives, or empty."""
+    transaction_of: Callable[[IdempotencyKey], TransactionRecord]
+    """A transaction that it drives."""
     reference_of: Callable[[str, str], str]
     """The reference of a hold that was placed, given its account id and its hold id."""
 
@@ -93,12 +94,12 @@ class Publisher(Struct, frozen=True):
                 return events.TransferRejected(*_content(started), event.reason, started.reference)
             case events.SharePosted() if self.drives(_key(event)):
                 transaction = (event.transaction_id, event.transfers)
-                return events.TransactionCompleted(*transaction, event.capture)
+                return events.TransactionCompleted(*transaction, event.capture, event.terms)
             case events.ShareReleased() if self.drives(_key(event)):
                 failure = (event.reason, event.transfer_index, (event.from_account_id,))
-                hold_id = self.hold_of(_key(event))
+                begun = self.transaction_of(_key(event))
                 return events.TransactionRejected(
-                    event.transaction_id, event.transfers, hold_id, *failure
+                    event.transaction_id, event.transfers, begun.hold_id, *failure, begun.terms
                 )
             # These two are no outcome of their idempotency key, which another request may use.
             case events.TransferRejected() if event.reason in KEY_NOT_CONSUMED:

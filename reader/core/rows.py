@@ -5,6 +5,7 @@ Each kind of row is a type, identified on disk by its tag.
 
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -15,8 +16,8 @@ from contracts.chain import Tip
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Direction, Kind
-from contracts.messages.commands import LinkedTransfer
-from contracts.messages.queries import HoldStatus
+from contracts.messages.commands import LinkedTransfer, Terms
+from contracts.messages.queries import HoldStatus, Pair
 from contracts.postings import OpenBranch
 from contracts.rejections import Rejection
 from infra.storage.rows import Row, StoredRow
@@ -235,6 +236,8 @@ class TransactionState(Struct, frozen=True, array_like=True):
     """See `Result.sequences`."""
     last_step: Step | None = None
     """What the first payer's partition last did with its debits, while there is no outcome."""
+    terms: Terms | None = None
+    """See `TransactionRecord.terms`."""
 
 
 class LinesRow(Row, frozen=True, tag=7):
@@ -261,6 +264,8 @@ class PostingsRow(LinesRow, frozen=True, tag=7):
 
     outcome: TransactionState | None = None
     """The transaction that the event finished."""
+    refunded: Sequence[tuple[Pair, int]] = ()
+    """If the event posted a refund, the original's new totals: see `RefundedResponse`."""
 
 
 EntryRow = TransferRow | StepRow | LinesRow
@@ -297,6 +302,16 @@ def credit_key(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
 def hold_key(account_id: str, hold_id: str) -> IdempotencyKey:
     """Return the lookup key of a hold that is not open. No transfer or step has the same one."""
     return account_id, f"{hold_id} h"
+
+
+def refunded_key(original: IdempotencyKey, pair: Pair) -> IdempotencyKey:
+    """Return the lookup key of the newest refund of a payment between two of its accounts.
+
+    A key has room for only two ids, so three of the four are hashed.
+    """
+    payer_id, transaction_id = original
+    digest = blake2b(" ".join((transaction_id, *pair)).encode(), digest_size=32).hexdigest()
+    return payer_id, f"{digest} r"
 
 
 class UnfinishedRow(NamedTuple):

@@ -16,6 +16,7 @@ from contracts.accounts import Accounts
 from contracts.coordination import Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Direction, Kind
+from contracts.messages.commands import Refund, UpTo
 from contracts.messages.events import (
     HoldDeduplicated,
     HoldEvent,
@@ -33,7 +34,7 @@ from contracts.messages.events import (
     TransactionFinished,
     TransactionRejected,
 )
-from contracts.messages.queries import HoldStatus
+from contracts.messages.queries import HoldStatus, Pair
 from contracts.messages.results import Result
 from contracts.postings import entry_kind, transaction_entries, transaction_postings
 from contracts.rejections import HOLD_ID_NOT_CONSUMED, Rejection
@@ -50,6 +51,7 @@ from reader.core.rows import (
     State,
     TransactionState,
     hold_key,
+    refunded_key,
 )
 
 # Looking up an enum's member is slow.
@@ -102,7 +104,10 @@ class Transactions:
     ) -> Result:
         lines, hold = self._post_entries(event, sequence)
         outcome = self._started(event, hold.hold_id if hold else "", sequence, context)
-        row = PostingsRow(sequence, context.at_ms, event.transaction_id, lines, hold, outcome)
+        refunded = self._index_refund(event, sequence)
+        row = PostingsRow(
+            sequence, context.at_ms, event.transaction_id, lines, hold, outcome, refunded
+        )
         self._add(row, context)
         return _result(outcome, sequence, context.at_ms, request_number)
 
@@ -139,7 +144,11 @@ class Transactions:
     ) -> None:
         self._note_step(event, Step.CONFIRM_DEBIT)
         lines, hold = self._post_entries(event, sequence)
-        self._add(PostingsRow(sequence, context.at_ms, event.transaction_id, lines, hold), context)
+        refunded = self._index_refund(event, sequence)
+        row = PostingsRow(
+            sequence, context.at_ms, event.transaction_id, lines, hold, refunded=refunded
+        )
+        self._add(row, context)
 
     def _share_released(
         self, event: ShareReleased, sequence: int, _number: int, context: Context
@@ -175,9 +184,28 @@ class Transactions:
     ) -> TransactionState:
         """Return the state of a transaction after the event that its request caused."""
         balance_minor = self._posted_minor(event.from_account_id)
-        return TransactionState(
-            event.transaction_id, event.transfers, hold_id, sequence, context.at_ms, balance_minor
-        )
+        terms = event.terms
+        if type(terms) is Refund:
+            terms = Refund(terms.from_account_id, terms.transaction_id, ())
+        head = (event.transaction_id, event.transfers, hold_id)
+        return TransactionState(*head, sequence, context.at_ms, balance_minor, terms=terms)
+
+    def _index_refund(
+        self, event: TransactionCompleted | SharePosted, sequence: int
+    ) -> Sequence[tuple[Pair, int]]:
+        """If an event posts a refund's debits, index it and return the original's new totals."""
+        refund = event.terms
+        if type(refund) is not Refund:
+            return ()
+        totals: dict[Pair, int] = {}
+        for each, before_minor in zip(event.transfers, refund.refunded_minor, strict=True):
+            if each.from_account_id in self._accounts.numbers:
+                pair = each.to_account_id, each.from_account_id
+                totals[pair] = totals.get(pair, before_minor) + each.amount_minor
+        original = refund.from_account_id, refund.transaction_id
+        for pair in totals:
+            self._memtable.pending.sequence_by_key[refunded_key(original, pair)] = sequence
+        return [*totals.items()]
 
     def _note_step(
         self, event: TransactionBegun | ShareReserved | SharePosted | ShareReleased, step: Step
@@ -315,7 +343,9 @@ class Transactions:
         """Add a row, index the outcome or the hold that it ends, and report its changes."""
         pending, hold = self._memtable.pending, row.hold
         pending.rows.append(row)
-        parts = len(row.lines) + (len(row.outcome.transfers) if row.outcome else 0)
+        parts = (
+            len(row.lines) + len(row.refunded) + (len(row.outcome.transfers) if row.outcome else 0)
+        )
         self._memtable.extra_events += parts // _PARTS_PER_EVENT
         if row.outcome is not None:
             pending.sequence_by_key[_key_of(row.outcome)] = row.sequence
@@ -346,6 +376,7 @@ def _requested(event: HoldPlaced | HoldRejected, sequence: int, at_ms: int) -> H
 
 
 def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number: int) -> Result:
+    is_up_to = type(outcome.terms) is UpTo and outcome.rejection is None
     return Result(
         request_number=request_number,
         rejection=outcome.rejection,
@@ -356,4 +387,5 @@ def _result(outcome: TransactionState, sequence: int, at_ms: int, request_number
         coordination=outcome.coordination,
         sequences=outcome.sequences,
         transfer_index=outcome.rejected_index,
+        paid_minor=outcome.transfers[0].amount_minor if is_up_to else 0,
     )

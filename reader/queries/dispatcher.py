@@ -34,6 +34,7 @@ from contracts.messages.queries import (
     NotFound,
     OutcomesQuery,
     Query,
+    RefundedQuery,
     Response,
     StatementQuery,
     TotalsQuery,
@@ -75,6 +76,7 @@ _WITHOUT_MIN_SEQUENCE: Final = (
     CreditStepsQuery,
     FeedQuery,
     FundsQuery,
+    RefundedQuery,
     TipQuery,
     TransfersQuery,
     UnfinishedQuery,
@@ -164,6 +166,8 @@ class QueryDispatcher:
             rows = self._history.search_rows
         elif isinstance(query, OutcomesQuery):
             rows = self._history.search_rows * len(query.keys)
+        elif isinstance(query, RefundedQuery):
+            rows = self._history.search_rows * len(query.pairs)
         elif isinstance(query, ChangesQuery):
             rows = len(query.gaps)
         elif isinstance(query, FundsQuery):
@@ -235,6 +239,8 @@ class QueryDispatcher:
                 return self._account_handler.funds(query)
             case TransferQuery():
                 return self.transfers.transfer(query)
+            case RefundedQuery():
+                return self.transfers.refunded(query)
             case TransfersQuery():
                 return self.transfers.newest(query)
             case OutcomesQuery():

@@ -22,6 +22,7 @@ from contracts.messages.queries import (
     HoldQuery,
     HoldResponse,
     Missing,
+    TransactionRecord,
     TransferQuery,
     TransferResponse,
 )
@@ -69,17 +70,17 @@ def publisher_of(
         assert isinstance(found, TransferResponse), "only a started transfer finishes"
         return found
 
-    def hold_of(key: IdempotencyKey) -> str:
+    def transaction_of(key: IdempotencyKey) -> TransactionRecord:
         transaction = transfer_of(key).transaction
         assert transaction is not None, "only a begun transaction is aborted"
-        return transaction.hold_id
+        return transaction
 
     def reference_of(account_id: str, hold_id: str) -> str:
         found = holds.respond(HoldQuery(account_id, hold_id))
         assert isinstance(found, HoldResponse), "only a placed hold is released"
         return found.reference
 
-    return Publisher(drives, currency_of, transfer_of, hold_of, reference_of)
+    return Publisher(drives, currency_of, transfer_of, transaction_of, reference_of)
 
 
 def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:

@@ -17,6 +17,7 @@ from contracts.coordination import CREDIT_STEPS
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Numbers
 from contracts.messages.commands import AccountStatus
+from contracts.messages.queries import Pair
 from contracts.totals import Totals, decode_totals
 from infra.storage.checked_file import CorruptFileError
 from infra.storage.partition_store import PartitionStore
@@ -43,6 +44,7 @@ from reader.core.rows import (
     credit_key,
     entry_row_of,
     hold_key,
+    refunded_key,
     row_of,
 )
 
@@ -171,6 +173,17 @@ class History:
         """Return the outcomes for these idempotency keys, in order, skipping keys without one."""
         found = self._find_keys(keys)
         return [self._outcome(found[key]) for key in keys if key in found]
+
+    def refunded(
+        self, original: IdempotencyKey, pairs: Sequence[Pair]
+    ) -> tuple[tuple[Pair, int], ...]:
+        """Return each pair of a payment's accounts with what its payee has refunded so far."""
+        found = self._find_keys([refunded_key(original, pair) for pair in pairs])
+        totals: dict[Pair, int] = {}
+        for row in self._rows(sorted({*found.values()}), row_of):  # a later total replaces one
+            assert isinstance(row, PostingsRow)
+            totals.update(row.refunded)
+        return tuple((pair, totals.get(pair, 0)) for pair in pairs)
 
     def steps_until(self, newest: StepRow) -> list[StepRow]:
         """Return the payer's steps of a transfer, from its start to a given one."""
@@ -319,11 +332,11 @@ class History:
         return row
 
     def _find_keys(self, keys: Sequence[IdempotencyKey]) -> dict[IdempotencyKey, int]:
-        """Return the sequences of those idempotency keys that have been used."""
+        """Return the sequences of those keys that have been used; the newest, if several."""
         wanted = self._by_fingerprint(keys)
         found: dict[IdempotencyKey, int] = {}
         for part in self._memtable.parts:
-            found |= part.find_keys(wanted)
+            found = part.find_keys(wanted) | found
         others = [fingerprint for fingerprint, key in wanted.items() if key not in found]
         for fingerprint, record in self._files.find(others).items():
             found[wanted[fingerprint]] = int.from_bytes(record[KEY_BYTES:], "big")

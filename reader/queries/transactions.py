@@ -40,7 +40,7 @@ def transaction_response(
         from_account_id=first.from_account_id,
         transaction_id=state.transaction_id,
         sequences=state.sequences,
-        transaction=TransactionRecord(transfers, state.hold_id, state.rejected_index),
+        transaction=TransactionRecord(transfers, state.hold_id, state.rejected_index, state.terms),
     )
 
 

@@ -21,6 +21,8 @@ from contracts.messages.queries import (
     NotFound,
     OutcomesQuery,
     Rank,
+    RefundedQuery,
+    RefundedResponse,
     Response,
     StepRecord,
     TransferQuery,
@@ -62,6 +64,20 @@ class TransferQueryHandler:
 
         Other owners get the same response whether or not the account and the transfer exist.
         """
+        found = self._visible(query)
+        if query.with_refunded and isinstance(found, TransferResponse) and found.is_refundable:
+            pairs = [pair for pair in found.paid_minor if pair[1] in self._accounts.numbers]
+            if pairs:
+                original = (query.account_id, query.transaction_id)
+                return replace(found, refunded=self._history.refunded(original, pairs))
+        return found
+
+    def refunded(self, query: RefundedQuery) -> RefundedResponse:
+        """Return what this partition's accounts have refunded of a payment."""
+        original = (query.from_account_id, query.transaction_id)
+        return RefundedResponse(self._history.refunded(original, query.pairs))
+
+    def _visible(self, query: TransferQuery) -> TransferResponse | NotFound:
         key = (query.account_id, query.transaction_id)
         if query.owner is None or self._projection.directory.account(query.account_id, query.owner):
             return self._find(key) or self._no_transfer(query, Missing.TRANSFER)

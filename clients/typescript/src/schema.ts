@@ -144,6 +144,11 @@ export interface paths {
          *
          *     With `hold_id`, the transfer captures that hold of the payer: it spends up to the held amount
          *     and releases the rest. If it is rejected, the hold stays open.
+         *
+         *     With `refund_of`, it returns money of that payment, and all its refunds together return at most
+         *     what it paid. The `refund` scope allows only such transfers. With `force`, it may take the payer
+         *     below its limit. With `up_to`, it pays as much of `amount` as the payer can. These three exclude
+         *     each other and `hold_id`, and all four disregard `Wallet-Coordination`.
          */
         post: operations["create_transfer"];
         delete?: never;
@@ -166,6 +171,10 @@ export interface paths {
          * @description All transfers happen, or none does. They may be in any currencies and partitions. Funds are
          *     checked against each account's net change, and you must be allowed to debit every payer. A
          *     rejection names the transfer that failed in `leg`. `hold_id` captures a hold of the first payer.
+         *
+         *     With `refund_of` instead, it returns money of that payment: each transfer must reverse one of
+         *     the original's, and between two accounts, all refunds together return at most what it paid. The
+         *     `refund` scope allows only such transactions.
          *
          *     Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
          *     id is consumed for every payer, in the same namespace as the ids of transfers.
@@ -200,7 +209,7 @@ export interface paths {
          *     atomic: each transfer is completed or rejected independently, as if they were sent one after the
          *     other. Retries are safe: a transfer that was already submitted, alone or in a batch, returns its
          *     original outcome. Retry `pending` transfers in their original order, before later ones that use
-         *     the same accounts.
+         *     the same accounts. `hold_id`, `refund_of`, `force` and `up_to` are invalid in a batch.
          *
          *     An Arrow stream is faster and holds up to 100,000 transfers. It replaces `amount` with
          *     `amount_minor` (int64), in minor units such as cents. The response has the columns
@@ -223,7 +232,8 @@ export interface paths {
         /**
          * Retrieve a transfer's outcome and steps, or a transaction's outcome
          * @description Available to the current owner of the payer's account, and to its owner at the time of the
-         *     transfer. A transaction is recorded under its first payer.
+         *     transfer. A transaction is recorded under its first payer. A completed payment shows how much of
+         *     it has been refunded.
          */
         get: operations["get_recorded_transfer"];
         put?: never;
@@ -811,6 +821,8 @@ export interface components {
             coordination: "none" | "choreography" | "orchestration" | "tcc" | "2pc";
             /** @example USD */
             currency: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -825,6 +837,12 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Sequence of the deciding event; with choreography, of the debit. */
             sequence: number;
             /** @enum {unknown} */
@@ -835,6 +853,16 @@ export interface components {
             to_partition: number;
             /** @description A sequence at which `to_partition` includes the credit. Pass it as `min_sequence` in a stale read of the payee. null if it was not known in time; fetch it from the URL in `Location`. */
             to_sequence: number | null;
+            /** @example order-4711 */
+            transaction_id: string;
+        };
+        /**
+         * Original
+         * @description The key of the payment that a refund returns money of.
+         */
+        Original: {
+            /** @example alice */
+            from_account_id: string;
             /** @example order-4711 */
             transaction_id: string;
         };
@@ -856,6 +884,8 @@ export interface components {
              * @example 2031-02-03T04:07:26.789Z
              */
             final_at: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -868,6 +898,12 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @enum {unknown} */
             status: "pending";
             /** @example alice */
@@ -912,6 +948,21 @@ export interface components {
             reference?: string;
             /** @description The payer's hold to capture. */
             hold_id?: string;
+            refund_of?: components["schemas"]["OriginalRequest"];
+            /** @description Debit the payer even if it lacks the funds, is frozen or has reached its spending limit. Requires the `force` scope. */
+            force?: boolean;
+            /** @description Pay the least of `amount`, the payer's `available` and what is left of its spending limit. The transfer is rejected if that is nothing. */
+            up_to?: boolean;
+        };
+        /**
+         * OriginalRequest
+         * @description The key of the completed payment to refund, which must not be a refund itself.
+         */
+        OriginalRequest: {
+            /** @description Its payer; for a transaction, its first payer. */
+            from_account_id: string;
+            /** @description 1 to 64 ASCII letters, digits, `_` and `-`. */
+            transaction_id: string;
         };
         /**
          * TransactionCompleted
@@ -933,6 +984,9 @@ export interface components {
             hold_id?: string;
             /** @description Partition of the first payer. */
             partition: number;
+            refund_of?: components["schemas"]["Original"];
+            /** @description One for each pair of accounts. Only in the record that is retrieved by its key, not in listings. Absent for a refund, and if a payee's partition can't be read right now. */
+            refunds?: components["schemas"]["RefundedPair"][];
             /** @description Sequence of the outcome, or of the start. */
             sequence: number;
             /** @description One for each partition involved, in ascending order. Pass it as `min_sequence` in a stale read of an account in that partition. */
@@ -945,6 +999,28 @@ export interface components {
             /** @example order-4711 */
             transaction_id: string;
             transfers: components["schemas"]["Leg"][];
+        };
+        /**
+         * RefundedPair
+         * @description What a transaction paid from one account to another, and how much of it was refunded.
+         */
+        RefundedPair: {
+            /**
+             * @description Sum of the transfers between the two accounts.
+             * @example 10.50
+             */
+            amount: string;
+            /** @example USD */
+            currency: string;
+            /** @example alice */
+            from_account_id: string;
+            /**
+             * @description Sum of the completed refunds.
+             * @example 10.50
+             */
+            refunded: string;
+            /** @example alice */
+            to_account_id: string;
         };
         /**
          * PartitionSequence
@@ -989,6 +1065,7 @@ export interface components {
             final_at: string;
             /** @example ride-17 */
             hold_id?: string;
+            refund_of?: components["schemas"]["Original"];
             /** @enum {unknown} */
             status: "pending";
             /** @example order-4711 */
@@ -1005,6 +1082,7 @@ export interface components {
             transfers: components["schemas"]["LegRequest"][];
             /** @description The first payer's hold to capture. */
             hold_id?: string;
+            refund_of?: components["schemas"]["OriginalRequest"];
         };
         /**
          * LegRequest
@@ -1117,6 +1195,8 @@ export interface components {
             code: components["schemas"]["RejectionCode"] | null;
             /** @example USD */
             currency: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -1131,6 +1211,12 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Sequence of the outcome; with choreography, of the debit. */
             sequence: number;
             /** @enum {unknown} */
@@ -1170,6 +1256,8 @@ export interface components {
             coordination: "none" | "choreography" | "orchestration" | "tcc" | "2pc";
             /** @example USD */
             currency: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -1184,6 +1272,17 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description Sum of its completed refunds. Only in the record that is retrieved by its key, not in listings. Absent for a refund, and if a payee's partition can't be read right now.
+             * @example 10.50
+             */
+            refunded?: string;
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Sequence of the deciding event; with choreography, of the debit. */
             sequence: number;
             /**
@@ -1191,7 +1290,7 @@ export interface components {
              * @enum {string}
              */
             status: "completed";
-            /** @description Ordered by time. Empty within one partition, for a capture, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
+            /** @description Ordered by time. Empty within one partition, with `hold_id`, `refund_of`, `force` or `up_to`, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
@@ -1244,6 +1343,8 @@ export interface components {
             /** @example USD */
             currency: string;
             detail: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -1258,12 +1359,18 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
             /**
              * Format: date-time
              * @description RFC 3339, UTC, milliseconds.
              * @example 2031-02-03T04:05:06.789Z
              */
             rejected_at: string;
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Sequence of the deciding event, or of the start. */
             sequence: number;
             /**
@@ -1271,7 +1378,7 @@ export interface components {
              * @enum {string}
              */
             status: "rejected";
-            /** @description Ordered by time. Empty within one partition, for a capture, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
+            /** @description Ordered by time. Empty within one partition, with `hold_id`, `refund_of`, `force` or `up_to`, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
@@ -1297,6 +1404,8 @@ export interface components {
             coordination: "none" | "choreography" | "orchestration" | "tcc" | "2pc";
             /** @example USD */
             currency: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -1311,6 +1420,12 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Sequence of the deciding event, or of the start. */
             sequence: number;
             /**
@@ -1324,7 +1439,7 @@ export interface components {
              * @enum {string}
              */
             status: "pending";
-            /** @description Ordered by time. Empty within one partition, for a capture, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
+            /** @description Ordered by time. Empty within one partition, with `hold_id`, `refund_of`, `force` or `up_to`, and for a transaction of one transfer. The payee's newest steps may be missing briefly. `status` does not depend on them. */
             steps: components["schemas"]["TransferStep"][];
             /** @example alice */
             to_account_id: string;
@@ -1345,6 +1460,7 @@ export interface components {
             leg: number | null;
             /** @description Partition of the first payer. */
             partition: number;
+            refund_of?: components["schemas"]["Original"];
             /**
              * Format: date-time
              * @description RFC 3339, UTC, milliseconds.
@@ -1371,6 +1487,7 @@ export interface components {
             hold_id?: string;
             /** @description Partition of the first payer. */
             partition: number;
+            refund_of?: components["schemas"]["Original"];
             /** @description Sequence of the outcome, or of the start. */
             sequence: number;
             /**
@@ -1920,6 +2037,8 @@ export interface components {
             coordination: ("none" | "choreography" | "orchestration" | "tcc" | "2pc") | null;
             /** @example USD */
             currency: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example alice */
             from_account_id: string;
             /** @description The hold that it names, if any. */
@@ -1930,7 +2049,7 @@ export interface components {
              */
             id: string;
             /**
-             * @description `return`: rejected after the payer was debited, and refunded.
+             * @description `return`: rejected after the payer was debited, and credited back.
              * @enum {unknown}
              */
             kind: "capture" | "return" | "transfer";
@@ -1941,6 +2060,12 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Orders the events of that partition. */
             sequence: number;
             /** @example alice */
@@ -1981,6 +2106,7 @@ export interface components {
             leg: number | null;
             /** @description Partition that recorded the event. */
             partition: number;
+            refund_of?: components["schemas"]["Original"];
             /** @description Orders the events of that partition. */
             sequence: number;
             /** @example order-4711 */
@@ -2093,6 +2219,8 @@ export interface components {
             coordination: "none" | "choreography" | "orchestration" | "tcc" | "2pc";
             /** @example USD */
             currency: string;
+            /** @description True for a forced debit, or absent. */
+            force?: boolean;
             /** @example bank */
             from_account_id: string;
             /**
@@ -2112,6 +2240,12 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            refund_of?: components["schemas"]["Original"];
+            /**
+             * @description With `up_to`, the `amount` of the request. Once the transfer has completed, `amount` is what it paid.
+             * @example 10.50
+             */
+            requested_amount?: string;
             /** @description Sequence of its start. */
             sequence: number;
             /**
@@ -2273,7 +2407,7 @@ export interface components {
         Session: {
             /** @description Null if the wallet has no authentication. */
             name: string | null;
-            scopes: ("read" | "transfer" | "open" | "operate" | "issue" | "monitor" | "every-account")[];
+            scopes: ("read" | "transfer" | "refund" | "force" | "open" | "operate" | "issue" | "monitor" | "every-account")[];
         };
         /**
          * SignInRequest
@@ -2292,17 +2426,17 @@ export interface components {
          * @description A stable [error code](/docs/errors). Later versions may add codes.
          * @enum {string}
          */
-        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "bad_gateway" | "gateway_timeout";
+        ErrorCode: "malformed_http" | "invalid_json" | "invalid_arrow" | "invalid_request" | "not_found" | "host_not_allowed" | "unauthenticated" | "insufficient_scope" | "origin_not_allowed" | "upgrade_required" | "too_many_accounts" | "too_many_subscriptions" | "method_not_allowed" | "body_timeout" | "body_too_large" | "unsupported_media_type" | "unsupported_content_encoding" | "headers_too_large" | "account_not_found" | "asset_not_found" | "transfer_not_found" | "transfer_not_executed" | "transfer_not_visible" | "account_not_yet_open" | "sequence_not_reached" | "history_replaced" | "timestamp_in_future" | "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded" | "internal_error" | "overloaded" | "unavailable" | "query_timeout" | "journal_unreadable" | "too_many_requests" | "too_many_connections" | "not_ready" | "bad_gateway" | "gateway_timeout";
         /**
          * @description The [error codes](/docs/errors) with which the ledger rejects a request.
          * @enum {string}
          */
-        RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds";
+        RejectionCode: "wrong_partition" | "account_not_owned" | "idempotency_conflict" | "asset_exists" | "too_many_assets" | "account_exists" | "account_limit_reached" | "account_changed" | "account_in_use" | "same_account" | "from_account_not_found" | "to_account_not_found" | "from_account_not_open" | "to_account_closed" | "currency_mismatch" | "insufficient_funds" | "spending_limit_exceeded" | "max_balance_exceeded" | "balance_limit_exceeded" | "hold_expired" | "coordination_timed_out" | "cancelled" | "hold_not_found" | "hold_captured" | "hold_voided" | "hold_exceeded" | "expiry_in_past" | "too_many_holds" | "original_not_found" | "refund_exceeded";
         /**
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_transfers" | "invalid_transfer" | "invalid_owner" | "unknown_status" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -2886,7 +3020,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -2897,6 +3031,7 @@ export interface operations {
                          * @example from_account_not_found
                          * @example to_account_not_found
                          * @example hold_not_found
+                         * @example original_not_found
                          */
                         code?: string;
                     };
@@ -2918,7 +3053,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -2934,6 +3069,7 @@ export interface operations {
                          * @example insufficient_funds
                          * @example balance_limit_exceeded
                          * @example hold_exceeded
+                         * @example refund_exceeded
                          * @example coordination_timed_out
                          */
                         code?: string;
@@ -3005,7 +3141,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_found`: The payer had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_not_found`: The payee had no account when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. `original_not_found`: `refund_of` named no completed payment from this payee to this payer, or it named a refund, so no money moved. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -3016,6 +3152,7 @@ export interface operations {
                          * @example from_account_not_found
                          * @example to_account_not_found
                          * @example hold_not_found
+                         * @example original_not_found
                          */
                         code?: string;
                     };
@@ -3037,7 +3174,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3053,6 +3190,7 @@ export interface operations {
                          * @example insufficient_funds
                          * @example balance_limit_exceeded
                          * @example hold_exceeded
+                         * @example refund_exceeded
                          */
                         code?: string;
                     };

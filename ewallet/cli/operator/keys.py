@@ -75,6 +75,8 @@ def create_key(name: str, scopes: tuple[str, ...], expires: int | None, **option
     Scopes:
       read           read and watch its own accounts
       transfer       pay from its own accounts
+      refund         refund payments and void holds, and nothing else
+      force          force debits, with `transfer`: creates money
       open           open accounts
       operate        freeze, close and reopen accounts, and lower limits
       issue          grant overdrafts, with `open` or `operate`: creates money

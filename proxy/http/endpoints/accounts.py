@@ -24,7 +24,7 @@ from proxy.http.endpoints.statements import DOWNLOAD_STATEMENT
 from proxy.http.submission import query_reader, submit
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import INVALID_REQUEST, Problem
-from proxy.requests.fields import invalid
+from proxy.requests.fields import conflict
 from proxy.requests.parameters import (
     AccountIdParameters,
     AccountParameters,
@@ -137,7 +137,7 @@ async def account(app: App, request: Request) -> WholeResponse:
     """Retrieve an account, now or at a point in time."""
     query = AccountQuery(**request.values, owner=request.identity.owner)
     if query.at_ms is not None and query.at_sequence is not None:
-        raise Problem(INVALID_REQUEST, errors=[invalid("conflicting_fields").of("sequence")])
+        raise Problem(INVALID_REQUEST, errors=[conflict("sequence", "at")])
     response = await query_reader(app, query, AccountResponse)
     return json_response(200, account_state(query.account_id, response))
 

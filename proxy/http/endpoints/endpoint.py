@@ -45,6 +45,8 @@ class Endpoint(Struct, frozen=True):
     scope: Scope | None = None
     """The required scope; None for a public endpoint."""
     replies: tuple[Reply, ...] = ()
+    other_scope: Scope | None = None
+    """A scope that is accepted instead of `scope`. The handler checks what it allows."""
     parameters: type[Struct] = NoParameters
     """Fields that appear in `path` are path parameters. The others are query parameters."""
     problems: tuple[ProblemKind, ...] = ()

@@ -155,6 +155,7 @@ HOLDS: Final = EndpointSection(
             _HOLD,
             void_hold,
             Scope.TRANSFER,
+            other_scope=Scope.REFUND,
             parameters=HoldIdParameters,
             headers=("Prefer",),
             replies=(Reply(200, "The hold is voided.", (Hold,), SUCCESS_HEADERS), _PENDING),

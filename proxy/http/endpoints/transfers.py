@@ -1,6 +1,7 @@
 """Endpoints that create and retrieve transfers and transactions."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from aiohttp import web
@@ -16,7 +17,7 @@ from contracts.messages.queries import (
     TransfersQuery,
 )
 from proxy import problems
-from proxy.access.authorization import check_reads_all
+from proxy.access.authorization import check_payment, check_reads_all
 from proxy.access.identity import Scope
 from proxy.http.app import App, Request
 from proxy.http.batches import submit_batch
@@ -43,8 +44,8 @@ from proxy.requests.schemas import TransferRequest
 from proxy.requests.transactions import (
     SingleTransferRequest,
     TransactionRequest,
+    parse_single_transfer,
     parse_transaction,
-    parse_transfer_or_capture,
 )
 from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.recorded import (
@@ -75,11 +76,17 @@ async def transfer(app: App, request: Request) -> WholeResponse:
 
     With `hold_id`, the transfer captures that hold of the payer: it spends up to the held amount
     and releases the rest. If it is rejected, the hold stays open.
+
+    With `refund_of`, it returns money of that payment, and all its refunds together return at most
+    what it paid. The `refund` scope allows only such transfers. With `force`, it may take the payer
+    below its limit. With `up_to`, it pays as much of `amount` as the payer can. These three exclude
+    each other and `hold_id`, and all four disregard `Wallet-Coordination`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     coordination = _coordination(app, request.http)
     caller = request.identity.caller
-    command = await app.gateway.assets.parse(parse_transfer_or_capture, body, coordination, caller)
+    command = await app.gateway.assets.parse(parse_single_transfer, body, coordination, caller)
+    check_payment(command, request.identity)
     return await submit(app, request, command, is_transfer=True)
 
 
@@ -90,6 +97,10 @@ async def transaction(app: App, request: Request) -> WholeResponse:
     checked against each account's net change, and you must be allowed to debit every payer. A
     rejection names the transfer that failed in `leg`. `hold_id` captures a hold of the first payer.
 
+    With `refund_of` instead, it returns money of that payment: each transfer must reverse one of
+    the original's, and between two accounts, all refunds together return at most what it paid. The
+    `refund` scope allows only such transactions.
+
     Retries are safe, as for a transfer, and must keep the order of the transfers. The transaction
     id is consumed for every payer, in the same namespace as the ids of transfers.
 
@@ -99,6 +110,7 @@ async def transaction(app: App, request: Request) -> WholeResponse:
         request.http, timeout_s=app.body_timeout_s, bytes_max=TRANSACTION_BYTES_MAX
     )
     command = await app.gateway.assets.parse(parse_transaction, body, request.identity.caller)
+    check_payment(command, request.identity)
     request.quota.charge(len(command.transfers) - 1)  # the request itself was charged as one
     return await submit(app, request, command)
 
@@ -111,7 +123,7 @@ async def transfer_batch(app: App, request: Request) -> WholeResponse:
     atomic: each transfer is completed or rejected independently, as if they were sent one after the
     other. Retries are safe: a transfer that was already submitted, alone or in a batch, returns its
     original outcome. Retry `pending` transfers in their original order, before later ones that use
-    the same accounts.
+    the same accounts. `hold_id`, `refund_of`, `force` and `up_to` are invalid in a batch.
 
     An Arrow stream is faster and holds up to 100,000 transfers. It replaces `amount` with
     `amount_minor` (int64), in minor units such as cents. The response has the columns
@@ -135,9 +147,10 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
     """Retrieve a transfer's outcome and steps, or a transaction's outcome.
 
     Available to the current owner of the payer's account, and to its owner at the time of the
-    transfer. A transaction is recorded under its first payer.
+    transfer. A transaction is recorded under its first payer. A completed payment shows how much of
+    it has been refunded.
     """
-    query = TransferQuery(**request.values, owner=request.identity.owner)
+    query = TransferQuery(**request.values, owner=request.identity.owner, with_refunded=True)
     if query.at_ms is not None and query.at_ms > app.now_ms():
         query = replace(query, at_ms=None)  # it may still execute
     try:
@@ -146,8 +159,12 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
         if problem.kind is TRANSFER_NOT_FOUND and query.at_ms is not None:
             raise Problem(TRANSFER_NOT_EXECUTED) from None
         raise
+    refunded = None
+    if response.is_refundable:
+        with suppress(Problem):  # an outage of a payee's partition must not hide the outcome
+            refunded = await app.gateway.refunds.refunded(response, query.consistency)
     if response.transaction is not None and len(response.transaction.transfers) > 1:
-        return json_response(200, transaction_record(response))
+        return json_response(200, transaction_record(response, refunded))
     steps: Sequence[StepRecord] = ()
     is_coordinated = response.coordination is not Coordination.NONE and response.debit is None
     if is_coordinated and response.transaction is None:
@@ -156,7 +173,7 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
         credit = CreditStepsQuery(*names, is_paid=is_paid, consistency=query.consistency)
         steps = await credit_steps(app, credit)
     to_partition = app.gateway.slots.partition_of(response.to_account_id)
-    return json_response(200, transfer_record(response, steps, to_partition))
+    return json_response(200, transfer_record(response, steps, to_partition, refunded))
 
 
 def _coordination(app: App, request: web.BaseRequest) -> Coordination:
@@ -192,6 +209,8 @@ _REJECTED_TRANSFERS: Final = (
     problems.HOLD_VOIDED,
     problems.HOLD_EXPIRED,
     problems.HOLD_EXCEEDED,
+    problems.ORIGINAL_NOT_FOUND,
+    problems.REFUND_EXCEEDED,
 )
 
 TRANSFERS: Final = EndpointSection(
@@ -204,6 +223,7 @@ TRANSFERS: Final = EndpointSection(
             "/wallet/transfer",
             transfer,
             Scope.TRANSFER,
+            other_scope=Scope.REFUND,
             operation_id="create_transfer",
             body=SingleTransferRequest,
             examples={
@@ -232,6 +252,7 @@ TRANSFERS: Final = EndpointSection(
             "/wallet/transactions",
             transaction,
             Scope.TRANSFER,
+            other_scope=Scope.REFUND,
             operation_id="create_transaction",
             body=TransactionRequest,
             examples={

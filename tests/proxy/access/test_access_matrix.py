@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping
-from itertools import product
+from itertools import count, product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,13 +21,14 @@ from proxy.access.authentication import COOKIE
 from proxy.access.identity import Scope
 from proxy.http.endpoints.table import ENDPOINTS
 from tests.proxy.access.issuer import Issuer, authenticator_for, key_for
-from tests.proxy.access.walk import RULES, Client, ask, prepare, try_endpoints, with_key
+from tests.proxy.access.walk import RULES, Client, Outcome, ask, prepare, try_endpoints, with_key
 from tests.proxy.live.live_wallet import LiveWallet, serve_live
 from tests.proxy.world import World
 
 pytestmark = pytest.mark.server
 
 PARTITIONS = 2
+IDS = count()
 OWN = tuple(scope for scope in Scope if scope is not Scope.EVERY_ACCOUNT)
 
 ANN, ANN_STORED = key_for("ann", *OWN)
@@ -101,8 +102,8 @@ def clients(stage: Stage) -> dict[str, Client]:
 
 
 def test_every_endpoint_has_a_rule() -> None:
-    assert {endpoint.name: endpoint.scope for endpoint in ENDPOINTS} == {
-        name: rule.scope for name, rule in RULES.items()
+    assert {each.name: (each.scope, each.other_scope) for each in ENDPOINTS} == {
+        name: (rule.scope, rule.other_scope) for name, rule in RULES.items()
     }
 
 
@@ -139,6 +140,42 @@ async def test_an_operator_without_issue_manages_accounts_but_gains_no_overdraft
         ) as response:
             assert response.status == status, body
             assert ("`issue`" in await response.text()) == (status == 403)
+
+
+async def pay(stage: Stage, key: str, payer: str, payee: str, **fields: object) -> list[Outcome]:
+    """Pay a cent as a transfer and as a transaction, with new ids. Return the two outcomes."""
+    leg = {"from_account_id": payer, "to_account_id": payee, "amount": "0.01", "currency": "USD"}
+    headers, outcomes = {"Authorization": f"Bearer {key}"}, list[Outcome]()
+    for path, content in (("transfer", leg), ("transactions", {"transfers": [leg, leg]})):
+        body = {"transaction_id": f"p{next(IDS)}", **content, **fields}
+        async with stage.wallet.client.post(f"/wallet/{path}", json=body, headers=headers) as sent:
+            outcomes.append((await sent.json()).get("code", sent.status))
+    return outcomes
+
+
+async def test_the_scope_refund_allows_refunds_of_ones_own_accounts_and_no_other_debit(
+    stage: Stage,
+) -> None:
+    top_up = {"from_account_id": "issuer", "transaction_id": "paid"}
+    support = stage.issuer.token(scope="refund force every-account")
+    for key in (SINGLE[Scope.REFUND][0], SINGLE[Scope.TRANSFER][0], support):
+        assert await pay(stage, key, "ann", "issuer", refund_of=top_up) == [201, 201]
+    assert await pay(stage, BOB, "ann", "issuer", refund_of=top_up) == ["account_not_owned"] * 2
+    assert await pay(stage, support, "ann", "issuer") == ["insufficient_scope"] * 2
+    assert await pay(stage, support, "ann", "issuer", hold_id="held") == ["insufficient_scope"] * 2
+    for flag in ({"force": True}, {"up_to": True}):
+        assert (await pay(stage, support, "ann", "issuer", **flag))[0] == "insufficient_scope"
+
+
+async def test_a_forced_debit_needs_its_scope_and_the_account(stage: Stage) -> None:
+    for key, outcome in (
+        (SINGLE[Scope.TRANSFER][0], "insufficient_scope"),
+        (SINGLE[Scope.FORCE][0], "insufficient_scope"),
+        (BOB, "account_not_owned"),
+        (ANN, 201),
+        (stage.issuer.token(scope="transfer force every-account"), 201),
+    ):
+        assert await pay(stage, key, "ann", "issuer", force=True) == [outcome, "invalid_request"]
 
 
 async def test_accounts_of_others_look_like_unknown_ones(stage: Stage) -> None:

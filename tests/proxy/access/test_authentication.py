@@ -36,7 +36,7 @@ def test_the_openapi_document_names_the_scope_of_each_endpoint() -> None:
     for endpoint in ENDPOINTS:
         security = paths[endpoint.path][endpoint.method.lower()].get("security", [])
         scopes = [scope for each in security for names in each.values() for scope in names]
-        assert set(scopes) == ({endpoint.scope} if endpoint.scope else set()), endpoint.name
+        assert set(scopes) == {endpoint.scope, endpoint.other_scope} - {None}, endpoint.name
 
 
 @pytest.mark.server

@@ -34,14 +34,25 @@ class Rule(NamedTuple):
     bank: Outcome
     """A client with the scope `every-account`."""
     unknown: Outcome = "unauthenticated"
+    other_scope: Scope | None = None
+    """A scope that the endpoint accepts instead, for some requests."""
+    with_other_scope: Outcome = "insufficient_scope"
+    """Ann's outcome with only that scope. Her payments are no refunds."""
 
 
 RULES: Final = {
-    "transfer": Rule(Scope.TRANSFER, 201, "account_not_owned", 201),
+    "transfer": Rule(Scope.TRANSFER, 201, "account_not_owned", 201, other_scope=Scope.REFUND),
     "transfer_batch": Rule(Scope.TRANSFER, "completed", "account_not_owned", "completed"),
-    "transaction": Rule(Scope.TRANSFER, 201, "account_not_owned", 201),
+    "transaction": Rule(Scope.TRANSFER, 201, "account_not_owned", 201, other_scope=Scope.REFUND),
     "place_hold": Rule(Scope.TRANSFER, 201, "account_not_found", 201),
-    "void_hold": Rule(Scope.TRANSFER, 200, "account_not_owned", 200),
+    "void_hold": Rule(
+        Scope.TRANSFER,
+        200,
+        "account_not_owned",
+        200,
+        other_scope=Scope.REFUND,
+        with_other_scope=200,
+    ),
     "hold": Rule(Scope.READ, 200, "account_not_found", 200),
     "holds": Rule(Scope.READ, 200, "account_not_found", 200),
     "open_account": Rule(Scope.OPEN, 201, "insufficient_scope", 201),
@@ -86,6 +97,8 @@ class Client(NamedTuple):
     def _outcome(self, rule: Rule) -> Outcome:
         outcome: Outcome = getattr(rule, self.kind)
         is_missing = self.kind != "unknown" and rule.scope not in {None, *self.scopes}
+        if is_missing and rule.other_scope in self.scopes:
+            return rule.with_other_scope
         return "insufficient_scope" if is_missing else outcome
 
 

@@ -48,6 +48,15 @@ async def send(wallet: Wallet, table: pa.Table) -> pa.Table:
     return pa.ipc.open_stream(body).read_all()
 
 
+@pytest.mark.parametrize("terms", [{"force": True}, {"up_to": True}, {"refund_of": "t0"}])
+async def test_a_column_of_terms_is_invalid(wallet: Wallet, terms: dict[str, Any]) -> None:
+    table, sink = pa.Table.from_pylist([payment("t1", **terms)]), pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, table.schema) as writer:
+        writer.write_table(table)
+    status, body = await post(wallet, bytes(sink.getvalue()))
+    assert (status, json.loads(body)["code"]) == (400, "invalid_arrow")
+
+
 OUTCOMES = [
     (payment("t1"), ("t1", "completed", None)),
     (payment("t1"), ("t1", "completed", None)),

@@ -18,13 +18,22 @@ from contracts.limits import (
     TRANSACTION_BYTES_MAX,
     TRANSACTION_TRANSFERS_MAX,
 )
-from contracts.messages.commands import Command, LinkedTransfer, PlaceHold, Transaction, Transfer
+from contracts.messages.commands import (
+    Command,
+    Force,
+    LinkedTransfer,
+    PlaceHold,
+    Transaction,
+    Transfer,
+    UpTo,
+)
 from contracts.messages.frames import COMMAND_FRAME, CommandFrame
 from proxy.problems import Problem
-from proxy.requests.transactions import parse_hold, parse_transaction, parse_transfer_or_capture
+from proxy.requests.transactions import parse_hold, parse_single_transfer, parse_transaction
 from tests.strategies import examples
 
 LEG = {"from_account_id": "a", "to_account_id": "b", "amount": "1.50", "currency": "USD"}
+ORIGINAL: dict[str, Any] = {"from_account_id": "b", "transaction_id": "t0"}
 LINKED = LinkedTransfer("a", "b", 150, "USD")
 
 
@@ -35,7 +44,7 @@ def transaction(*legs: Any, **other: Any) -> Transaction:
 
 def transfer(**other: Any) -> Transfer | Transaction:
     body = orjson.dumps({**LEG, "transaction_id": "t1", **other})
-    return parse_transfer_or_capture(body, Coordination.TCC, None)
+    return parse_single_transfer(body, Coordination.TCC, None)
 
 
 def hold(**body: Any) -> PlaceHold:
@@ -62,11 +71,38 @@ def test_each_leg_is_in_the_minor_units_of_its_own_currency() -> None:
     )
 
 
-def test_a_transfer_becomes_a_transaction_only_with_a_hold() -> None:
+def test_a_transfer_becomes_a_transaction_only_with_a_hold_or_terms() -> None:
     assert transfer(reference="a:b") == Transfer(
         "a", "b", 150, "USD", "t1", Coordination.TCC, "a:b"
     )
     assert transfer(hold_id="h") == Transaction("t1", (LINKED,), "h")
+    assert transfer(force=False, up_to=False) == transfer()
+    assert transfer(force=True, up_to=False) == Transaction("t1", (LINKED,), terms=Force())
+    assert transfer(up_to=True) == Transaction("t1", (LINKED,), terms=UpTo(150))
+    assert transfer(refund_of=ORIGINAL) == transaction(LEG, refund_of=ORIGINAL)
+
+
+@pytest.mark.parametrize(
+    ("fields", "field", "code"),
+    [
+        ({"force": "true"}, "force", "invalid_boolean"),
+        ({"up_to": None}, "up_to", "invalid_boolean"),
+        ({"up_to": True, "amount": "0"}, "amount", "amount_not_positive"),
+        ({"refund_of": None}, "refund_of", "invalid_original"),
+        ({"refund_of": ""}, "refund_of", "invalid_original"),
+        ({"refund_of": []}, "refund_of", "invalid_original"),
+        ({"refund_of": {"transaction_id": "t0"}}, "refund_of.from_account_id", "missing_field"),
+        ({"refund_of": ORIGINAL | {"paid_minor": [9]}}, "refund_of.paid_minor", "unknown_field"),
+        ({"refund_of": ORIGINAL, "hold_id": "h"}, "refund_of", "conflicting_fields"),
+        ({"refund_of": ORIGINAL, "force": True}, "force", "conflicting_fields"),
+        ({"hold_id": "h", "up_to": True}, "up_to", "conflicting_fields"),
+        ({"force": True, "up_to": True}, "up_to", "conflicting_fields"),
+    ],
+)
+def test_invalid_or_combined_terms_are_named(fields: dict[str, Any], field: str, code: str) -> None:
+    with pytest.raises(Problem) as raised:
+        transfer(**fields)
+    assert errors(raised) == {field: code}
 
 
 @pytest.mark.parametrize("hold_id", ["", None, 7, "a/b"])

@@ -1,0 +1,119 @@
+"""The queries behind refunds: what a payment paid, and what has been refunded of it.
+
+A payment is recorded in its first payer's partition, but its refunds are decided and summed up in
+the partitions of its payees. A completed payment never changes, so citing it involves no race.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.commands import Refund, Transaction
+from contracts.messages.queries import (
+    AccountQuery,
+    Consistency,
+    Missing,
+    NotFound,
+    Pair,
+    Query,
+    RefundedQuery,
+    RefundedResponse,
+    Response,
+    TransferQuery,
+    TransferResponse,
+)
+from contracts.slot_map import SlotMap
+from proxy.problems import BY_MISSING, UNAVAILABLE, Problem
+
+_PAUSE_S_MIN: Final = 0.005
+_PAUSE_S_MAX: Final = 0.25
+"""The polls for a pending original back off exponentially between these two pauses."""
+
+_NOT_SENT: Final = " This request was not sent to the ledger. Retry it in a few seconds."
+_ORIGINAL_PENDING: Final = "The original payment has no outcome yet." + _NOT_SENT
+_LOOKUP_FAILED: Final = "No reader could look up the original payment in time." + _NOT_SENT
+
+
+class Refunds:
+    """Looks up originals and their refunds."""
+
+    def __init__(self, query: Callable[[int, Query], Awaitable[Response]], slots: SlotMap) -> None:
+        self._query = query
+        self._slots = slots
+
+    async def cite(self, command: Transaction, refund: Refund, until_s: float) -> Transaction:
+        """Return a refund with what its original paid, whoever owns that. The writer decides.
+
+        A payee can see its credit before the original has an outcome, and a rejection would be
+        permanent, so wait for one until `until_s` on the event loop's clock. Raise Problem if there
+        is none by then, or if a query fails.
+        """
+        pairs = [(each.to_account_id, each.from_account_id) for each in command.transfers]
+        query = TransferQuery(refund.from_account_id, refund.transaction_id)
+        original, paid = await self._find(query), {}
+        if isinstance(original, TransferResponse) and not original.is_refund:
+            # Anyone but a payee would learn from the delay that the original exists.
+            if not original.is_finished and await self._is_payee(command, pairs, original):
+                original = await self._outcome(query, until_s)
+            if original.is_refundable:
+                paid = original.paid_minor
+        cited = tuple(min(paid.get(pair, 0), AMOUNT_MINOR_MAX) for pair in pairs)
+        return replace(command, terms=replace(refund, paid_minor=cited))
+
+    async def _is_payee(
+        self, command: Transaction, pairs: list[Pair], original: TransferResponse
+    ) -> bool:
+        """Return whether the caller may debit an account that the refund returns money from."""
+        caller = command.caller
+        owner = None if caller is None or caller.may_debit_any else caller.name
+        for payee_id in sorted({payee_id for _, payee_id in original.paid_minor.keys() & pairs}):
+            if await self._find(AccountQuery(payee_id, owner=owner)) is not None:
+                return True
+        return False
+
+    async def _outcome(self, query: TransferQuery, until_s: float) -> TransferResponse:
+        loop, pause_s = asyncio.get_running_loop(), _PAUSE_S_MIN
+        while (left_s := until_s - loop.time()) > 0:
+            await asyncio.sleep(min(pause_s, left_s))  # noqa: TID251  # poll: only its sender is told
+            original = await self._find(query)
+            if isinstance(original, TransferResponse) and original.is_finished:
+                return original
+            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+        raise Problem(UNAVAILABLE, _ORIGINAL_PENDING)
+
+    async def _find(self, query: TransferQuery | AccountQuery) -> Response | None:
+        """Return a linearizable response, or None if the payment or the account is missing."""
+        try:
+            found = await self._query(self._slots.partition_of(query.account_id), query)
+        except Problem:
+            raise Problem(UNAVAILABLE, _LOOKUP_FAILED) from None
+        if not isinstance(found, NotFound):
+            return found
+        if found.missing in {Missing.TRANSFER, Missing.ACCOUNT}:
+            return None
+        raise Problem(UNAVAILABLE, _LOOKUP_FAILED)
+
+    async def refunded(
+        self, original: TransferResponse, consistency: Consistency
+    ) -> dict[Pair, int]:
+        """Return what is refunded for each pair of a payment's accounts. Raise Problem.
+
+        Only the partitions that the record doesn't already cover are queried.
+        """
+        totals = dict(original.refunded)
+        by_partition = defaultdict[int, list[Pair]](list)
+        for pair in original.paid_minor:
+            if pair not in totals:
+                by_partition[self._slots.partition_of(pair[1])].append(pair)
+        key = (original.from_account_id, original.transaction_id)
+        for partition, pairs in by_partition.items():
+            response = await self._query(partition, RefundedQuery(*key, pairs, consistency))
+            if isinstance(response, NotFound):
+                raise Problem(BY_MISSING[response.missing])
+            assert isinstance(response, RefundedResponse)
+            totals.update(response.refunded)
+        return totals
