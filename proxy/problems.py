@@ -298,7 +298,7 @@ TOO_MANY_ASSETS: Final = ProblemKind(
 ACCOUNT_EXISTS: Final = ProblemKind(
     "account_exists",
     409,
-    "The account already exists with a different currency, overdraft limit or owner, and is"
+    "The account already exists with a different currency, owner or limits, and is"
     " unchanged. Choose another id for a new account.",
 )
 ACCOUNT_LIMIT_REACHED: Final = ProblemKind(
@@ -520,8 +520,8 @@ _HOLD_ID_IS_USED: Final = " This hold id stays rejected: use a new one to try ag
 
 HOLD_DETAILS: Final = {
     IDEMPOTENCY_CONFLICT: (
-        "The account has already used this hold id with another amount, expiry or reference, so"
-        " nothing was reserved. Use a new id for each hold."
+        "The account has already used this hold id with another amount, expiry, reference or"
+        " `replaces`, so nothing was reserved. Use a new id for each hold."
     ),
     FROM_ACCOUNT_NOT_OPEN: "The account was frozen or closed." + _HOLD_ID_IS_USED,
     CURRENCY_MISMATCH: (
@@ -529,6 +529,10 @@ HOLD_DETAILS: Final = {
         " the currency. The hold id was not consumed."
     ),
     INSUFFICIENT_FUNDS: "The account's available balance was too low." + _HOLD_ID_IS_USED,
+    SPENDING_LIMIT_EXCEEDED: (
+        "The amount exceeded what the account could still spend in that day or month."
+        + _HOLD_ID_IS_USED
+    ),
     BALANCE_LIMIT_EXCEEDED: (
         "The account's holds would have exceeded the maximum amount." + _HOLD_ID_IS_USED
     ),
@@ -537,6 +541,17 @@ HOLD_DETAILS: Final = {
     HOLD_EXPIRED: "The hold has expired, so its funds are already released. No action is needed.",
 }
 """Details for the endpoints of holds, where a kind's own text is about a transfer."""
+
+PLACEMENT_DETAILS: Final = HOLD_DETAILS | {
+    kind: f"The hold in `replaces` {state}, so nothing changed. The new hold id was not consumed."
+    for kind, state in (
+        (HOLD_NOT_FOUND, "does not exist on this account"),
+        (HOLD_CAPTURED, "has been captured"),
+        (HOLD_VOIDED, "has been voided or replaced"),
+        (HOLD_EXPIRED, "has expired"),
+    )
+}
+"""The same for placing a hold."""
 
 BY_MISSING: Final[dict[Missing, ProblemKind]] = {
     Missing.ACCOUNT: ACCOUNT_NOT_FOUND,

@@ -14,7 +14,7 @@ from contracts.limits import (
     TRANSACTION_TRANSFERS_MAX,
 )
 from contracts.messages.changes import Change, Kind
-from contracts.messages.commands import AccountStatus, Refund, Terms
+from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Refund, Terms
 from contracts.messages.feed import FeedQuery, FeedResponse, TipQuery
 from contracts.rejections import Rejection
 
@@ -211,7 +211,7 @@ class TotalsQuery(Struct, frozen=True, array_like=True, tag=21):
 
 
 class FundsQuery(Struct, frozen=True, array_like=True, tag=10):
-    """Get the funds and headroom of many accounts, to plan a batch. It is always linearizable."""
+    """Get what many accounts can pay and receive, to plan a batch. It is always linearizable."""
 
     account_ids: str
     """At most FUNDS_QUERY_ACCOUNTS_MAX ids, separated by spaces."""
@@ -318,6 +318,11 @@ class AccountResponse(Struct, frozen=True, array_like=True, tag=2):
     status: AccountStatus = AccountStatus.OPEN
     settings_sequence: int = 0
     """Sequence of the account's opening or newest change."""
+    limits: Limits = NO_LIMITS
+    spent_minor: int | None = None
+    """What counts against the spending limit. None without one, and for a point in time."""
+    spent_until_ms: int = 0
+    """When that window ends, Unix ms. Nothing is spent from then on, even if no event says so."""
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):
@@ -507,6 +512,7 @@ class AccountChanges(Struct, frozen=True, array_like=True):
     status: AccountStatus = AccountStatus.OPEN
     is_replaced: bool = False
     """Whether the gap begins after an event that is not in this history."""
+    limits: Limits = NO_LIMITS
 
 
 class ChangesResponse(Struct, frozen=True, array_like=True, tag=7):
@@ -556,12 +562,19 @@ class TotalsResponse(Struct, frozen=True, array_like=True, tag=21):
 class FundsResponse(Struct, frozen=True, array_like=True, tag=11):
     """One little-endian 64-bit number per account of a `FundsQuery`, capped at 2^63 - 1.
 
-    A missing account has the funds -1 and the headroom 2^62, so that not even the timing of a batch
-    depends on balances that its caller may not read.
+    An account that is missing or not visible has no funds and the headroom 2^62, so that not even
+    the timing of a batch depends on balances that its caller may not read. The exception is a
+    maximum balance, which lets any payer probe the balance anyway.
     """
 
     available_minor: bytes
+    """Negative for an account that is below its overdraft limit."""
     headroom_minor: bytes
+    """What it can receive: at least 0, and within its maximum balance."""
+    allowance_minor: bytes
+    """What its spending limit leaves as of the newest event: at least 0."""
+    is_visible: bytes
+    """One byte per account: 1 if it exists and the caller may read it."""
 
 
 class HoldStatus(IntEnum):
@@ -600,6 +613,10 @@ class HoldResponse(Struct, frozen=True, array_like=True, tag=30):
     """How much of the amount was spent. The rest was released."""
     transaction_id: str = ""
     """Id of the transfer or transaction that captured it."""
+    replaces: str = ""
+    """Id of the hold that it replaced."""
+    replaced_by: str = ""
+    """Id of the hold that replaced it, and so voided it."""
 
 
 class HoldsResponse(Struct, frozen=True, array_like=True, tag=31):

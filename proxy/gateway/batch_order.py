@@ -6,11 +6,14 @@ deterministic locking, as in Calvin (Thomson et al., SIGMOD 2012): each transfer
 its payer and its payee, and locks are granted in request order.
 
 - A credit takes a shared lock. So does a covered debit, which the payer can afford together with
-  all of its earlier pending debits (the escrow method; O'Neil, TODS 1986).
+  all of its earlier pending debits (the escrow method; O'Neil, TODS 1986). That takes both funds
+  and the allowance of a spending limit, and credits add only to the funds.
 - A debit that is not covered takes an exclusive lock. It waits for the earlier transfers of its
   payer, and later ones wait for it, so that no later credit can fund it.
-- All locks are exclusive on an account that may reach the balance limit or has not been read, and
-  on an idempotency key that occurs twice, until one of its transfers has used it.
+- A credit takes an exclusive lock if its payee may lack the headroom for all its credits, because
+  of a maximum balance or the balance limit. It waits for the outcomes of earlier debits too.
+- All locks are exclusive on an account that has not been read, and on an idempotency key that
+  occurs twice, until one of its transfers has used it.
 
 A transfer is released when no earlier pending transfer holds a conflicting lock, or when all that
 do precede it in the same frame. The planner uses only lower bounds of the funds, so a plan is also
@@ -53,6 +56,16 @@ class FundsRead(NamedTuple):
     accounts: Numbers
     spent_minor: Numbers
     """What the batch had debited from them when the read began."""
+    needed_headroom_minor: Numbers
+    """The headroom at which all their pending credits fit, in any order."""
+
+
+class Funds(NamedTuple):
+    """What some accounts can pay and receive: see `FundsResponse`."""
+
+    available_minor: Numbers
+    headroom_minor: Numbers
+    allowance_minor: Numbers
 
 
 class _Locks(NamedTuple):
@@ -95,8 +108,16 @@ class Planner:
         self._is_exclusive = self.is_contended.copy()
         self._available_minor = np.zeros(account_count, np.int64)
         """Lower bound of each account's funds, if no pending transfer took effect."""
+        self._allowance_minor = np.full(account_count, _TURNOVER_MAX)
+        """The same for what its spending limit leaves."""
         self._spent_minor = np.zeros(account_count, np.int64)
-        self._received_minor = _sums_by_account(payees, self._amounts_minor, account_count)
+        self._may_fill_up = self.is_contended.copy()
+        """Accounts whose credits take exclusive locks."""
+        self._incoming_minor = _sums_by_account(payees, self._amounts_minor, account_count)
+        """The sum of each account's pending credits."""
+        self._remote_minor = self._amounts_minor * ~lanes.is_local
+        self._returnable_minor = _sums_by_account(payers, self._remote_minor, account_count)
+        """The sum of its pending cross-partition debits, which may come back."""
         self._is_huge = np.zeros(account_count, np.bool_)
         if int(self._amounts_minor.max()) * count >= _TURNOVER_MAX // 2:
             turnover = np.bincount(payers, self._amounts_minor, account_count)
@@ -110,23 +131,37 @@ class Planner:
 
     def begin_read(self, accounts: Numbers) -> FundsRead:
         """Note that a linearizable read of these accounts is about to be sent."""
-        return FundsRead(accounts, self._spent_minor[accounts])
+        incoming_minor = self._incoming_minor[accounts]
+        # The read may show headroom that a debit has freed, and that its return takes back.
+        needed_minor = incoming_minor + self._returnable_minor[accounts] * (incoming_minor > 0)
+        return FundsRead(accounts, self._spent_minor[accounts], needed_minor)
 
-    def end_read(self, read: FundsRead, available_minor: Numbers, headroom_minor: Numbers) -> None:
+    def end_read(self, read: FundsRead, funds: Funds) -> None:
         """Take the response to a read. It may or may not include transfers that overlapped it."""
         accounts = read.accounts
         spent_since = self._spent_minor[accounts] - read.spent_minor
-        self._available_minor[accounts] = np.minimum(available_minor, _TURNOVER_MAX) - spent_since
-        may_overflow = headroom_minor < self._received_minor[accounts]
-        self._is_exclusive[accounts] = may_overflow | self._is_huge[accounts]
+        available_minor = funds.available_minor.clip(-_TURNOVER_MAX, _TURNOVER_MAX)
+        self._available_minor[accounts] = available_minor - spent_since
+        self._allowance_minor[accounts] = funds.allowance_minor.clip(0, _TURNOVER_MAX) - spent_since
+        self._is_exclusive[accounts] = is_huge = self._is_huge[accounts]
+        lacks_headroom = funds.headroom_minor < read.needed_headroom_minor
+        self._may_fill_up[accounts] = lacks_headroom | is_huge
         if self.is_sent.any():
             was_read = np.zeros(len(self.is_contended), np.bool_)
             was_read[accounts] = True
             self._may_be_in_funds |= self.is_sent & was_read[self._payees]
 
+    def lacks_allowance(self) -> bool:
+        """Return whether the unsent debits of any payer may exceed its spending limit."""
+        amounts_minor, allowance_minor = self._amounts_minor * ~self.is_sent, self._allowance_minor
+        unsent_minor = _sums_by_account(self._payers, amounts_minor, len(allowance_minor))
+        return bool((unsent_minor > allowance_minor).any())
+
     def record(self, rows: Numbers, outcomes: BatchOutcomes) -> None:
         """Release the locks of transfers that have just got their outcomes."""
         self.is_pending[rows] = False
+        np.subtract.at(self._incoming_minor, self._payees[rows], self._amounts_minor[rows])
+        np.subtract.at(self._returnable_minor, self._payers[rows], self._remote_minor[rows])
         rows = rows[~self._is_key_used[rows]]
         codes = outcomes.codes[rows]
         # A replay may have moved its money before the read or after it, so assume the worse case.
@@ -166,14 +201,16 @@ class Planner:
         return Wave(rows, is_chained[rows])
 
     def _spend(self, rows: Numbers) -> None:
-        np.add.at(self._spent_minor, self._payers[rows], self._amounts_minor[rows])
-        np.subtract.at(self._available_minor, self._payers[rows], self._amounts_minor[rows])
+        payers, amounts_minor = self._payers[rows], self._amounts_minor[rows]
+        np.add.at(self._spent_minor, payers, amounts_minor)
+        np.subtract.at(self._available_minor, payers, amounts_minor)
+        np.subtract.at(self._allowance_minor, payers, amounts_minor)
 
     def _contended_locks(self, rows: Numbers) -> _Locks | None:
         """Return these transfers' requests for resources that anyone wants exclusively, if any."""
         payers, payees, keys = self._payers[rows], self._payees[rows], self._duplicate_keys[rows]
         is_uncovered = self._is_exclusive[payers] | self._are_uncovered(rows, payers)
-        is_wanted = self._is_exclusive.copy()
+        is_wanted = self._may_fill_up.copy()
         is_wanted[payers[is_uncovered]] = True
         debits, credits_ = np.flatnonzero(is_wanted[payers]), np.flatnonzero(is_wanted[payees])
         duplicates = np.flatnonzero(keys >= 0)
@@ -184,12 +221,12 @@ class Planner:
             [payers[debits], payees[credits_], len(is_wanted) + keys[duplicates]]
         )
         is_exclusive = np.concatenate(
-            [is_uncovered[debits], self._is_exclusive[payees[credits_]], keys[duplicates] >= 0]
+            [is_uncovered[debits], self._may_fill_up[payees[credits_]], keys[duplicates] >= 0]
         )
         # The credit of a cross-partition transfer is applied later, by another partition. Its debit
-        # frees headroom only then too, which matters for a payer near the balance limit.
+        # frees headroom for good only then too, which matters for a payer that may fill up.
         is_prompt = self._lanes.is_local[requesters]
-        is_prompt[: len(debits)] |= ~self._is_exclusive[payers[debits]]
+        is_prompt[: len(debits)] |= ~self._may_fill_up[payers[debits]]
         is_prompt[len(debits) + len(credits_) :] = True
         is_ordered = self._lanes.is_ordered[requesters] & is_prompt
         lanes, homes = self._lanes.keys[requesters], np.full(resources.max() + 1, -1)
@@ -197,8 +234,9 @@ class Planner:
         return _Locks(requesters, resources, is_exclusive, is_ordered & (homes[resources] == lanes))
 
     def _are_uncovered(self, rows: Numbers, payers: Numbers) -> Mask:
-        """Return which debits exceed their payer's funds, together with its earlier ones."""
-        amounts_minor, available_minor = self._amounts_minor[rows], self._available_minor
+        """Return which debits exceed their payer's funds or allowance, with its earlier ones."""
+        amounts_minor = self._amounts_minor[rows]
+        available_minor = np.minimum(self._available_minor, self._allowance_minor)
         is_short = _sums_by_account(payers, amounts_minor, len(available_minor)) > available_minor
         chosen = np.flatnonzero((is_short & self.is_contended & ~self._is_exclusive)[payers])
         # Sorting one packed column is several times as fast as a stable argsort.

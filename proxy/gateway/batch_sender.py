@@ -23,7 +23,7 @@ from contracts.messages.queries import (
 )
 from contracts.slot_map import SlotMap
 from proxy.gateway.batch_delivery import Delivery
-from proxy.gateway.batch_order import Planner, Wave
+from proxy.gateway.batch_order import Funds, Planner, Wave
 from proxy.gateway.batch_split import BatchOutcomes, Lanes, group_by
 from proxy.problems import Problem
 from proxy.requests.columns import Transfers
@@ -126,10 +126,14 @@ class _Submission:
 
     async def _send_waves(self, planner: Planner) -> None:
         count = horizon = len(self._transfers)
+        waves = 0
         await self._read(planner, may_look_up=False)
         while not planner.is_sent.all():
-            # Replays make the bounds of the funds too low.
-            if (replays := self._record(planner)) or self._has_failed_read:
+            # Replays make the bounds of the funds too low. So does a spending window that ended
+            # while its journal was idle, which is worth a read after 1, 2, 4, … waves.
+            replays = self._record(planner)
+            may_be_stale = waves.bit_count() == 1 and planner.lacks_allowance()
+            if replays or may_be_stale or self._has_failed_read:
                 await self._read(planner, may_look_up=0 < replays < _CHEAP_REPLAYS_MIN)
                 self._record(planner)
             self._changed.clear()
@@ -141,6 +145,7 @@ class _Submission:
                 wave = planner.next_wave(count)
             sent, sending = self._send(wave)
             planner.is_sent[sent] = True
+            waves += 1
             horizon = max(_HORIZON_MIN, 2 * len(sent))
             if sending:
                 await asyncio.wait(sending, timeout=_WAVE_WAIT_S)
@@ -212,11 +217,10 @@ class _Submission:
         read = planner.begin_read(accounts)
         response = await self._query(partition, FundsQuery(account_ids, self._transfers.owner))
         if isinstance(response, FundsResponse):
-            available_minor = np.frombuffer(response.available_minor, "<i8")
-            headroom_minor = np.frombuffer(response.headroom_minor, "<i8")
-            self._is_visible[accounts] |= available_minor >= 0
+            columns = response.available_minor, response.headroom_minor, response.allowance_minor
+            self._is_visible[accounts] |= np.frombuffer(response.is_visible, np.bool_)
             self._lanes.note_owned(self._is_visible)
-            planner.end_read(read, available_minor, headroom_minor)
+            planner.end_read(read, Funds(*(np.frombuffer(each, "<i8") for each in columns)))
         else:
             self._has_failed_read = True
 

@@ -38,7 +38,14 @@ from infra.runtime.wall_clock import unix_us
 from proxy.gateway.gateway import PAYMENTS, WAIT_MS_MIN, OneAccountQuery
 from proxy.http.app import App, Request
 from proxy.http.whole_response import WholeResponse, json_response, problem_response
-from proxy.problems import BY_MISSING, BY_REJECTION, HOLD_DETAILS, TRANSACTION_DETAILS, Problem
+from proxy.problems import (
+    BY_MISSING,
+    BY_REJECTION,
+    HOLD_DETAILS,
+    PLACEMENT_DETAILS,
+    TRANSACTION_DETAILS,
+    Problem,
+)
 from proxy.requests.fields import COORDINATION_HEADER
 from proxy.requests.preferences import Preferences, parse_preferences
 from proxy.requests.timestamps import format_timestamp
@@ -69,6 +76,7 @@ then wait WAIT_MS_DEFAULT for a locked account. The remainder allows for clock s
 """
 
 _OF_HOLDS: Final = (PlaceHold, VoidHold)
+_DETAILS: Final = {PlaceHold: PLACEMENT_DETAILS, VoidHold: HOLD_DETAILS}
 _WRONG_ACCOUNT: Final = (Rejection.ACCOUNT_NOT_OWNED, Rejection.CURRENCY_MISMATCH)
 _UPDATES: Final = (ChangeAccount, VoidHold)
 """The commands that create nothing, and so succeed with 200."""
@@ -127,7 +135,7 @@ async def submit(
     headers = _headers(result, timing if preferences.is_timed else None, is_transfer=is_transfer)
     if result.rejection is not None:
         kind = BY_REJECTION[result.rejection]
-        detail = HOLD_DETAILS.get(kind, "") if isinstance(command, _OF_HOLDS) else ""
+        detail = _DETAILS.get(type(command), {}).get(kind, "")
         leg = None
         if isinstance(command, Transaction) and not is_transfer:
             leg = result.transfer_index or 0  # none is recorded for a forbidden first payer
@@ -223,7 +231,8 @@ async def _queried_body(app: App, command: ClientCommand, result: Result) -> Map
         return hold_state(await query_reader(app, found, HoldResponse))
     assert isinstance(command, ChangeAccount)
     query = AccountQuery(command.account_id, min_sequence=result.sequence, consistency="stale")
-    return account_state(command.account_id, await query_reader(app, query, AccountResponse))
+    account = await query_reader(app, query, AccountResponse)
+    return account_state(command.account_id, account, app.now_ms())
 
 
 def _location(command: ClientCommand) -> str:

@@ -18,9 +18,11 @@ from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.representations import (
     ENTRY_KINDS,
     KIND_NAMES,
+    AccountLimits,
     PartitionNumber,
     Text,
     Timestamp,
+    account_limits,
 )
 
 _NAMES: Final = {
@@ -72,7 +74,7 @@ class _AccountUpdate(TypedDict):
     ]
 
 
-class StateMessage(_AccountUpdate):
+class StateMessage(_AccountUpdate, AccountLimits):
     """An account's current state, sent on subscribing, after a replay and on a settings change."""
 
     type: Literal["state"]
@@ -84,7 +86,8 @@ class StateMessage(_AccountUpdate):
 class ChangeMessage(_AccountUpdate):
     """One change to an account, with the resulting balances.
 
-    A transaction makes one change for each of its transfers, all with the same `sequence`.
+    A transaction makes one change for each of its transfers, all with the same `sequence`. So does
+    a hold that replaces another: a `void`, and then a `hold`.
     """
 
     type: Literal["change"]
@@ -163,6 +166,7 @@ def state_message(
         "type": "state",
         **_account_update(response.partition, found, newest, is_conflated=is_conflated),
         "overdraft_limit": format_amount(found.overdraft_limit_minor, found.currency),
+        **account_limits(found.limits, found.currency),
         "owner": found.owner,
         "status": found.status.name.lower(),
     }

@@ -24,7 +24,7 @@ from contracts.limits import (
     TIMESTAMP_MS_MAX,
     TRANSACTION_TRANSFERS_MAX,
 )
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.queries import Consistency, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
 from contracts.references import REFERENCE_PATTERN, reference_problem
@@ -36,6 +36,9 @@ SEQUENCE_MAX: Final = 2**63 - 1
 
 STATUSES: Final = {status.name.lower(): status for status in AccountStatus}
 """Account statuses by API name."""
+
+PERIODS: Final = {period.name.lower(): period for period in Period}
+"""The windows of spending limits by API name."""
 
 _POSITIVE: Final = "[1-9]"
 _OWNER_PATTERN: Final = f"^[!-~]{{0,{CALLER_LENGTH_MAX}}}$"
@@ -188,6 +191,8 @@ FIELD_ERRORS: Final = {
     "invalid_boolean": "must be true or false",
     "invalid_owner": f"must be up to {CALLER_LENGTH_MAX} ASCII characters without spaces",
     "unknown_status": f"must be one of {', '.join(STATUSES)}",
+    "invalid_spending_limit": 'must be null, or an object such as {"amount": "300", "per": "day"}',
+    "unknown_period": f"must be one of {', '.join(PERIODS)}",
     "unknown_consistency": "must be linearizable or stale",
     "invalid_timestamp": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
     "invalid_date": "must be a date such as 2031-02-03, or a time such as 2031-02-03T04:05:06Z",
@@ -228,6 +233,14 @@ OWNER: Final = re.compile(_OWNER_PATTERN)
 
 def _status(text: str) -> AccountStatus | InvalidValue:
     return STATUSES.get(text, invalid("unknown_status"))
+
+
+def _period(text: str) -> Period | InvalidValue:
+    return PERIODS.get(text, invalid("unknown_period"))
+
+
+def _text_or_null(value: object) -> object:
+    return value if value is None or isinstance(value, str) else invalid("invalid_type")
 
 
 def _timestamp(text: str) -> int | InvalidValue:
@@ -316,9 +329,9 @@ def _feed_cursor(text: str) -> object:
     return found or InvalidValue("invalid_cursor", "must be the cursor of an earlier page, or now")
 
 
-def _validated_later(text: str) -> str:
-    """Accept any string. Its validation needs more context and happens later."""
-    return text
+def _validated_later(value: object) -> object:
+    """Accept any value. Its validation needs more context and happens later."""
+    return value
 
 
 _IDENTIFIER: Final = _text(is_identifier, "invalid_identifier")
@@ -329,6 +342,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "to_account_id": _IDENTIFIER,
     "transaction_id": _IDENTIFIER,
     "hold_id": _IDENTIFIER,
+    "replaces": _IDENTIFIER,
     "currency": _text(is_code, "unknown_currency"),
     "code": _text(is_asset_code, "invalid_asset_code"),
     "amount": _validated_later,
@@ -337,6 +351,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "owner": _text(OWNER.fullmatch, "invalid_owner"),
     "prefix": _IDENTIFIER,
     "status": _status,
+    "per": _period,
     "at_ms": _timestamp,
     # Entries and statements take the same ranges, but were released with different error codes.
     "from_ms": _date_or_timestamp("00:00:00", "invalid_timestamp"),
@@ -363,5 +378,7 @@ JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
     "force": _boolean,
     "up_to": _boolean,
     "decimals": _decimals,
+    "max_balance": _text_or_null,
+    "spending_limit": _validated_later,
 }
 """The same for the fields that are not strings. Each takes any JSON value."""

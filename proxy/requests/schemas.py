@@ -9,14 +9,22 @@ Authorisation is checked separately, in `proxy.access`.
 
 import json
 from collections.abc import Iterable
-from typing import Annotated, Any, Final, NoReturn
+from typing import Annotated, Any, Final, Literal, NoReturn
 
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from contracts.coordination import Coordination
 from contracts.identifiers import is_identifier
-from contracts.messages.commands import Caller, ChangeAccount, DefineAsset, OpenAccount, Transfer
+from contracts.messages.commands import (
+    Caller,
+    ChangeAccount,
+    DefineAsset,
+    Limits,
+    OpenAccount,
+    SpendingLimit,
+    Transfer,
+)
 from contracts.messages.queries import AccountResponse
 from contracts.money import ISO_DECIMALS, AmountProblem, CurrencyLookup, iso_currency, parse_amount
 from contracts.references import is_reference
@@ -35,6 +43,8 @@ from proxy.requests.fields import (
 from proxy.requests.validation import Members, validate
 
 _LIMIT: Final = "How far the balance may go below zero."
+MAX_BALANCE: Final = "A credit that would take the balance above it is rejected. null for none."
+SPENDING_LIMIT: Final = "A debit or hold that would exceed it is rejected. null for none."
 
 
 class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -60,6 +70,17 @@ class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
     reference: Reference = ""
 
 
+class SpendingLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    """What an account may spend in each UTC day or month."""
+
+    amount: Amount
+    per: Literal["day", "month"]
+
+
+_MaxBalance = Annotated[Amount | None, Meta(description=MAX_BALANCE)]
+_SpendingLimit = Annotated[SpendingLimitRequest | None, Meta(description=SPENDING_LIMIT)]
+
+
 class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The settings of a new account."""
 
@@ -68,6 +89,8 @@ class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     owner: (
         Annotated[Owner, Meta(description="The owner's name. Defaults to the caller.")] | UnsetType
     ) = UNSET
+    max_balance: _MaxBalance | UnsetType = UNSET
+    spending_limit: _SpendingLimit | UnsetType = UNSET
 
 
 class AccountItem(OpenAccountRequest, frozen=True, kw_only=True):
@@ -88,6 +111,8 @@ class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     owner: Owner | UnsetType = UNSET
     overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] | UnsetType = UNSET
     status: Status | UnsetType = UNSET
+    max_balance: _MaxBalance | UnsetType = UNSET
+    spending_limit: _SpendingLimit | UnsetType = UNSET
 
 
 class SignInRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -191,13 +216,13 @@ def parse_account(
     The owner defaults to the caller.
     """
     return _opening(
-        account_id, valid_values(OpenAccountRequest, members_of(body), lookup=lookup), caller
+        account_id, _settings(OpenAccountRequest, members_of(body), None, lookup), caller
     )
 
 
 def parse_account_item(item: bytes, caller: Caller | None, lookup: CurrencyLookup) -> OpenAccount:
     """Parse one account of a batch, like `parse_account`."""
-    values = valid_values(AccountItem, members_of(item), lookup=lookup)
+    values = _settings(AccountItem, members_of(item), None, lookup)
     return _opening(values["account_id"], values, caller)
 
 
@@ -205,7 +230,10 @@ def _opening(account_id: str, values: dict[str, Any], caller: Caller | None) -> 
     owner = values["owner"]
     if owner is None:
         owner = "" if caller is None else caller.name
-    return OpenAccount(account_id, values["currency"], values["overdraft_limit"], owner, caller)
+    limits = Limits(values["max_balance"], values["spending_limit"])
+    return OpenAccount(
+        account_id, values["currency"], values["overdraft_limit"], owner, caller, limits
+    )
 
 
 def parse_change(
@@ -215,9 +243,44 @@ def parse_change(
 
     `known` is the account's current state according to a reader.
     """
-    values = valid_values(ChangeAccountRequest, members_of(body), known.currency)
+    members = members_of(body)
+    values = _settings(ChangeAccountRequest, members, known.currency, iso_currency)
     owner, limit_minor, status = values["owner"], values["overdraft_limit"], values["status"]
-    return ChangeAccount(account_id, known.settings_sequence, owner, limit_minor, status, caller)
+    # `values` has None both for null, which removes a limit, and for an omitted one.
+    given, limits = dict(members), None
+    if "max_balance" in given or "spending_limit" in given:
+        limits = Limits(
+            values["max_balance"] if "max_balance" in given else known.limits.max_balance_minor,
+            values["spending_limit"] if "spending_limit" in given else known.limits.spending,
+        )
+    return ChangeAccount(
+        account_id, known.settings_sequence, owner, limit_minor, status, caller, limits
+    )
+
+
+def _settings(
+    schema: type[Struct],
+    members: Iterable[tuple[str, object]],
+    currency: str | None,
+    lookup: CurrencyLookup,
+) -> dict[str, Any]:
+    """Like `valid_values`, for a schema that has `max_balance` and `spending_limit`."""
+    values, problems = validate_body(schema, members, currency, lookup=lookup)
+    currency = values.get("currency") or currency
+    if values.get("max_balance") is not None:
+        problems += _to_minor(values, "max_balance", currency, 0)
+    if isinstance(values.get("spending_limit"), Members):
+        limit, found = validate(SpendingLimitRequest, values["spending_limit"])
+        if "amount" in limit:
+            found += _to_minor(limit, "amount", currency, 0)
+        problems += [{**each, "field": f"spending_limit.{each['field']}"} for each in found]
+        if not found:
+            values["spending_limit"] = SpendingLimit(limit["amount"], limit["per"])
+    elif values.get("spending_limit") is not None:
+        problems.append(invalid("invalid_spending_limit").of("spending_limit"))
+    if problems:
+        raise Problem(INVALID_REQUEST, errors=problems)
+    return values
 
 
 def parse_asset(code: str, body: bytes, caller: Caller | None) -> DefineAsset:
@@ -260,15 +323,20 @@ def validate_body(
         if currency is None:
             problems.append(invalid("unknown_currency").of("currency"))
     for field, min_minor in _AMOUNTS.items():
-        if values.get(field) is None:
-            continue
-        minor = values[field] = parse_amount(values[field], currency or _MOST_DECIMALS)
-        if isinstance(minor, AmountProblem):
-            if currency is not None or minor is AmountProblem.FORMAT:
-                problems.append(invalid(minor.value).of(field))
-        elif minor < min_minor:
-            problems.append(invalid("amount_not_positive").of(field))
+        if values.get(field) is not None:
+            problems += _to_minor(values, field, currency, min_minor)
     return values, problems
+
+
+def _to_minor(
+    values: dict[str, Any], field: str, currency: str | None, min_minor: int
+) -> list[FieldProblem]:
+    """Convert an amount to minor units in place, and return its error if it has one."""
+    minor = values[field] = parse_amount(values[field], currency or _MOST_DECIMALS)
+    if isinstance(minor, AmountProblem):
+        is_certain = currency is not None or minor is AmountProblem.FORMAT
+        return [invalid(minor.value).of(field)] if is_certain else []
+    return [invalid("amount_not_positive").of(field)] if minor < min_minor else []
 
 
 def members_of(body: bytes) -> list[tuple[str, object]]:

@@ -126,6 +126,13 @@ class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
         | UnsetType
     ) = field(default=UNSET, name="expires_at")
     reference: Annotated[Reference, Meta(description="Free text, as in a transfer.")] = ""
+    replaces: (
+        Annotated[
+            Identifier,
+            Meta(description="An open hold of the account, which is voided if this one is placed."),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 def parse_single_transfer(
@@ -225,4 +232,5 @@ def parse_hold(
         return None
     values = valid_values(HoldRequest, members, currency, lookup)
     expires_at_ms, currency = values["expires_at_ms"] or 0, values["currency"] or currency
-    return PlaceHold(*key, values["amount"], expires_at_ms, values["reference"], caller, currency)
+    reference, replaces = values["reference"], values["replaces"] or ""
+    return PlaceHold(*key, values["amount"], expires_at_ms, reference, caller, currency, replaces)

@@ -1,6 +1,6 @@
 """The events of the feed as JSON, described in docs/guide/events.md."""
 
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypedDict, assert_never
+from typing import Annotated, Any, Final, Literal, NamedTuple, NotRequired, TypedDict, assert_never
 
 from msgspec import Meta
 
@@ -15,6 +15,7 @@ from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     KIND_NAMES,
     AccountId,
+    AccountLimits,
     CoordinationName,
     Currency,
     RefundFields,
@@ -22,6 +23,7 @@ from proxy.responses.representations import (
     Text,
     Timestamp,
     TransactionId,
+    account_limits,
     original_of,
     terms_fields,
 )
@@ -48,7 +50,7 @@ class _Event(TypedDict):
     caller: Annotated[str, Meta(description="The client that caused it directly, or empty.")]
 
 
-class AccountEvent(_Event):
+class AccountEvent(_Event, AccountLimits):
     """An account's settings, as it was opened or changed."""
 
     type: Literal["account_opened", "account_changed"]
@@ -115,6 +117,9 @@ class HoldEvent(_Event):
     currency: Currency
     expires_at: Annotated[Timestamp | None, Meta(description="Null except in `hold_placed`.")]
     reference: Annotated[Reference, Meta(description="That of the hold.")]
+    replaces: NotRequired[
+        Annotated[str, Meta(description="The hold that it voids. No `hold_voided` reports that.")]
+    ]
 
 
 EVENT_TYPES: Final = (AccountEvent, AssetEvent, TransferEvent, TransactionEvent, HoldEvent)
@@ -180,6 +185,7 @@ def _account(
         "account_id": event.account_id,
         "currency": currency_code(currency),
         "overdraft_limit": format_amount(event.overdraft_limit_minor, currency),
+        **account_limits(event.limits, currency),
         "owner": event.owner,
         "status": status,
     }
@@ -243,10 +249,11 @@ def _hold(
     event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, reference: str
 ) -> Fields:
     name = "hold_voided" if isinstance(event, events.HoldVoided) else "hold_expired"
-    expires_at = None
+    expires_at, replaces = None, {}
     if isinstance(event, events.HoldPlaced):
         name, reference = "hold_placed", event.reference
         expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None
+        replaces = {"replaces": event.replaced.hold_id} if event.replaced else {}
     return {
         "type": name,
         "account_id": event.account_id,
@@ -255,4 +262,5 @@ def _hold(
         "currency": currency_code(event.currency),
         "expires_at": expires_at,
         "reference": reference,
+        **replaces,
     }

@@ -52,6 +52,10 @@ class Hold(TypedDict):
     transaction_id: Annotated[
         TransactionId | None, Meta(description="The transfer or transaction that captured it.")
     ]
+    replaces: NotRequired[Annotated[HoldId, Meta(description="The hold that it replaced.")]]
+    replaced_by: NotRequired[
+        Annotated[HoldId, Meta(description="The hold that replaced it, and so voided it.")]
+    ]
     partition: PartitionNumber
     sequence: Annotated[int, Meta(description="Sequence of the event that gave it its status.")]
 
@@ -92,6 +96,10 @@ def hold_state(found: HoldResponse) -> Hold:
     }
     if found.rejection is not None:
         hold["code"] = BY_REJECTION[found.rejection].code
+    if found.replaces:
+        hold["replaces"] = found.replaces
+    if found.replaced_by:
+        hold["replaced_by"] = found.replaced_by
     return hold
 
 
@@ -110,6 +118,7 @@ def hold_placed(command: PlaceHold, result: Result, partition: int) -> Hold:
             expires_at_ms=command.expires_at_ms or None,
             reference=command.reference,
             status=HoldStatus.OPEN,
+            replaces=command.replaces,
         )
     )
 

@@ -17,7 +17,9 @@ from contracts.messages.commands import (
     ChangeAccount,
     DefineAsset,
     Force,
+    Limits,
     OpenAccount,
+    Period,
     Refund,
     Terms,
     Transfer,
@@ -34,6 +36,7 @@ from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.totals import Totals
 from proxy.requests.fields import STATUSES, Owner, Reference, Status
+from proxy.requests.schemas import MAX_BALANCE, SPENDING_LIMIT
 from proxy.requests.timestamps import format_timestamp
 
 AccountId = Annotated[str, Meta(examples=["alice"])]
@@ -78,7 +81,21 @@ FinalTimestamp = Annotated[
 ]
 
 
-class AccountOpened(TypedDict):
+class SpendingLimit(TypedDict):
+    """What an account may spend in each UTC day or month."""
+
+    amount: Text
+    per: Literal["day", "month"]
+
+
+class AccountLimits(TypedDict):
+    """An account's optional limits."""
+
+    max_balance: Annotated[Text | None, Meta(description=MAX_BALANCE)]
+    spending_limit: Annotated[SpendingLimit | None, Meta(description=SPENDING_LIMIT)]
+
+
+class AccountOpened(AccountLimits):
     """An opened account."""
 
     account_id: AccountId
@@ -193,15 +210,31 @@ class TransferPending(TransferFields):
     final_at: FinalTimestamp
 
 
-class AccountState(TypedDict):
+class AccountState(AccountLimits):
     """An account at one sequence of its partition."""
 
     account_id: AccountId
     currency: Currency
     balance: Annotated[Text, Meta(description="Posted balance.")]
     held: Annotated[Text, Meta(description="Reserved by holds and by unfinished payments.")]
-    available: Annotated[Text, Meta(description="`balance` - `held` + `overdraft_limit`.")]
+    available: Annotated[
+        Text,
+        Meta(
+            description=(
+                "`balance` - `held` + `overdraft_limit`. A forced debit can make it negative."
+            )
+        ),
+    ]
     overdraft_limit: Text
+    spent: Annotated[
+        Text | None,
+        Meta(
+            description=(
+                "What counts against `spending_limit` in this UTC day or month. null without a"
+                " limit, and for a point in time."
+            )
+        ),
+    ]
     owner: Owner
     status: Status
     partition: PartitionNumber
@@ -291,12 +324,26 @@ class Statement(TypedDict):
 _STATUS_NAMES: Final = {status: name for name, status in STATUSES.items()}
 
 
+def account_limits(limits: Limits, currency: str) -> AccountLimits:
+    """Describe an account's limits."""
+    described: AccountLimits = {"max_balance": None, "spending_limit": None}
+    if limits.max_balance_minor is not None:
+        described["max_balance"] = format_amount(limits.max_balance_minor, currency)
+    if limits.spending is not None:
+        described["spending_limit"] = {
+            "amount": format_amount(limits.spending.amount_minor, currency),
+            "per": "day" if limits.spending.per is Period.DAY else "month",
+        }
+    return described
+
+
 def account_opened(command: OpenAccount, result: Result, partition: int) -> AccountOpened:
     """Describe an opened account."""
     return {
         "account_id": command.account_id,
         "currency": currency_code(command.currency),
         "overdraft_limit": format_amount(command.overdraft_limit_minor, command.currency),
+        **account_limits(command.limits, command.currency),
         "owner": command.owner,
         "partition": partition,
         "sequence": result.sequence,
@@ -372,10 +419,13 @@ def transfer_pending(command: Transfer, final_at: str) -> TransferPending:
     return {"status": "pending", **transfer_fields(command), "final_at": final_at}
 
 
-def account_state(account_id: str, found: AccountResponse) -> AccountState:
-    """Describe an account."""
+def account_state(account_id: str, found: AccountResponse, now_ms: int) -> AccountState:
+    """Describe an account. `now_ms` ends a spending window even if the journal is idle."""
     currency, limit_minor = found.currency, found.overdraft_limit_minor
     available_minor = found.posted_minor - found.held_minor + limit_minor
+    spent = None
+    if found.spent_minor is not None:
+        spent = format_amount(found.spent_minor if now_ms < found.spent_until_ms else 0, currency)
     return {
         "account_id": account_id,
         "currency": currency_code(currency),
@@ -383,6 +433,8 @@ def account_state(account_id: str, found: AccountResponse) -> AccountState:
         "held": format_amount(found.held_minor, currency),
         "available": format_amount(available_minor, currency),
         "overdraft_limit": format_amount(limit_minor, currency),
+        **account_limits(found.limits, currency),
+        "spent": spent,
         "owner": found.owner,
         "status": _STATUS_NAMES[found.status],
         "partition": found.partition,
@@ -421,10 +473,10 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
 
 
 def account_list(
-    found: Mapping[str, AccountResponse], limit: int, at_ms: int | None
+    found: Mapping[str, AccountResponse], limit: int, at_ms: int | None, now_ms: int
 ) -> AccountPage:
     """Describe a page of accounts. Its token keeps the listing's timestamp, if it has one."""
-    accounts = [account_state(account_id, response) for account_id, response in found.items()]
+    accounts = [account_state(account_id, each, now_ms) for account_id, each in found.items()]
     token = accounts[-1]["account_id"] if len(accounts) == limit else None
     if token is not None and at_ms is not None:
         token += f".{at_ms}"

@@ -193,8 +193,15 @@ class DecidedRows(ColumnarRows):
 
     def debits(self) -> tuple[Numbers, Numbers]:
         """Return the payers' numbers and the amounts of the transfers that went into outboxes."""
-        sent = np.flatnonzero(self._is_sent)
-        return self._numbers.take(self._payers.take(sent)), self._amounts.take(sent)
+        return self._debits(self._is_sent)
+
+    def spending(self) -> tuple[Numbers, Numbers]:
+        """Like `debits`, for all transfers that passed their payers' checks."""
+        return self._debits(self._is_completed | self._is_sent)
+
+    def _debits(self, is_chosen: Mask) -> tuple[Numbers, Numbers]:
+        chosen = np.flatnonzero(is_chosen)
+        return self._numbers.take(self._payers.take(chosen)), self._amounts.take(chosen)
 
     def _local_postings(self) -> tuple[PostingColumn, PostingColumn]:
         return batch_postings(self._payers, self._payees, self._amounts * self._is_completed)

@@ -10,9 +10,9 @@ from typing import Final
 from contracts.accounts import Accounts
 from contracts.coordination import Step
 from contracts.messages.changes import Change, Direction, Kind
-from contracts.messages.queries import Entry
+from contracts.messages.queries import Entry, HoldStatus
 from contracts.postings import TO_PAYEE, TO_PAYER
-from reader.core.rows import NO_ACCOUNT, EntryRow, Line, LinesRow, StepRow, TransferRow
+from reader.core.rows import NO_ACCOUNT, EntryRow, Hold, Line, LinesRow, StepRow, TransferRow
 
 _DEBIT: Final = Direction.DEBIT
 _CREDIT: Final = Direction.CREDIT
@@ -125,11 +125,18 @@ def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> l
                 line.reference,
                 line.counterparty_id,
                 line.kind,
-                row.hold.hold_id if row.hold and line.kind in _OF_HOLDS else "",
+                _hold_id(row.hold, line.kind) if row.hold else "",
                 remaining[line.account],
             )
         )
     return changes
+
+
+def _hold_id(hold: Hold, kind: Kind) -> str:
+    """Return the hold that a line is about. A replacement's void is about the old one."""
+    if kind is Kind.VOID and hold.status is HoldStatus.OPEN:
+        return hold.replaces
+    return hold.hold_id if kind in _OF_HOLDS else ""
 
 
 def _debit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:

@@ -134,7 +134,7 @@ class Projection:
     def _apply_events(
         self, frame: EventFrame, results: Results, changes: list[Change] | None, *, is_batch: bool
     ) -> None:
-        appliers = self._appliers
+        appliers, spending = self._appliers, self.accounts.spending
         sequence = frame.first_sequence
         events = iter(frame.events)
         for source in frame.sources:
@@ -147,6 +147,8 @@ class Projection:
             responses = results.singles.setdefault(source.sender_id, [])
             request_number = source.first_number
             for event in islice(events, source.count):
+                if spending.is_active:
+                    spending.apply(event, sequence, at_ms)
                 result = appliers[type(event)](event, sequence, request_number, context)
                 if result is not None:
                     responses.append(result)
@@ -173,6 +175,8 @@ class Projection:
         before = balances_of(numbers, np.frombuffer(self.accounts.posted_minor, np.int64))
         rows = DecidedRows(decided, numbers, before, self.memtable.fingerprints)
         self.accounts.post_net(numbers, rows.local_changes())
+        if self.accounts.spending.windows:
+            self.accounts.count_spending(*rows.spending(), decided.first_sequence, decided.at_ms)
         if decided.outcomes.receivers:
             self.outboxes.send(decided, rows)
         return rows
@@ -234,6 +238,7 @@ class Projection:
             owner=event.owner,
             overdraft_limit_minor=event.overdraft_limit_minor,
             status=int(event.status),
+            limits=event.limits,
         )
         self.directory.change(event, sequence)
         pending = self.memtable.pending

@@ -16,7 +16,7 @@ from contracts.chain import Tip
 from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.changes import Direction, Kind
-from contracts.messages.commands import LinkedTransfer, Terms
+from contracts.messages.commands import NO_LIMITS, Limits, LinkedTransfer, Terms
 from contracts.messages.queries import HoldStatus, Pair
 from contracts.postings import OpenBranch
 from contracts.rejections import Rejection
@@ -61,13 +61,14 @@ class TimestampRow(Row, frozen=True, tag=1):
 
 
 class SettingsRow(Row, frozen=True, tag=2):
-    """An account's new owner, overdraft limit and status, effective from this sequence."""
+    """An account's new owner, limits and status, effective from this sequence."""
 
     account: int
     owner: str
     overdraft_limit_minor: int
     status: int
     """contracts.messages.commands.AccountStatus"""
+    limits: Limits = NO_LIMITS
 
 
 class TransferRow(Row, frozen=True, tag=3):
@@ -217,6 +218,7 @@ class Hold(Struct, frozen=True, array_like=True, gc=False):
     status: HoldStatus = HoldStatus.OPEN
     rejection: Rejection | None = None
     captured_minor: int = 0
+    replaces: str = ""
 
 
 class TransactionState(Struct, frozen=True, array_like=True):
@@ -266,6 +268,8 @@ class PostingsRow(LinesRow, frozen=True, tag=7):
     """The transaction that the event finished."""
     refunded: Sequence[tuple[Pair, int]] = ()
     """If the event posted a refund, the original's new totals: see `RefundedResponse`."""
+    replaced: Hold | None = None
+    """The hold that was voided to place `hold`."""
 
 
 EntryRow = TransferRow | StepRow | LinesRow

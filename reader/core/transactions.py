@@ -221,10 +221,32 @@ class Transactions:
         self, event: HoldPlaced, sequence: int, request_number: int, context: Context
     ) -> Result:
         hold = _requested(event, sequence, context.at_ms)
-        self.holds.add(hold)
-        lines = self._post_held(event, sequence, Kind.HOLD, hold.reference)
-        self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
+        if event.replaced is None:
+            self.holds.add(hold)
+            lines = self._post_held(event, sequence, Kind.HOLD, hold.reference)
+            self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
+        else:
+            self._replace(event, replace(hold, replaces=event.replaced.hold_id), context)
         return self._hold_result(event, None, sequence, request_number, context)
+
+    def _replace(self, event: HoldPlaced, new: Hold, context: Context) -> None:
+        """Void a hold and place another, with a line for each even if their amounts are equal."""
+        old = replace(self.holds.pop(new.account_id, new.replaces), status=HoldStatus.VOIDED)
+        self.holds.add(new)
+        accounts, pending = self._accounts, self._memtable.pending
+        accounts.post(transaction_postings(event))
+        account = accounts.numbers[new.account_id]
+        posted, held = accounts.posted_minor[account], accounts.held_minor[account]
+        between = held - new.amount_minor
+        lines = [
+            Line(
+                account, _RELEASE, Kind.VOID, old.amount_minor, posted, between, "", old.reference
+            ),
+            Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.reference),
+        ]
+        pending.sequences_of[HOLDS + account].append(new.sequence)
+        pending.sequence_by_key[hold_key(old.account_id, old.hold_id)] = new.sequence
+        self._add(PostingsRow(new.sequence, new.at_ms, "", lines, new, replaced=old), context)
 
     def _hold_rejected(
         self, event: HoldRejected, sequence: int, request_number: int, context: Context

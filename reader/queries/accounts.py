@@ -11,7 +11,8 @@ from typing import Final
 import numpy as np
 from msgspec.structs import replace
 
-from contracts.limits import PAGE_ENTRIES_MAX
+from contracts.limits import AMOUNT_MINOR_MAX, PAGE_ENTRIES_MAX
+from contracts.messages.batches import Numbers
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -74,11 +75,9 @@ class AccountQueryHandler:
             if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
                 return self._list(query)
             return Scan(lambda: self._list_at(query))
-        return self._one_account(query, tip, at_ms)
+        return self._one_account(query, tip)
 
-    def _one_account(
-        self, query: AccountQuery | EntriesQuery, tip: int, at_ms: int
-    ) -> Response | Lookup:
+    def _one_account(self, query: AccountQuery | EntriesQuery, tip: int) -> Response | Lookup:
         account = self._directory.account(query.account_id, query.owner)
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
@@ -86,7 +85,7 @@ class AccountQueryHandler:
             rows = query.limit + self._history.search_rows
             return Lookup(lambda: self._entries_as_of(account, query, tip), rows)
         if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
-            return self._account_response(account, tip, at_ms)
+            return self._at_tip(account, query)
         return Lookup(
             lambda: self._account_as_of(account, query, tip),
             _REWIND_SEARCHES * self._history.search_rows,
@@ -111,30 +110,55 @@ class AccountQueryHandler:
         return Lookup(lookup, PAGE_ENTRIES_MAX + self._history.search_rows)
 
     def funds(self, query: FundsQuery) -> FundsResponse:
-        """Return the current funds and headroom of many accounts."""
+        """Return what many accounts can pay and receive now."""
         accounts, ids = self._accounts, query.account_ids.split(" ")
         numbers = np.fromiter(map(accounts.numbers.get, ids, repeat(-1)), np.int64, len(ids))
         found = np.flatnonzero(numbers >= 0)
         if query.owner is not None:
             owners = map(accounts.current_owner, numbers[found].tolist())
             found = found[np.fromiter(map(query.owner.__eq__, owners), np.bool_, len(found))]
-        available = np.full(len(ids), -1, "<i8")
+        available, is_visible = np.zeros(len(ids), "<i8"), np.zeros(len(ids), np.bool_)
         headroom = np.full(len(ids), _MISSING_HEADROOM_MINOR, "<i8")
         available[found], headroom[found] = accounts.funds_and_headroom(numbers[found])
-        return FundsResponse(available.tobytes(), headroom.tobytes())
+        allowance, is_visible[found] = np.full(len(ids), AMOUNT_MINOR_MAX, "<i8"), True
+        if accounts.limits:
+            self._apply_limits(numbers, headroom, allowance)
+            allowance[~is_visible] = AMOUNT_MINOR_MAX
+        return FundsResponse(
+            available.tobytes(), headroom.tobytes(), allowance.tobytes(), is_visible.tobytes()
+        )
+
+    def _apply_limits(self, numbers: Numbers, headroom: Numbers, allowance: Numbers) -> None:
+        """Lower the headroom and the allowance of those accounts that have limits."""
+        accounts, at_ms = self._accounts, self._projection.at_ms
+        for index, number in enumerate(numbers.tolist()):
+            if (limits := accounts.limits.get(number)) is None:
+                continue
+            if limits.max_balance_minor is not None:
+                used_minor = accounts.posted_minor[number] + accounts.incoming_minor[number]
+                room_minor = max(limits.max_balance_minor - used_minor, 0)
+                headroom[index] = min(room_minor, headroom.item(index))
+            left_minor = accounts.spending.allowance_minor(accounts.account_ids[number], at_ms)
+            if left_minor is not None:
+                allowance[index] = max(left_minor, 0)
 
     def _list(self, query: AccountsQuery) -> AccountsResponse:
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
         ids = islice(self._directory.ids_after(query.after_account_id, query.owner), limit)
         accounts = ((each, self._directory.account(each)) for each in ids)
-        tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         return AccountsResponse(
-            {
-                each: self._account_response(account, tip, at_ms)
-                for each, account in accounts
-                if account
-            }
+            {each: self._at_tip(account, query) for each, account in accounts if account}
         )
+
+    def _at_tip(self, account: Account, query: AccountQuery | AccountsQuery) -> AccountResponse:
+        """Return an account's current state. A query for a sequence is repeatable: no `spent`."""
+        projection = self._projection
+        response = self._account_response(account, projection.cursor.tip.sequence, projection.at_ms)
+        if account.settings.limits.spending is None or query.at_sequence is not None:
+            return response
+        window = self._accounts.spending.windows[self._accounts.account_ids[account.number]]
+        spent_minor = window.spent_at(projection.at_ms)
+        return replace(response, spent_minor=spent_minor, spent_until_ms=window.ends_ms)
 
     async def _list_at(self, query: AccountsQuery) -> AccountsResponse | Lookup:
         """List the accounts that were open at a closed timestamp or sequence, as they were then."""
@@ -230,6 +254,7 @@ class AccountQueryHandler:
             owner=settings.owner,
             status=settings.status,
             settings_sequence=settings.sequence,
+            limits=settings.limits,
         )
 
     def _entries_as_of(self, account: Account, query: EntriesQuery, tip: int) -> Response:

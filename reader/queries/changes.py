@@ -69,4 +69,5 @@ def _changed_account(
         changes=changes or [],
         owner=account.settings.owner,
         status=account.settings.status,
+        limits=account.settings.limits,
     )

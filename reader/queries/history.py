@@ -127,7 +127,11 @@ class History:
         row = self._row(newest[0])
         assert isinstance(row, SettingsRow)
         return AccountSettings(
-            row.owner, row.overdraft_limit_minor, AccountStatus(row.status), row.sequence
+            row.owner,
+            row.overdraft_limit_minor,
+            AccountStatus(row.status),
+            row.sequence,
+            row.limits,
         )
 
     def was_owner(self, owner: str, account: int, opening: AccountSettings, sequence: int) -> bool:

@@ -65,7 +65,7 @@ class HoldQueryHandler:
         if (row := self._history.ended_hold(query.account_id, query.hold_id)) is None:
             return None
         assert row.hold is not None
-        response = self._response(row.hold, currency)
+        response = self._response(row.replaced or row.hold, currency)
         if response.status is HoldStatus.REJECTED:
             return response
         return replace(
@@ -73,6 +73,7 @@ class HoldQueryHandler:
             closed_sequence=row.sequence,
             closed_at_ms=row.at_ms,
             transaction_id=row.transaction_id,
+            replaced_by=row.hold.hold_id if row.replaced else "",
         )
 
     def _response(self, hold: Hold, currency: str) -> HoldResponse:
@@ -89,4 +90,5 @@ class HoldQueryHandler:
             status=hold.status,
             rejection=hold.rejection,
             captured_minor=hold.captured_minor,
+            replaces=hold.replaces,
         )

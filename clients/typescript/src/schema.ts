@@ -15,8 +15,9 @@ export interface paths {
         get: operations["get_account"];
         /**
          * Open an account
-         * @description Idempotent: a retry replays the original response. An overdraft limit above 0 requires the
-         *     `issue` scope, and an owner other than you requires `every-account`.
+         * @description Idempotent: a retry with the same settings, limits included, replays the original response. An
+         *     overdraft limit above 0 requires the `issue` scope, and an owner other than you requires
+         *     `every-account`.
          */
         put: operations["open_account"];
         post?: never;
@@ -24,9 +25,12 @@ export interface paths {
         options?: never;
         head?: never;
         /**
-         * Update an account's owner, overdraft limit or status
+         * Update an account's owner, limits or status
          * @description Omitted fields are left unchanged. An owner other than you requires the `every-account` scope.
          *     Raising the overdraft limit, or changing the owner of an account that has one, requires `issue`.
+         *
+         *     `null` removes `max_balance` or `spending_limit`. Either may be set below what the account has
+         *     or has spent. Changing a spending limit's `amount` keeps `spent`; changing its `per` resets it.
          *
          *     A change has no idempotency key, so a retry could undo someone else's later change. If the
          *     outcome is unknown, retrieve the account before you send the change again.
@@ -258,7 +262,10 @@ export interface paths {
          * @description The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
          *     ids are permanent: a retry reserves nothing, and returns the hold in its present state with
          *     `Idempotent-Replayed: true`. A rejected hold consumes its id too, unless the account is not
-         *     found or is in another currency.
+         *     found or is in another currency, or the hold that it `replaces` is missing or closed.
+         *
+         *     With `replaces`, the old hold is voided and the new one placed in one step, so only the
+         *     difference has to be available. If the new hold is rejected, the old one stays as it is.
          */
         put: operations["place_hold"];
         post?: never;
@@ -529,6 +536,8 @@ export interface components {
             account_id: string;
             /** @example USD */
             currency: string;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance: string | null;
             /**
              * Format: date-time
              * @description RFC 3339, UTC, milliseconds.
@@ -546,6 +555,21 @@ export interface components {
             partition: number;
             /** @description Sequence of the opening. */
             sequence: number;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit: components["schemas"]["SpendingLimit"] | null;
+        };
+        /**
+         * SpendingLimit
+         * @description What an account may spend in each UTC day or month.
+         */
+        SpendingLimit: {
+            /**
+             * @description Decimal string with all decimals of the currency.
+             * @example 10.50
+             */
+            amount: string;
+            /** @enum {unknown} */
+            per: "day" | "month";
         };
         /**
          * AccountPending
@@ -580,6 +604,23 @@ export interface components {
             overdraft_limit?: string;
             /** @description The owner's name. Defaults to the caller. */
             owner?: string;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance?: string | null;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit?: components["schemas"]["SpendingLimitRequest"] | null;
+        };
+        /**
+         * SpendingLimitRequest
+         * @description What an account may spend in each UTC day or month.
+         */
+        SpendingLimitRequest: {
+            /**
+             * @description Decimal string, with no more decimal places than the currency has.
+             * @example 10.50
+             */
+            amount: string;
+            /** @enum {unknown} */
+            per: "day" | "month";
         };
         /**
          * AccountOutcome
@@ -618,6 +659,10 @@ export interface components {
             overdraft_limit?: string;
             /** @description The owner's name. Defaults to the caller. */
             owner?: string;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance?: string | null;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit?: components["schemas"]["SpendingLimitRequest"] | null;
             /**
              * @description 1 to 64 ASCII letters, digits, `_` and `-`.
              * @example alice
@@ -638,7 +683,7 @@ export interface components {
              */
             as_of: string;
             /**
-             * @description `balance` - `held` + `overdraft_limit`.
+             * @description `balance` - `held` + `overdraft_limit`. A forced debit can make it negative.
              * @example 10.50
              */
             available: string;
@@ -654,6 +699,8 @@ export interface components {
              * @example 10.50
              */
             held: string;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance: string | null;
             /**
              * @description Decimal string with all decimals of the currency.
              * @example 10.50
@@ -665,6 +712,10 @@ export interface components {
             partition: number;
             /** @description Partition sequence that this state reflects. */
             sequence: number;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit: components["schemas"]["SpendingLimit"] | null;
+            /** @description What counts against `spending_limit` in this UTC day or month. null without a limit, and for a point in time. */
+            spent: string | null;
             /**
              * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
              * @enum {string}
@@ -688,6 +739,10 @@ export interface components {
              * @enum {string}
              */
             status?: "open" | "frozen" | "closed";
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance?: string | null;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit?: components["schemas"]["SpendingLimitRequest"] | null;
         };
         /**
          * AccountPage
@@ -1542,6 +1597,16 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            /**
+             * @description The hold that replaced it, and so voided it.
+             * @example ride-17
+             */
+            replaced_by?: string;
+            /**
+             * @description The hold that it replaced.
+             * @example ride-17
+             */
+            replaces?: string;
             /** @description Sequence of the event that gave it its status. */
             sequence: number;
             /**
@@ -1595,6 +1660,8 @@ export interface components {
              * @example Order 4711
              */
             reference?: string;
+            /** @description An open hold of the account, which is voided if this one is placed. */
+            replaces?: string;
         };
         /**
          * HoldPage
@@ -1767,6 +1834,8 @@ export interface components {
              * @example 10.50
              */
             held: string;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance: string | null;
             /**
              * @description Decimal string with all decimals of the currency.
              * @example 10.50
@@ -1778,6 +1847,8 @@ export interface components {
             partition: number;
             /** @description Sequence in the account's partition. */
             sequence: number;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit: components["schemas"]["SpendingLimit"] | null;
             /**
              * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
              * @enum {string}
@@ -1793,7 +1864,8 @@ export interface components {
          * ChangeMessage
          * @description One change to an account, with the resulting balances.
          *
-         *     A transaction makes one change for each of its transfers, all with the same `sequence`.
+         *     A transaction makes one change for each of its transfers, all with the same `sequence`. So does
+         *     a hold that replaces another: a `void`, and then a `hold`.
          */
         ChangeMessage: {
             account_id: string;
@@ -1957,6 +2029,8 @@ export interface components {
              * @example evt_0_7_9c1185a5
              */
             id: string;
+            /** @description A credit that would take the balance above it is rejected. null for none. */
+            max_balance: string | null;
             /**
              * @description Decimal string with all decimals of the currency.
              * @example 10.50
@@ -1968,6 +2042,8 @@ export interface components {
             partition: number;
             /** @description Orders the events of that partition. */
             sequence: number;
+            /** @description A debit or hold that would exceed it is rejected. null for none. */
+            spending_limit: components["schemas"]["SpendingLimit"] | null;
             /**
              * @description An `open` account pays and receives, a `frozen` one only receives, and a `closed` one does neither.
              * @enum {string}
@@ -2177,6 +2253,8 @@ export interface components {
              * @example Order 4711
              */
             reference: string;
+            /** @description The hold that it voids. No `hold_voided` reports that. */
+            replaces?: string;
             /** @description Orders the events of that partition. */
             sequence: number;
             /**
@@ -2436,7 +2514,7 @@ export interface components {
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -2562,7 +2640,7 @@ export interface operations {
                     "application/json": components["schemas"]["AccountPending"];
                 };
             };
-            /** @description `account_exists`: The account already exists with a different currency, overdraft limit or owner, and is unchanged. Choose another id for a new account. */
+            /** @description `account_exists`: The account already exists with a different currency, owner or limits, and is unchanged. Choose another id for a new account. */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -3053,7 +3131,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. `coordination_timed_out`: A partition did not respond in time and the transfer was rolled back, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3067,6 +3145,8 @@ export interface operations {
                          * @example same_account
                          * @example currency_mismatch
                          * @example insufficient_funds
+                         * @example spending_limit_exceeded
+                         * @example max_balance_exceeded
                          * @example balance_limit_exceeded
                          * @example hold_exceeded
                          * @example refund_exceeded
@@ -3174,7 +3254,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            /** @description `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `to_account_closed`: The payee's account was closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `same_account`: The payer and the payee were the same account. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `max_balance_exceeded`: The amount did not fit within the payee's maximum balance, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `hold_exceeded`: The capture was larger than its hold, so no money moved and the hold stayed open. This transaction id stays rejected: use a new one to try again. `refund_exceeded`: The refund was larger than what was left of the original payment, so no money moved. This transaction id stays rejected: use a new one to try again. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3188,6 +3268,8 @@ export interface operations {
                          * @example same_account
                          * @example currency_mismatch
                          * @example insufficient_funds
+                         * @example spending_limit_exceeded
+                         * @example max_balance_exceeded
                          * @example balance_limit_exceeded
                          * @example hold_exceeded
                          * @example refund_exceeded
@@ -3504,19 +3586,38 @@ export interface operations {
                     };
                 };
             };
-            /** @description `account_not_found`: The account does not exist, or you may not read it. Check the id, or open the account first. */
+            /** @description `account_not_found`: The account does not exist, or you may not read it. Check the id, or open the account first. `hold_not_found`: The account had no hold with this id, so no money moved. This transaction id stays rejected: use a new one to try again. */
             404: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example account_not_found */
+                        /**
+                         * @example account_not_found
+                         * @example hold_not_found
+                         */
                         code?: string;
                     };
                 };
             };
-            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account, its owner or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
+            /** @description `hold_captured`: The hold was already captured, so no money moved. This transaction id stays rejected: use a new one to try again. `hold_voided`: The hold was already voided, so no money moved. This transaction id stays rejected: use a new one to try again. `hold_expired`: The hold had expired and its funds were released, so no money moved. This transaction id stays rejected: use a new one to try again. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["ProblemDocument"] & {
+                        /**
+                         * @example hold_captured
+                         * @example hold_voided
+                         * @example hold_expired
+                         */
+                        code?: string;
+                    };
+                };
+            };
+            /** @description `idempotency_conflict`: The payer has already used this transaction id for a different transfer, so no money moved. Use a new id for each transfer. `from_account_not_open`: The payer's account was frozen or closed when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `currency_mismatch`: The transfer's currency did not match that of both accounts. This transaction id stays rejected: use a new one to try again. `insufficient_funds`: The payer's available balance was too low when the transfer was first sent. This transaction id stays rejected: use a new one to try again. `spending_limit_exceeded`: The amount exceeded what the payer could still spend in that day or month, so no money moved. This transaction id stays rejected: use a new one to try again. `balance_limit_exceeded`: The payee's balance, or the holds on either account, would have exceeded the maximum amount for an account. This transaction id stays rejected: use a new one to try again. `expiry_in_past`: The hold's expiry time has already passed. Send a later one, with a new hold id. `too_many_holds`: The account, its owner or its partition has too many open holds. Capture or void some, and try again with a new hold id. */
             422: {
                 headers: {
                     [name: string]: unknown;
@@ -3528,6 +3629,7 @@ export interface operations {
                          * @example from_account_not_open
                          * @example currency_mismatch
                          * @example insufficient_funds
+                         * @example spending_limit_exceeded
                          * @example balance_limit_exceeded
                          * @example expiry_in_past
                          * @example too_many_holds

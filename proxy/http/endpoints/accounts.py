@@ -64,8 +64,9 @@ worth an attempt to close it, which writes to the journal.
 async def open_account(app: App, request: Request) -> WholeResponse:
     """Open an account.
 
-    Idempotent: a retry replays the original response. An overdraft limit above 0 requires the
-    `issue` scope, and an owner other than you requires `every-account`.
+    Idempotent: a retry with the same settings, limits included, replays the original response. An
+    overdraft limit above 0 requires the `issue` scope, and an owner other than you requires
+    `every-account`.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     account_id, caller = request.values["account_id"], request.identity.caller
@@ -86,10 +87,13 @@ async def open_accounts(app: App, request: Request) -> WholeResponse:
 
 
 async def change_account(app: App, request: Request) -> WholeResponse:
-    """Update an account's owner, overdraft limit or status.
+    """Update an account's owner, limits or status.
 
     Omitted fields are left unchanged. An owner other than you requires the `every-account` scope.
     Raising the overdraft limit, or changing the owner of an account that has one, requires `issue`.
+
+    `null` removes `max_balance` or `spending_limit`. Either may be set below what the account has
+    or has spent. Changing a spending limit's `amount` keeps `spent`; changing its `per` resets it.
 
     A change has no idempotency key, so a retry could undo someone else's later change. If the
     outcome is unknown, retrieve the account before you send the change again.
@@ -120,7 +124,7 @@ async def accounts(app: App, request: Request) -> WholeResponse:
         for account_id, account in found.items()
         if account_id.startswith(prefix)
     }
-    return json_response(200, account_list(found, query.limit, query.at_ms))
+    return json_response(200, account_list(found, query.limit, query.at_ms, app.now_ms()))
 
 
 async def totals(app: App, request: Request) -> WholeResponse:
@@ -139,7 +143,7 @@ async def account(app: App, request: Request) -> WholeResponse:
     if query.at_ms is not None and query.at_sequence is not None:
         raise Problem(INVALID_REQUEST, errors=[conflict("sequence", "at")])
     response = await query_reader(app, query, AccountResponse)
-    return json_response(200, account_state(query.account_id, response))
+    return json_response(200, account_state(query.account_id, response, app.now_ms()))
 
 
 async def entries(app: App, request: Request) -> WholeResponse:

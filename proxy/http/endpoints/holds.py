@@ -47,7 +47,10 @@ async def place_hold(app: App, request: Request) -> WholeResponse:
     The amount shows in the account's `held` until the hold is captured, is voided or expires. Hold
     ids are permanent: a retry reserves nothing, and returns the hold in its present state with
     `Idempotent-Replayed: true`. A rejected hold consumes its id too, unless the account is not
-    found or is in another currency.
+    found or is in another currency, or the hold that it `replaces` is missing or closed.
+
+    With `replaces`, the old hold is voided and the new one placed in one step, so only the
+    difference has to be available. If the new hold is rejected, the old one stays as it is.
     """
     body = await read_body(request.http, timeout_s=app.body_timeout_s)
     key = account_id, _ = request.values["account_id"], request.values["hold_id"]
@@ -132,7 +135,12 @@ HOLDS: Final = EndpointSection(
                 problems.FROM_ACCOUNT_NOT_OPEN,
                 problems.CURRENCY_MISMATCH,
                 problems.INSUFFICIENT_FUNDS,
+                problems.SPENDING_LIMIT_EXCEEDED,
                 problems.BALANCE_LIMIT_EXCEEDED,
+                problems.HOLD_NOT_FOUND,
+                problems.HOLD_CAPTURED,
+                problems.HOLD_VOIDED,
+                problems.HOLD_EXPIRED,
                 problems.EXPIRY_IN_PAST,
                 problems.TOO_MANY_HOLDS,
             ),

@@ -203,6 +203,8 @@ _REJECTED_TRANSFERS: Final = (
     problems.SAME_ACCOUNT,
     problems.CURRENCY_MISMATCH,
     problems.INSUFFICIENT_FUNDS,
+    problems.SPENDING_LIMIT_EXCEEDED,
+    problems.MAX_BALANCE_EXCEEDED,
     problems.BALANCE_LIMIT_EXCEEDED,
     problems.HOLD_NOT_FOUND,
     problems.HOLD_CAPTURED,

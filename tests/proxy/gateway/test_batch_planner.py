@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from random import Random
 
@@ -17,7 +18,7 @@ from contracts.messages.commands import Transfer
 from contracts.messages.results import BatchResult
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
-from proxy.gateway.batch_order import Planner
+from proxy.gateway.batch_order import Funds, Planner
 from proxy.gateway.batch_split import BatchOutcomes, Lanes
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
@@ -30,9 +31,24 @@ NEAR, FAR = "adeh", "bcfg"
 class Ledger:
     """A naive wallet. A transfer is debited first, and credited or refunded later."""
 
-    def __init__(self, balances: Mapping[str, int]) -> None:
+    def __init__(
+        self,
+        balances: Mapping[str, int],
+        maximums: Mapping[str, int] = {},
+        allowances: Mapping[str, int] = {},
+    ) -> None:
         self.balances = dict(balances)
+        self.maximums = defaultdict(lambda: AMOUNT_MINOR_MAX, maximums)
+        self.allowances = defaultdict(lambda: 2**80, allowances)
         self.decided: dict[tuple[str, str], tuple[Transfer, int]] = {}
+
+    def spendable(self, account_id: str) -> int:
+        return min(self.balances.get(account_id, 0), self.allowances[account_id])
+
+    def funds(self, account_id: str) -> list[int]:
+        balance = self.balances.get(account_id, 0)
+        bounds = self.maximums[account_id] - balance, self.allowances[account_id]
+        return [min(each, AMOUNT_MINOR_MAX) for each in (balance, *(max(n, 0) for n in bounds))]
 
     def debit(self, transfer: Transfer) -> int | None:
         """Return the transfer's code, or None if it was debited."""
@@ -41,15 +57,18 @@ class Ledger:
             first, code = self.decided[key]
             return code if first == transfer else Rejection.IDEMPOTENCY_CONFLICT
         is_same = transfer.from_account_id == transfer.to_account_id
-        if is_same or self.balances.get(transfer.from_account_id, 0) < transfer.amount_minor:
+        if is_same or self.spendable(transfer.from_account_id) < transfer.amount_minor:
             self.decided[key] = transfer, Rejection.INSUFFICIENT_FUNDS
             return Rejection.INSUFFICIENT_FUNDS
         self.balances[transfer.from_account_id] -= transfer.amount_minor
+        self.allowances[transfer.from_account_id] -= transfer.amount_minor
         return None
 
     def credit(self, transfer: Transfer) -> int:
         balance = self.balances.get(transfer.to_account_id, AMOUNT_MINOR_MAX)
-        fits = balance + transfer.amount_minor <= AMOUNT_MINOR_MAX
+        fits = balance + transfer.amount_minor <= self.maximums[transfer.to_account_id]
+        if not fits:
+            self.allowances[transfer.from_account_id] += transfer.amount_minor
         receiver = transfer.to_account_id if fits else transfer.from_account_id
         self.balances[receiver] += transfer.amount_minor
         code = COMPLETED if fits else Rejection.BALANCE_LIMIT_EXCEEDED
@@ -83,9 +102,9 @@ class Request:
         read = self.planner.begin_read(accounts)
         yield
         ids = self.columns.account_ids[accounts]
-        funds = np.array([self.ledger.balances.get(each, 0) for each in ids], np.int64)
+        funds = np.array([*map(self.ledger.funds, ids)], np.int64).reshape(-1, 3)
         yield
-        self.planner.end_read(read, funds, AMOUNT_MINOR_MAX - funds)
+        self.planner.end_read(read, Funds(*funds.T))
 
     def release(self, horizon: int) -> list[list[int]]:
         """Return the next wave as runs of transfers. Only the order within a run is kept."""
@@ -107,7 +126,7 @@ class Request:
         for row in rows:
             transfer = self.transfers[row]
             key = transfer.from_account_id, transfer.transaction_id
-            lacks_funds = self.ledger.balances.get(key[0], 0) < transfer.amount_minor
+            lacks_funds = self.ledger.spendable(key[0]) < transfer.amount_minor
             if lacks_funds or key in self.columns.keys_of(np.array(outbox, np.int64)):
                 yield from self._settle(outbox)
             is_replay, code = key in self.ledger.decided, self.ledger.debit(transfer)
@@ -159,8 +178,8 @@ def parse(lines: str) -> list[Transfer]:
     ]
 
 
-def waves_of(lines: str, slots: SlotMap = SLOTS, **balances: int) -> list[list[int]]:
-    request = Request(parse(lines), Ledger(dict.fromkeys(NEAR + FAR, 0) | balances), slots)
+def waves_of(lines: str, balances: dict[str, int], **limits: dict[str, int]) -> list[list[int]]:
+    request = Request(parse(lines), Ledger(dict.fromkeys(NEAR + FAR, 0) | balances, **limits))
     list(request.read())
     waves = []
     while runs := request.release(len(request.transfers)):
@@ -197,7 +216,39 @@ def test_the_accounts_are_in_the_partitions_that_these_tests_assume() -> None:
 def test_only_transfers_whose_order_matters_wait(
     lines: str, balances: dict[str, int], waves: list[list[int]]
 ) -> None:
-    assert waves_of(lines, SLOTS, **balances) == waves
+    assert waves_of(lines, balances) == waves
+
+
+@pytest.mark.parametrize(
+    ("lines", "limits", "waves"),
+    [
+        pytest.param("ac1 ab1 ag1", {"allowances": {"a": 3}}, [[0, 1, 2]], id="enough allowance"),
+        pytest.param("ac1 ab1 ag1", {"allowances": {"a": 2}}, [[0, 1], [2]], id="too little"),
+        pytest.param(
+            "ca5 ac2 ab2", {"allowances": {"a": 1}}, [[0], [1], [2]], id="credits add none"
+        ),
+        pytest.param("ab1 ab1 cb1", {"maximums": {"b": 3}}, [[0, 1, 2]], id="enough room"),
+        pytest.param("ab1 ab1", {"maximums": {"b": 1}}, [[0], [1]], id="a payee that fills up"),
+        pytest.param("ac1 ab1 ag1", {"maximums": {"a": 0}}, [[0, 1, 2]], id="a full payer"),
+        pytest.param("ac1 ab1 ca2", {"maximums": {"a": 9}}, [[0, 1], [2]], id="debits make room"),
+    ],
+)
+def test_limits_make_transfers_wait_only_if_they_may_be_reached(
+    lines: str, limits: dict[str, dict[str, int]], waves: list[list[int]]
+) -> None:
+    assert waves_of(lines, {"a": 9, "c": 9}, **limits) == waves
+
+
+def test_credits_first_make_up_for_what_an_account_is_below_its_limit() -> None:
+    assert waves_of("ca6 ac1 ab1", {"a": -5, "c": 6}) == [[0], [1], [2]]
+
+
+def test_a_retry_does_not_use_the_room_of_a_debit_that_may_come_back() -> None:
+    transfers, ledger = parse("ab5 da5"), Ledger({"a": 5, "d": 5}, {"a": 5})
+    request = Request(transfers, ledger)
+    assert ledger.debit(transfers[0]) is None
+    list(request.read())
+    assert request.release(100) == [[0]]
 
 
 def test_the_default_protocol_takes_a_payroll_in_one_frame_even_if_it_runs_short() -> None:
@@ -222,12 +273,14 @@ def test_a_pending_transfer_holds_back_a_long_chain_but_nothing_else() -> None:
 
 accounts = st.sampled_from("abecdx")
 amounts = st.integers(1, 6) | st.integers(1, 6) | st.sampled_from([2**61, 2**62, AMOUNT_MINOR_MAX])
-funds = st.integers(0, 12) | st.integers(0, 12) | st.integers(-6, 0).map(AMOUNT_MINOR_MAX.__add__)
+funds = st.integers(0, 12) | st.integers(-6, 12) | st.integers(-6, 0).map(AMOUNT_MINOR_MAX.__add__)
+some_limits = st.dictionaries(st.sampled_from("abecd"), st.integers(0, 18))
 
 
 @given(
     lines=st.lists(st.tuples(accounts, accounts, amounts, st.integers(0, 9)), min_size=1),
     balances=st.fixed_dictionaries(dict.fromkeys("abecd", funds)),
+    limits=st.tuples(some_limits, some_limits),
     partition_count=st.integers(1, 4),
     protocol=st.sampled_from([Coordination.CHOREOGRAPHY, Coordination.TCC]),
     seed=st.integers(),
@@ -235,6 +288,8 @@ funds = st.integers(0, 12) | st.integers(0, 12) | st.integers(-6, 0).map(AMOUNT_
 def test_any_schedule_and_any_retries_give_the_serial_outcomes(
     lines: list[tuple[str, str, int, int]],
     balances: dict[str, int],
+    limits: tuple[dict[str, int], dict[str, int]],
+    *,
     partition_count: int,
     protocol: Coordination,
     seed: int,
@@ -243,7 +298,7 @@ def test_any_schedule_and_any_retries_give_the_serial_outcomes(
         Transfer(payer, payee, amount, "USD", f"t{index}" if key else "again")
         for index, (payer, payee, amount, key) in enumerate(lines)
     ]
-    serial, ledger, random = Ledger(balances), Ledger(balances), Random(seed)
+    serial, ledger, random = Ledger(balances, *limits), Ledger(balances, *limits), Random(seed)
     expected = [*map(serial.decide, transfers)]
     for steps in (random.randrange(20), random.randrange(40), 10**6):
         request = Request(transfers, ledger, SlotMap(partition_count), protocol)

@@ -18,6 +18,7 @@ from proxy.http.files import read_files
 from proxy.http.openapi import describe
 from proxy.problems import ALL_KINDS, BY_REJECTION
 from proxy.requests.fields import FIELD_ERRORS, JSON_RULES, RULES
+from proxy.requests.schemas import SpendingLimitRequest
 from tests.proxy.conftest import Wallet
 
 DOCUMENT: dict[str, Any] = orjson.loads(orjson.dumps(describe(SECTIONS)))
@@ -140,7 +141,8 @@ def test_operation_ids_are_unique_and_start_with_a_verb() -> None:
 
 
 def test_every_field_of_every_endpoint_has_a_rule() -> None:
-    assert {field.name for field in FIELDS} == {*RULES, *JSON_RULES}
+    nested = SpendingLimitRequest.__struct_fields__
+    assert {*(field.name for field in FIELDS), *nested} == {*RULES, *JSON_RULES}
 
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=lambda endpoint: endpoint.name)

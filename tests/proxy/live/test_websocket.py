@@ -44,6 +44,8 @@ async def test_a_subscription_sends_the_current_state_and_then_every_change(
         "held": "0.00",
         "available": "0.00",
         "overdraft_limit": "0.00",
+        "max_balance": None,
+        "spending_limit": None,
         "owner": "",
         "status": "open",
         "partition": 0,
