@@ -5,19 +5,19 @@ import re
 import sys
 from collections import Counter
 from io import BytesIO, StringIO
-from typing import IO, Final
+from typing import IO, Any, Final
 
 import click
 
 from ewallet.cli.escaping import escape_line, json_line
-from ewallet.cli.payment_file.columns import InvalidFileError, listed
+from ewallet.cli.payment_file.columns import InvalidFileError, listed, quoted
 from ewallet.cli.payment_file.csv_reader import detect_encoding
 from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, Wallet
 from ewallet.cli.transfer_file import InvalidFileExit
 from ewallet_client.errors import describe_problem
 
 _REQUIRED: Final = frozenset({"account_id", "currency"})
-_COLUMNS: Final = _REQUIRED | {"overdraft_limit", "owner"}
+_COLUMNS: Final = _REQUIRED | {"overdraft_limit", "owner", "max_balance", "spending_limit"}
 _PENDING: Final = "The outcome is not known yet. Run the command again."
 
 
@@ -49,7 +49,7 @@ def open_file(wallet: Wallet, source: IO[bytes]) -> None:
     sys.exit(EXIT_UNKNOWN_OUTCOME if counts["pending"] else int(counts["rejected"] > 0))
 
 
-def read_accounts(data: bytes) -> dict[int, dict[str, str]]:
+def read_accounts(data: bytes) -> dict[int, dict[str, Any]]:
     """Return the accounts by line number, without empty cells. The wallet validates their values.
 
     Raise InvalidFileError if a value could end up in the wrong field, or be ignored.
@@ -71,9 +71,10 @@ def read_accounts(data: bytes) -> dict[int, dict[str, str]]:
     if len(set(names)) < len(names) or not _REQUIRED <= set(names) <= _COLUMNS:
         raise InvalidFileError(
             f"The header has {listed(names)}. It needs account_id and currency, may have"
-            " overdraft_limit and owner, and can't have other or repeated columns."
+            " overdraft_limit, owner, max_balance and spending_limit, and can't have other or"
+            " repeated columns."
         )
-    accounts = {}
+    accounts: dict[int, dict[str, Any]] = {}
     for number, cells in rows[1:]:
         if len(cells) != len(names):
             raise InvalidFileError(
@@ -82,4 +83,17 @@ def read_accounts(data: bytes) -> dict[int, dict[str, str]]:
             )
         pairs = zip(names, map(str.strip, cells), strict=True)
         accounts[number] = {name: cell for name, cell in pairs if cell}
+        if limit := accounts[number].get("spending_limit"):
+            try:
+                accounts[number]["spending_limit"] = parse_spending_limit(limit)
+            except ValueError as error:
+                raise InvalidFileError(f"Line {number}: {error}") from error
     return accounts
+
+
+def parse_spending_limit(text: str) -> dict[str, str]:
+    """Return the API's form of a limit such as `300.00/day`. Raise ValueError."""
+    amount, _, per = text.partition("/")
+    if per not in {"day", "month"}:
+        raise ValueError(f"{quoted(text)} is not a spending limit such as 300.00/day or 900/month.")
+    return {"amount": amount, "per": per}

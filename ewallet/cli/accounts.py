@@ -6,16 +6,37 @@ from typing import IO, Any
 
 import click
 
-from ewallet.cli.account_file import open_file
+from ewallet.cli.account_file import open_file, parse_spending_limit
 from ewallet.cli.escaping import escape_line, json_line
-from ewallet.cli.options import CONSISTENCY, IDENTIFIER
+from ewallet.cli.options import CONSISTENCY, IDENTIFIER, Function
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
-from ewallet_client import AsyncWalletClient
+from ewallet_client import NO_LIMIT, AsyncWalletClient
 from ewallet_client.types import AccountOpened, AccountUpdate
 from proxy.requests.fields import STATUSES
 
 AMOUNT_WIDTH = 12
+
+
+def _limit_options(command: Function) -> Function:
+    """Add --max-balance and --spending-limit to a command."""
+
+    def limit(parse: Callable[[str], object]) -> Callable[[str], object]:
+        return lambda text: NO_LIMIT if text == "none" else parse(text)
+
+    max_balance = click.option(
+        "--max-balance",
+        type=limit(str),
+        metavar="AMOUNT",
+        help="Reject credits that would exceed this balance, such as 1000.00, or none.",
+    )
+    spending_limit = click.option(
+        "--spending-limit",
+        type=limit(parse_spending_limit),
+        metavar="AMOUNT/PERIOD",
+        help="What it may spend per UTC day or month, such as 300.00/day, or none.",
+    )
+    return max_balance(spending_limit(command))
 
 
 @click.group()
@@ -28,6 +49,7 @@ def accounts() -> None:
 @click.option("--currency", help="ISO 4217 code such as USD, or the code of a custom asset.")
 @click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
 @click.option("--owner", help="Name of the client that may pay from it. Defaults to you.")
+@_limit_options
 @click.option(
     "--file",
     "files",
@@ -35,7 +57,7 @@ def accounts() -> None:
     multiple=True,  # otherwise click would silently drop all but the last
     help=(
         "Open the accounts in a CSV file instead, or - for stdin. Its columns are account_id,"
-        " currency and, optionally, overdraft_limit and owner."
+        " currency and, optionally, overdraft_limit, owner, max_balance and spending_limit."
     ),
 )
 @wallet_options
@@ -88,9 +110,10 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
     type=click.Choice(list(STATUSES)),
     help="A frozen account cannot pay; a closed one can neither pay nor receive.",
 )
+@_limit_options
 @wallet_options
 def change_account(wallet: Wallet, **settings: Any) -> None:
-    """Change the settings of account ID. Omitted options keep their values.
+    """Change the settings of account ID. Omitted options keep their values; none removes a limit.
 
     Exit code 75 means that the outcome is unknown. Check the account before you run the command
     again, which could undo someone else's later change.

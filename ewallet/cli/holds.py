@@ -11,7 +11,7 @@ from ewallet_client.types import Hold
 
 HOLD_FIELDS: Final = (
     *("hold_id", "status", "amount", "currency", "placed_at", "expires_at"),
-    *("captured_amount", "transaction_id", "reference"),
+    *("captured_amount", "transaction_id", "replaces", "replaced_by", "reference"),
 )
 
 _ACCOUNT: Final = click.argument("account_id", metavar="ACCOUNT", type=IDENTIFIER)
@@ -33,6 +33,9 @@ def holds() -> None:
 @click.option("--currency", help="Reject the hold unless the account is in this currency.")
 @click.option("--expires-at", help="Release the funds at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--reference", help="Up to 140 characters that say what the hold is for.")
+@click.option(
+    "--replaces", type=IDENTIFIER, help="Void this open hold in the same step, or change nothing."
+)
 @wallet_options
 def place_hold(wallet: Wallet, **hold: Any) -> None:
     """Reserve AMOUNT, such as 10.50, on ACCOUNT. The command is idempotent."""

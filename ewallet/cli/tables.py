@@ -8,7 +8,14 @@ from ewallet.cli.escaping import escape_line
 ACCOUNT_FIELDS: Final = (
     *("account_id", "currency", "balance", "held", "available", "overdraft_limit"),
     *("owner", "status", "partition", "sequence", "as_of"),
+    *("max_balance", "spending_limit", "spent"),
 )
+
+_RARE_FIELDS: Final = frozenset(
+    {"max_balance", "spending_limit", "spent", "replaces", "replaced_by"}
+    | {"refund_of", "force", "requested_amount"}
+)
+"""Fields that get a column only if some row has a value."""
 
 
 def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -31,6 +38,12 @@ def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str
 
 def render_documents(fields: Sequence[str], documents: Iterable[Mapping[str, object]]) -> str:
     """Return a table of JSON documents with a column for each of the fields."""
+    documents = list(documents)
+    fields = [
+        field
+        for field in fields
+        if field not in _RARE_FIELDS or any(document.get(field) for document in documents)
+    ]
     rows = [[document.get(field) for field in fields] for document in documents]
     return render_table([field.replace("_", " ") for field in fields], rows)
 
@@ -48,6 +61,8 @@ def _is_number_column(rows: Sequence[Sequence[object]], column: int) -> bool:
 
 
 def _text(cell: object) -> str:
+    if isinstance(cell, Mapping):  # such as 300.00/day
+        cell = "/".join(map(str, cell.values()))
     return "-" if cell is None else escape_line(str(cell))
 
 

@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Callable
+from decimal import Decimal
 from typing import IO, Any, Final
 
 import click
@@ -12,16 +13,18 @@ from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import counted, page_text, render_documents
 from ewallet.cli.transfer_file import FileOptions, transfer_file
-from ewallet_client.types import TransferPage, UnfinishedTransfers
+from ewallet_client.types import RefundOf, TransferPage, UnfinishedTransfers
 
 STEP_FIELDS: Final = ("name", "partition", "sequence", "at", "code")
 
 LIST_FIELDS: Final = (
     *("at", "status", "code", "from_account_id", "to_account_id", "amount", "currency"),
-    *("transaction_id", "reference"),
+    *("transaction_id", "refund_of", "force", "requested_amount", "reference"),
 )
 
 LEG_FIELDS: Final = ("from_account_id", "to_account_id", "amount", "currency", "reference")
+
+REFUNDS_FIELDS: Final = ("from_account_id", "to_account_id", "amount", "currency", "refunded")
 
 UNFINISHED_FIELDS: Final = (
     *("transaction_id", "from_account_id", "to_account_id", "amount", "currency"),
@@ -45,6 +48,12 @@ _TRANSACTION_ID: Final = _single_option(
 )
 _REFERENCE: Final = _single_option(
     "--reference", help="Up to 140 characters, shown on the statements."
+)
+_REFUND_OF: Final = _single_option(
+    "--refund-of",
+    type=(IDENTIFIER, IDENTIFIER),
+    metavar="PAYER TRANSACTION_ID",
+    help="Refund this payment. All its refunds together return at most what it paid.",
 )
 
 
@@ -94,6 +103,13 @@ _REFERENCE: Final = _single_option(
 @_TRANSACTION_ID
 @_REFERENCE
 @_single_option("--hold-id", type=IDENTIFIER, help="Capture this hold of the payer.")
+@_REFUND_OF
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Debit FROM despite its funds, a freeze or its spending limit, as for a chargeback.",
+)
+@click.option("--up-to", is_flag=True, help="Pay as much of AMOUNT as FROM can.")
 @setting(
     "--coordination",
     type=COORDINATION,
@@ -131,6 +147,7 @@ def transfer(
     if order["currency"] is None:  # the last argument
         raise click.UsageError("Missing argument: give FROM TO AMOUNT CURRENCY, or --file.")
     order["transaction_id"] = order["transaction_id"] or _new_transaction_id()
+    order["refund_of"] = _original(order["refund_of"])
     given: dict[str, Any] = {**order, "coordination": coordination}
     wallet.show(lambda client: client.transfer(**given), transfer_text)
 
@@ -148,6 +165,7 @@ def transfer(
 @_TRANSACTION_ID
 @_REFERENCE
 @_single_option("--hold-id", type=IDENTIFIER, help="Capture this hold of the first payer.")
+@_REFUND_OF
 @wallet_options
 def transaction(
     wallet: Wallet,
@@ -155,7 +173,7 @@ def transaction(
     legs: tuple[tuple[str, ...], ...],
     transaction_id: str | None,
     reference: str | None,
-    hold_id: str | None,
+    **terms: Any,
 ) -> None:
     """Make several transfers atomically: all of them, or none.
 
@@ -164,7 +182,12 @@ def transaction(
     """
     parts: list[Any] = [dict(zip(LEG_FIELDS, (*leg, reference), strict=True)) for leg in legs]
     key = transaction_id or _new_transaction_id()
-    wallet.show(lambda client: client.transaction(parts, key, hold_id=hold_id), transfer_text)
+    terms["refund_of"] = _original(terms["refund_of"])
+    wallet.show(lambda client: client.transaction(parts, key, **terms), transfer_text)
+
+
+def _original(key: tuple[str, str] | None) -> RefundOf | None:
+    return None if key is None else {"from_account_id": key[0], "transaction_id": key[1]}
 
 
 def _new_transaction_id() -> str:
@@ -223,7 +246,7 @@ def transfer_text(found: Any) -> str:
     """
     reason = f" ({found['code']})" if "code" in found else ""
     balance = f", new balance {found['balance']}" if "balance" in found else ""
-    hold = f", hold {found['hold_id']}" if "hold_id" in found else ""
+    terms = _terms_text(found)
     reference = f", reference: {escape_line(found['reference'])}" if found.get("reference") else ""
     at = found.get("completed_at") or found.get("rejected_at") or found["started_at"]
     where = f"partition {found['partition']}, sequence {found['sequence']}, {at}"
@@ -231,15 +254,33 @@ def transfer_text(found: Any) -> str:
         legs = [{"leg": index, **leg} for index, leg in enumerate(found["transfers"])]
         failed = f" at leg {found['leg']}" if found.get("leg") is not None else ""
         table = render_documents(("leg", *LEG_FIELDS), legs)
+        if any(Decimal(each["refunded"]) for each in found.get("refunds", ())):
+            table += f"\n\n{render_documents(REFUNDS_FIELDS, found['refunds'])}"
         count = counted(len(legs), "transfer")
-        return f"{found['status']}{reason}{failed}: {count}{hold} ({where})\n{table}"
+        return f"{found['status']}{reason}{failed}: {count}{terms} ({where})\n{table}"
     text = (
         f"{found['status']}{reason}: {found['amount']} {found['currency']} from "
-        f"{found['from_account_id']} to {found['to_account_id']}{hold}{balance} ({where}, "
+        f"{found['from_account_id']} to {found['to_account_id']}{terms}{balance} ({where}, "
         f"coordination {found['coordination']}){reference}"
     )
     steps = found.get("steps")
     return f"{text}\n{render_documents(STEP_FIELDS, steps)}" if steps else text
+
+
+def _terms_text(found: Any) -> str:
+    """Return what sets a payment apart from an ordinary one, as clauses that start with a comma."""
+    clauses = []
+    if "hold_id" in found:
+        clauses.append(f"hold {found['hold_id']}")
+    if original := found.get("refund_of"):
+        clauses.append(f"refund of {original['from_account_id']}/{original['transaction_id']}")
+    if found.get("force"):
+        clauses.append("forced")
+    if "requested_amount" in found:
+        clauses.append(f"up to {found['requested_amount']}")
+    if Decimal(found.get("refunded", 0)):
+        clauses.append(f"{found['refunded']} refunded")
+    return "".join(f", {clause}" for clause in clauses)
 
 
 @transfers.command("unfinished")

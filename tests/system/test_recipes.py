@@ -7,6 +7,7 @@ from typing import Final
 
 import pytest
 
+from ewallet_client import WalletClient
 from tests.system.embedded_stack import Stack
 
 ROOT: Final = Path(__file__).parents[2]
@@ -24,24 +25,38 @@ OUTPUTS: Final = {
         "captured: balance 26.50, available 26.50",
         "hold_voided: balance 26.50, available 26.50",
     ],
-    "refund": [
-        "refunded: buyer 60.00, seller 38.80, fees 1.20",
-        "refunded again: buyer 60.00, seller 38.80, fees 1.20",
+    "partial_refund": ["claim-2: refund_exceeded", "buyer 70.00", "seller 29.10", "fees 0.90"],
+    "chargeback": ["order-2: insufficient_funds", "available -40.00"],
+    "tip": ["order-1 25.00", "order-1 25.00", "order-2 20.00", "available 2.00"],
+    "promotional_credit": [
+        *("order-1 declined", "order-2 paid", "order-2 paid", "order-3 paid"),
+        *("promo 0.00", "cash 10.00", "shop 15.00"),
+    ],
+    "nightly_payout": [
+        *("3 February: 70.00", "3 February: 70.00", "4 February: 25.00", "5 February: 0.00"),
+        "seller 0.00",
     ],
     "exchange": ["quote-2: insufficient_funds in leg 0", "10.00 USD", "70000 KRW"],
     "reconciliation": ["discrepancies: []", "the shop closed with 30.00"],
 }
 
+SHOW_PASSING_STATES: Final = {"authorise_and_capture", "reconciliation"}
+"""These print balances on the way, which a second run no longer sees."""
+
 
 @pytest.mark.server
 @pytest.mark.xdist_group("running wallet")
 @pytest.mark.parametrize("name", OUTPUTS)
-def test_a_recipe_moves_the_money_that_it_promises(
+def test_a_recipe_moves_the_money_that_it_promises_once(
     wallet: Stack, name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("EWALLET_URL", wallet.url)
-    runpy.run_path(str(RECIPES / f"{name}.py"), run_name="__main__")
+    program = runpy.run_path(str(RECIPES / f"{name}.py"), run_name="__main__")
     assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
+    if name not in SHOW_PASSING_STATES:
+        with WalletClient(wallet.url) as client:
+            program["main"](client)  # on the same accounts
+        assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
 
 
 def test_the_guide_quotes_every_recipe_verbatim() -> None:

@@ -1,10 +1,10 @@
 /** Sending any number of transfers or openings in batches, each until its items have outcomes. */
 
-import { WalletError } from "./errors.js";
+import { WalletError, invalidRequest } from "./errors.js";
 import { Backoff } from "./retries.js";
 import { parseJson } from "./transport.js";
 import type { Transport, Write } from "./transport.js";
-import type { TransferOutcome } from "./types.js";
+import type { TransferOutcome, TransferRequest } from "./types.js";
 
 /** So many of the largest valid transfers fit into the 4 MiB of a JSON batch. */
 const BATCH_ITEMS_MAX = 4_000;
@@ -14,10 +14,13 @@ const RATE_LIMIT_WAITS_MAX = 10;
 
 const STATUSES = ["completed", "rejected", "pending"];
 
+const TERMS = ["refund_of", "force", "up_to"];
+
 type Outcome = Omit<TransferOutcome, "transaction_id">;
 
 /**
  * Return the outcomes of all items in order. `pending` makes the outcome of one that has none yet.
+ * It is called for every item before anything is sent.
  *
  * The wallet keeps the order only within a request, so no batch is sent while an earlier one has
  * pending items. Only the first request can throw. After it money may have moved, so a failure must
@@ -53,6 +56,16 @@ export async function sendBatches<Item, Result extends Outcome>(
     for (const { outcome } of rows) if (outcome.status === "pending") Object.assign(outcome, why);
   }
   return rows.map((row) => row.outcome);
+}
+
+/** Throw RejectedError if a transfer has terms that only a single one may have. */
+export function checkNoTerms(transfer: TransferRequest): void {
+  const name = TERMS.find((each) => each in transfer);
+  if (name === undefined) return;
+  const id = JSON.stringify(transfer.transaction_id);
+  throw invalidRequest(
+    `The transfer ${id} has the field ${name}, which batches lack. Send it on its own, or remove the field.`,
+  );
 }
 
 /** Return a parser of one outcome per item. */

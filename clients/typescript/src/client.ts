@@ -1,6 +1,6 @@
 /** The client: one method per task. Requests and results are the API's JSON documents. */
 
-import { sendBatches } from "./batches.js";
+import { checkNoTerms, sendBatches } from "./batches.js";
 import { checkedId } from "./errors.js";
 import { subscribe } from "./subscription.js";
 import { Transport, documentWith } from "./transport.js";
@@ -45,7 +45,8 @@ export class WalletClient {
   }
 
   /**
-   * Change an account's owner, overdraft limit or status. Omitted fields stay as they are.
+   * Change an account's settings. Omitted fields stay as they are, and `null` removes the
+   * `max_balance` or the `spending_limit`.
    *
    * A change has no idempotency key, so it is not retried once it may have taken effect. After
    * UnknownOutcomeError, read the account.
@@ -89,7 +90,12 @@ export class WalletClient {
    * Move an amount from one account to another, exactly once.
    *
    * `transaction_id` is the payer's idempotency key: calling again with the same one returns the
-   * first outcome. `hold_id` captures that hold of the payer.
+   * first outcome. Give at most one of these:
+   *
+   * - `hold_id` captures that hold of the payer.
+   * - `refund_of` names a payment. All its refunds together return at most what it paid.
+   * - `force` debits the payer despite its funds, a freeze or its spending limit.
+   * - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
    */
   async transfer(body: T.SingleTransferRequest, options: T.TransferOptions = {}) {
     const write = payment("/wallet/transfer", body, options);
@@ -112,10 +118,13 @@ export class WalletClient {
    * The outcomes are those of making the transfers one after the other, and the deadline applies to
    * each batch. Once the wallet has responded, this throws nothing, even if aborted: a transfer
    * without an outcome is `pending`. Send those again in order, or after UnknownOutcomeError, all.
+   *
+   * If any transfer has `refund_of`, `force` or `up_to`, this throws RejectedError and sends nothing.
    */
   async transferBatch(transfers: Iterable<T.TransferRequest>, options: T.TransferOptions = {}) {
     const write: Write = { options, method: "POST", path: "/wallet/transfers" };
     return sendBatches(this.#transport, write, transfers, (transfer): T.TransferOutcome => {
+      checkNoTerms(transfer);
       return { transaction_id: transfer.transaction_id, status: "pending" };
     });
   }
@@ -144,7 +153,8 @@ export class WalletClient {
    * Reserve an amount until it is captured or voided, or until `expires_at`.
    *
    * `holdId` is the account's idempotency key: calling again with the same arguments reserves
-   * nothing, and returns the hold as it is now, which need not be `open`.
+   * nothing, and returns the hold as it is now, which need not be `open`. `replaces` names an open
+   * hold that is voided in the same step, or stays open if the new one is rejected.
    */
   async placeHold(
     accountId: string,

@@ -37,6 +37,10 @@ const DECISIONS: Record<RejectionCode, true> = {
   hold_exceeded: true,
   expiry_in_past: true,
   too_many_holds: true,
+  spending_limit_exceeded: true,
+  max_balance_exceeded: true,
+  original_not_found: true,
+  refund_exceeded: true,
 };
 
 /**

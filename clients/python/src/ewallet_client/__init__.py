@@ -11,6 +11,7 @@ from ewallet_client._async_client import AsyncWalletClient
 from ewallet_client._batches import ArrowTable
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._sync_client import Subscription, WalletClient
+from ewallet_client._values import NO_LIMIT, NoLimit
 from ewallet_client.errors import (
     RejectedError,
     UnavailableError,
@@ -19,9 +20,11 @@ from ewallet_client.errors import (
 )
 
 __all__ = [
+    "NO_LIMIT",
     "ArrowTable",
     "AsyncSubscription",
     "AsyncWalletClient",
+    "NoLimit",
     "RejectedError",
     "Subscription",
     "UnavailableError",

@@ -17,7 +17,16 @@ from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
-from ewallet_client._values import Amount, amount_text, checked_id, given
+from ewallet_client._values import (
+    NO_LIMIT,
+    Amount,
+    NoLimit,
+    amount_text,
+    checked_id,
+    flags,
+    given,
+    object_of,
+)
 from ewallet_client._watched_accounts import WatchedAccounts
 from ewallet_client.errors import UnavailableError
 from ewallet_client.types import (
@@ -36,6 +45,8 @@ from ewallet_client.types import (
     RecordedPending,
     RecordedRejected,
     RecordedTransaction,
+    RefundOf,
+    SpendingLimitRequest,
     Statement,
     TransactionCompleted,
     TransferCompleted,
@@ -98,19 +109,30 @@ class AsyncWalletClient:
         overdraft_limit: Amount | None = None,
         *,
         owner: str | None = None,
+        max_balance: Amount | None = None,
+        spending_limit: SpendingLimitRequest | None = None,
     ) -> AccountOpened:
-        """Open an account, or confirm that it exists as requested. By default you own it."""
+        """Open an account, or confirm that it exists as requested. By default you own it.
+
+        A credit that would take it above `max_balance` is rejected, and so is a debit or hold above
+        its `spending_limit`, such as {"amount": "300.00", "per": "day"}.
+        """
         limit = None if overdraft_limit is None else amount_text(overdraft_limit)
-        body = _json(currency=currency, overdraft_limit=limit, owner=owner)
+        body = _json(
+            _limits(max_balance, spending_limit),
+            currency=currency,
+            overdraft_limit=limit,
+            owner=owner,
+        )
         request = Write("PUT", _account_path(account_id), body)
         return await self._transport.write(request, document_with("account_id"))
 
     async def open_accounts(self, accounts: NewAccounts) -> list[AccountOutcome]:
         """Open any number of accounts in batches, and return their outcomes in the same order.
 
-        An account is a dict with `account_id`, `currency` and optionally `overdraft_limit` and
-        `owner`. Each is opened or rejected on its own, and `timeout_s` applies to each batch. After
-        an error or a `pending` outcome, call this again with the same accounts.
+        An account is a dict with `account_id`, `currency` and optionally the other arguments of
+        `open_account`. Each is opened or rejected on its own, and `timeout_s` applies to each
+        batch. After an error or a `pending` outcome, call this again with the same accounts.
         """
         outcomes = list[AccountOutcome]()
         for batch in account_batches(accounts):
@@ -137,16 +159,21 @@ class AsyncWalletClient:
         owner: str | None = None,
         overdraft_limit: Amount | None = None,
         status: str | None = None,
+        max_balance: Amount | NoLimit | None = None,
+        spending_limit: SpendingLimitRequest | NoLimit | None = None,
     ) -> AccountState:
         """Change an account's settings. Arguments that are None change nothing.
 
         The status is `open`, `frozen` (can't pay) or `closed` (can neither pay nor receive).
+        NO_LIMIT removes the `max_balance` or the `spending_limit`.
 
         A change has no idempotency key, so it is not retried once it may have taken effect. After
         UnknownOutcomeError, read the account.
         """
         limit = None if overdraft_limit is None else amount_text(overdraft_limit)
-        body = _json(owner=owner, overdraft_limit=limit, status=status)
+        body = _json(
+            _limits(max_balance, spending_limit), owner=owner, overdraft_limit=limit, status=status
+        )
         request = Write("PATCH", _account_path(account_id), body)
         return await self._transport.write(request, document_with("account_id", status))
 
@@ -160,16 +187,27 @@ class AsyncWalletClient:
         *,
         reference: str | None = None,
         hold_id: str | None = None,
+        refund_of: RefundOf | None = None,
+        force: bool = False,
+        up_to: bool = False,
         coordination: str | None = None,
     ) -> TransferCompleted:
         """Move an amount, such as "10.50", from one account to another, exactly once.
 
         `transaction_id` is the payer's idempotency key: calling again with the same one returns the
-        first outcome. `reference` is up to 140 characters for both statements. `hold_id` captures
-        that hold of the payer. `coordination` selects the cross-partition commit protocol; None
-        leaves that to the wallet.
+        first outcome. `reference` is up to 140 characters for both statements. `coordination`
+        selects the cross-partition commit protocol; None leaves that to the wallet.
+
+        Give at most one of these:
+
+        - `hold_id` captures that hold of the payer.
+        - `refund_of` names a payment by its `from_account_id` and `transaction_id`. All its refunds
+          together return at most what it paid.
+        - `force` debits the payer despite its funds, a freeze or its spending limit.
+        - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
         """
         body = _json(
+            _refund(refund_of) | flags(force=force, up_to=up_to),
             from_account_id=from_account_id,
             to_account_id=to_account_id,
             amount=amount_text(amount),
@@ -182,18 +220,23 @@ class AsyncWalletClient:
         return await self._transport.write(request, document_with("transaction_id", "completed"))
 
     async def transaction(
-        self, transfers: Sequence[LegRequest], transaction_id: str, *, hold_id: str | None = None
+        self,
+        transfers: Sequence[LegRequest],
+        transaction_id: str,
+        *,
+        hold_id: str | None = None,
+        refund_of: RefundOf | None = None,
     ) -> TransactionCompleted:
         """Make 1 to 16 transfers atomically and exactly once: all of them happen, or none does.
 
         A transfer is a dict with `from_account_id`, `to_account_id`, `amount`, `currency` and
         optionally `reference`. `transaction_id` is the idempotency key of every payer: calling
         again with the same transfers, in the same order, returns the first outcome. `hold_id`
-        captures that hold of the first payer. The `leg` of a RejectedError is the index of the
-        transfer that failed.
+        captures that hold of the first payer, and `refund_of` makes this a refund, as in
+        `transfer`. The `leg` of a RejectedError is the index of the transfer that failed.
         """
-        names = given({"transaction_id": transaction_id, "hold_id": hold_id})
-        body = msgspec.json.encode({**names, "transfers": [_leg(each) for each in transfers]})
+        legs = {"transfers": [object_of("A transfer", each) for each in transfers]}
+        body = _json(legs | _refund(refund_of), transaction_id=transaction_id, hold_id=hold_id)
         request = Write("POST", "/wallet/transactions", body)
         return await self._transport.write(request, document_with("transaction_id", "completed"))
 
@@ -206,19 +249,23 @@ class AsyncWalletClient:
         currency: str | None = None,
         expires_at: str | None = None,
         reference: str | None = None,
+        replaces: str | None = None,
     ) -> Hold:
         """Reserve an amount until it is captured or voided, or until `expires_at` (RFC 3339).
 
         `hold_id` is the account's idempotency key: calling again with the same arguments reserves
         nothing, and returns the hold as it is now, which need not be `open`. To capture the hold,
         pass its id to `transfer` or `transaction`. With `currency`, the hold is rejected unless the
-        account is in that currency.
+        account is in that currency. `replaces` names an open hold that is voided in the same step,
+        or stays open if the new one is rejected.
         """
         body = _json(
+            {},
             amount=amount_text(amount),
             currency=currency,
             expires_at=expires_at,
             reference=reference,
+            replaces=replaces,
         )
         request = Write("PUT", _hold_path(account_id, hold_id), body)
         return await self._transport.write(request, document_with("hold_id"))
@@ -264,6 +311,9 @@ class AsyncWalletClient:
         batch that is rejected as a whole raises RejectedError: the outcomes yielded so far stand,
         and no other transfer was made. After UnknownOutcomeError, send all transfers without an
         outcome again.
+
+        A batch can't have `refund_of`, `force` or `up_to`. Nothing of a list or table with such a
+        field is sent; a generator stops with RejectedError before the batch that has it.
         """
 
         async def outcomes() -> AsyncIterator[TransferOutcome]:
@@ -451,14 +501,27 @@ async def _whole_statement(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[byte
         raise UnavailableError("The statement is incomplete. Request it again")
 
 
-def _json(**fields: str | None) -> bytes:
-    return msgspec.json.encode(given(fields))
+def _json(values: Mapping[str, object], /, **texts: str | None) -> bytes:
+    """Return a request body with `values` as they are, and the texts that are not None."""
+    return msgspec.json.encode({**given(texts), **values})
 
 
-def _leg(transfer: Mapping[str, Any]) -> dict[str, str]:
-    """Return a transfer of a transaction as strings. The wallet reports missing fields."""
-    amount = transfer.get("amount")
-    return given({**transfer, "amount": None if amount is None else amount_text(amount)})
+def _refund(original: RefundOf | None) -> dict[str, Any]:
+    return {} if original is None else {"refund_of": object_of("refund_of", original)}
+
+
+def _limits(
+    max_balance: Amount | NoLimit | None, spending_limit: SpendingLimitRequest | NoLimit | None
+) -> dict[str, object]:
+    """Return the limits that are given. In a request, null removes a limit."""
+    limits: dict[str, object] = {}
+    if max_balance is not None:
+        limits["max_balance"] = None if max_balance is NO_LIMIT else amount_text(max_balance)
+    if spending_limit is not None:
+        limits["spending_limit"] = (
+            None if spending_limit is NO_LIMIT else object_of("spending_limit", spending_limit)
+        )
+    return limits
 
 
 def _hold_path(account_id: str, hold_id: str) -> str:

@@ -1,12 +1,14 @@
 """Splits any series of dicts and tables into batches."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from importlib.util import find_spec
 from itertools import groupby
 from typing import Any
 
 from ewallet_client._batches import ArrowTable, Batch, json_batches
+from ewallet_client._columns import TERMS
+from ewallet_client.errors import invalid_request
 
 Transfers = ArrowTable | Iterable[Mapping[str, object] | ArrowTable]
 
@@ -16,8 +18,25 @@ def split(transfers: Transfers) -> Iterator[Batch]:
     items: Iterable[Any] = [transfers] if isinstance(transfers, ArrowTable) else transfers
     # By type, because checking an instance against a protocol is slow.
     is_table: Callable[[type], bool] = cache(lambda kind: issubclass(kind, ArrowTable))
+    if isinstance(items, Sequence):  # it can be read twice, so all of it is checked first
+        for item in items:
+            _check_terms(item)
+    else:
+        items = map(_check_terms, items)
     for are_tables, group in groupby(items, lambda item: is_table(type(item))):
         yield from (_batches_of_tables if are_tables else json_batches)(group)
+
+
+def _check_terms(item: Any) -> Any:
+    """Return an item. Raise RejectedError if it is a dict with a field that batches lack."""
+    if isinstance(item, (dict, Mapping)):  # dict first, which is much faster
+        for name in TERMS:
+            if name in item:
+                raise invalid_request(
+                    f"The transfer {item.get('transaction_id')!r} has the field {name}, but"
+                    f" {TERMS[name]}, or remove the field."
+                )
+    return item
 
 
 def _batches_of_tables(tables: Iterable[ArrowTable]) -> Iterator[Batch]:

@@ -97,8 +97,12 @@ def _is_missing(value: object) -> bool:
     return value is None or (isinstance(value, float) and isnan(value))  # pandas writes NaN
 
 
-def _json_value(field: str, value: object) -> str | None:
+def _json_value(field: str, value: object) -> object:
     """Convert what is unambiguous. The rest, such as a float, is null, which the wallet rejects."""
+    if field == "spending_limit" and isinstance(value, Mapping):
+        return _normalised(value)
+    if field in {"max_balance", "spending_limit"}:  # here null would open it without the limit
+        return _json_value("amount", value) or False
     if field in {"amount", "overdraft_limit"} and not isinstance(value, str):
         return amount_text(value) if isinstance(value, Decimal) else None
     return exact_text(value)

@@ -8,7 +8,19 @@ _CAPTURE: Final = "a batch can't capture holds. Send each capture as a single tr
 _ATOMIC: Final = "a batch is not atomic. Send each transaction on its own"
 _PROTOCOL: Final = "a batch has one commit protocol. Choose it with the option coordination"
 
+TERMS: Final = {
+    "refund_of": "a batch can't link a refund to its payment. Send each refund on its own",
+    "force": "a batch can't force a debit. Send each forced debit as a single transfer",
+    "up_to": "a batch pays only whole amounts. Send each transfer with up_to on its own",
+}
+"""The fields that stop a batch of dicts too, with the reason."""
+
 _UNSUPPORTED: Final = {
+    "refundof": TERMS["refund_of"],
+    "force": TERMS["force"],
+    "forced": TERMS["force"],
+    "upto": TERMS["up_to"],
+    "replaces": "a batch can't replace holds. Place each hold on its own",
     "holdid": _CAPTURE,
     "hold": _CAPTURE,
     "expiresat": "a batch pays at once and can't place holds. Place each hold on its own",
@@ -31,7 +43,8 @@ def problem_of_ignoring(names: Iterable[str], *, has_reference: bool) -> tuple[s
     """Return the first column that must not be ignored, and the rest of a sentence about it."""
     for name in names:
         key = normalised(name)
-        if reason := _UNSUPPORTED.get(key):
+        # A flattened `refund_of` has columns such as `refund_of.transaction_id`.
+        if reason := _UNSUPPORTED.get("refundof" if key.startswith("refundof") else key):
             return name, f"would be ignored, since {reason}, or remove the column"
         # Ignoring a misspelt column would pay without references, and payments can't be amended.
         if not has_reference and _resembles_reference(key):

@@ -60,6 +60,10 @@ DECISIONS: Final = (
     "hold_exceeded",
     "expiry_in_past",
     "too_many_holds",
+    "spending_limit_exceeded",
+    "max_balance_exceeded",
+    "original_not_found",
+    "refund_exceeded",
 )
 """The rejections that a writer gives, after its idempotency check. Any other comes from a proxy or
 from a server in between, and says nothing about earlier attempts.

@@ -4,8 +4,9 @@ import re
 from collections.abc import Mapping
 from datetime import date
 from decimal import Decimal
+from enum import Enum
 from numbers import Integral
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from ewallet_client.errors import invalid_request
@@ -14,6 +15,16 @@ ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
 
 Amount = str | Decimal
 """An amount in the currency's major unit, such as "10.50"."""
+
+
+class NoLimit(Enum):
+    """The type of NO_LIMIT."""
+
+    NO_LIMIT = "NO_LIMIT"
+
+
+NO_LIMIT: Final = NoLimit.NO_LIMIT
+"""Removes a limit in `change_account`, where None leaves it unchanged."""
 
 
 def amount_text(amount: Amount) -> str:
@@ -57,6 +68,25 @@ def text_of(name: str, value: object) -> str:
 def given(fields: Mapping[str, object]) -> dict[str, str]:
     """Return the fields that are not None, as text. Raise TypeError like `text_of`."""
     return {name: text_of(name, value) for name, value in fields.items() if value is not None}
+
+
+def object_of(name: str, fields: Mapping[str, Any]) -> dict[str, str]:
+    """Return a nested object of a request as strings. The wallet reports missing or unknown fields.
+
+    Raise TypeError if it is no mapping, or like `amount_text` and `text_of`.
+    """
+    if not hasattr(fields, "get"):
+        raise TypeError(f"{name} must be a dict, not {type(fields).__name__}.")
+    amount = fields.get("amount")
+    return given({**fields, "amount": None if amount is None else amount_text(amount)})
+
+
+def flags(**values: bool) -> dict[str, bool]:
+    """Return the flags that are set. Raise TypeError for another type: "false" would be truthy."""
+    for name, value in values.items():
+        if type(value) is not bool:
+            raise TypeError(f"{name} must be True or False, not {type(value).__name__}.")
+    return {name: True for name, value in values.items() if value}
 
 
 def checked_id(name: str, value: object) -> str:

@@ -31,6 +31,27 @@ class Problem(TypedDict):
     errors: NotRequired[list[FieldProblem]]
 
 
+class SpendingLimitRequest(TypedDict):
+    """A spending limit that you set."""
+
+    amount: str | Decimal
+    per: Literal["day", "month"]
+
+
+class SpendingLimit(TypedDict):
+    """What an account may spend in each UTC day or month."""
+
+    amount: str
+    per: Literal["day", "month"]
+
+
+class RefundOf(TypedDict):
+    """The payment that a refund returns money of: its (first) payer, and its transaction id."""
+
+    from_account_id: str
+    transaction_id: str
+
+
 class AccountOpened(TypedDict):
     """An account as it was opened."""
 

@@ -1,0 +1,42 @@
+"""Nightly payout: pay out whatever a seller has available, once for each day.
+
+Start a wallet (`make up`), then run this file. EWALLET_URL names a wallet elsewhere.
+"""
+
+import os
+from datetime import date
+from uuid import uuid4
+
+from ewallet_client import RejectedError, WalletClient
+
+RUN = uuid4().hex[:8]  # every run opens accounts of its own
+BANK, SELLER = (f"{name}-{RUN}" for name in ("bank", "seller"))
+
+
+def pay_out(wallet: WalletClient, seller: str, day: date) -> str:
+    """Move up to 10,000 to the bank's account, and return the amount to wire to the seller."""
+    try:
+        paid = wallet.transfer(seller, BANK, "10000.00", "USD", f"payout-{day}", up_to=True)
+    except RejectedError as error:
+        if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
+            raise
+        return "0.00"
+    return paid["amount"]
+
+
+def main(wallet: WalletClient) -> None:
+    """Run one night's job twice with a sale in between, and then those of two more nights."""
+    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    wallet.open_account(SELLER, "USD")
+    wallet.transfer(BANK, SELLER, "70.00", "USD", "sale-1")
+
+    print("3 February:", pay_out(wallet, SELLER, date(2031, 2, 3)))
+    wallet.transfer(BANK, SELLER, "25.00", "USD", "sale-2")
+    for day in (3, 4, 5):  # the first is a retry: nothing moves
+        print(f"{day} February:", pay_out(wallet, SELLER, date(2031, 2, day)))
+    print("seller", wallet.account(SELLER)["balance"])
+
+
+if __name__ == "__main__":
+    with WalletClient(os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")) as client:
+        main(client)

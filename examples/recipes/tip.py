@@ -1,0 +1,44 @@
+"""Tip: raise an order's hold by the tip, without ever letting go of the price.
+
+Start a wallet (`make up`), then run this file. EWALLET_URL names a wallet elsewhere.
+"""
+
+import os
+from decimal import Decimal
+from uuid import uuid4
+
+from ewallet_client import RejectedError, WalletClient
+
+RUN = uuid4().hex[:8]  # every run opens accounts of its own
+BANK, DINER, COURIER = (f"{name}-{RUN}" for name in ("bank", "diner", "courier"))
+
+
+def pay_with_tip(wallet: WalletClient, order_id: str, price: Decimal, tip: Decimal) -> str:
+    """Capture the order's hold, with the tip if the diner can afford it. Return the amount paid."""
+    hold_id, total = f"{order_id}-tip", price + tip
+    try:
+        wallet.place_hold(DINER, hold_id, total, replaces=order_id)
+    except RejectedError as error:
+        if error.code not in {"insufficient_funds", "spending_limit_exceeded"}:
+            raise
+        hold_id, total = order_id, price  # the first hold is still open
+    return wallet.transfer(DINER, COURIER, total, "USD", order_id, hold_id=hold_id)["amount"]
+
+
+def main(wallet: WalletClient) -> None:
+    """Tip on two orders of 20. The diner has 47, which is enough for one of the tips."""
+    wallet.open_account(BANK, "USD", overdraft_limit="1000.00")
+    for account_id in (DINER, COURIER):
+        wallet.open_account(account_id, "USD")
+    wallet.transfer(BANK, DINER, "47.00", "USD", "top-up-1")
+    for order_id in ("order-1", "order-2"):
+        wallet.place_hold(DINER, order_id, "20.00")
+
+    for order_id in ("order-1", "order-1", "order-2"):  # the second is a retry: nothing moves
+        print(order_id, pay_with_tip(wallet, order_id, Decimal("20.00"), tip=Decimal("5.00")))
+    print("available", wallet.account(DINER)["available"])
+
+
+if __name__ == "__main__":
+    with WalletClient(os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")) as client:
+        main(client)
