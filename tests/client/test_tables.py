@@ -107,6 +107,8 @@ async def test_empty_input_has_no_outcomes_and_needs_no_wallet() -> None:
             assert await send(nowhere, empty) == []
 
 
+PLAIN = table(amount_minor=None, amount=["1", "1"]).to_pylist()[0]
+
 UNUSABLE = {
     "amount_minor is of type double": table(amount_minor=[1050.0, 100.0]),
     "amount is of type double": table(amount_minor=None, amount=[10.5, 1.0]),
@@ -121,12 +123,19 @@ UNUSABLE = {
     "referance looks like 'reference'": table(referance=["May", "May"]),
     "Payment Ref.* looks like": table(**{"Payment Reference": ["May", "May"]}),
     "hold_id would be ignored, since a batch can't capture": table(hold_id=["ride", None]),
+    "refund_of would be ignored": table(refund_of=[{"transaction_id": "1"}, None]),
+    "refund_of.transaction_id would be": table(**{"refund_of.transaction_id": ["1", None]}),
+    "Force would be ignored": table(Force=[False, True]),
+    "up_to would be ignored": table(up_to=[False, True]),
+    "'4001' has the field up_to": [*[PLAIN] * 4_000, {"transaction_id": "4001", "up_to": True}],
+    "has the field force": (PLAIN, {**PLAIN, "force": None}),
+    "has the field refund_of": iter([PLAIN, {**PLAIN, "refund_of": {"transaction_id": "1"}}]),
     "holdId would be ignored": table(amount_minor=None, amount=["1", "1"], holdId=["a", "b"]),
 }
 
 
 @pytest.mark.parametrize("reason", UNUSABLE)
-async def test_an_unusable_table_is_rejected_before_anything_is_sent(reason: str) -> None:
+async def test_an_unusable_table_or_list_is_rejected_before_anything_is_sent(reason: str) -> None:
     async with AsyncWalletClient("http://127.0.0.1:9") as nowhere:
         with pytest.raises(RejectedError, match=reason) as rejected:
             await send(nowhere, UNUSABLE[reason])

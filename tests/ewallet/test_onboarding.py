@@ -71,6 +71,7 @@ async def test_a_malformed_file_opens_nothing(wallet: Wallet) -> None:
         "account_id,currency,ownr\nann,USD,shop\n",
         "account_id,currency,currency\nann,USD,EUR\n",
         "account_id,currency,overdraft_limit\nann,USD,0\nbob,USD,1,000\n",
+        "account_id,currency,spending_limit\nann,USD,9/day\nbob,USD,9\n",
         'account_id,currency\nann,USD\n"bob,USD\n',
     ):
         result = await run(wallet, "accounts open --file -", text)

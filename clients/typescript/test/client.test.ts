@@ -212,3 +212,37 @@ test("a subscription uses the caller's WebSocket, and no error quotes its key", 
   const expected = { code: "unauthenticated", message: /^(?!.*sec)/ };
   await assert.rejects(clientOf(WALLET_URL, { key: "sec,ret" }).subscribe([payee]).next(), expected);
 });
+
+test("refunds stop at the payment, and a forced debit passes the funds check", async () => {
+  const { payer, payee, payment } = await twoAccounts();
+  await wallet.transfer(payment("t", "12.00"));
+  const back = (id: string, amount: string) => {
+    return { ...payment(id, amount), from_account_id: payee, to_account_id: payer };
+  };
+  const refund_of = { from_account_id: payer, transaction_id: "t" };
+  await wallet.transfer({ ...back("a", "4.00"), refund_of });
+  await assert.rejects(wallet.transfer({ ...back("b", "9.00"), refund_of }), {
+    code: "refund_exceeded",
+  });
+  const swept = await wallet.transfer({ ...back("c", "50.00"), up_to: true });
+  assert.deepEqual([swept.amount, swept.requested_amount], ["8.00", "50.00"]);
+  await wallet.transfer({ ...back("d", "3.00"), force: true });
+  assert.equal(await balanceOf(payee), "-3.00");
+});
+
+test("null removes a limit, and an omitted one stays", async () => {
+  const { payee } = await twoAccounts();
+  const spending_limit = { amount: "5.00", per: "day" } as const;
+  await wallet.changeAccount(payee, { max_balance: "0", spending_limit });
+  const changed = await wallet.changeAccount(payee, { max_balance: null });
+  assert.deepEqual([changed.max_balance, changed.spending_limit], [null, spending_limit]);
+});
+
+test("a batch with a refund, a forced debit or up_to sends nothing", async () => {
+  const { payee, payment } = await twoAccounts();
+  for (const name of ["refund_of", "force", "up_to"]) {
+    const batch = wallet.transferBatch([payment("a"), { ...payment("b"), [name]: true }]);
+    await assert.rejects(batch, { name: "RejectedError", message: new RegExp(`field ${name}`) });
+  }
+  assert.equal(await balanceOf(payee), "0.00");
+});

@@ -1,0 +1,90 @@
+"""Refunds, forced debits, limits and changed holds through the command line and the client."""
+
+import re
+from collections.abc import AsyncIterator
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+from ewallet_client import NO_LIMIT, AsyncWalletClient
+from tests.ewallet.test_onboarding import run
+from tests.proxy.conftest import Wallet, run_wallet
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture
+async def wallet() -> AsyncIterator[Wallet]:
+    async with run_wallet(2) as served:
+        await served.open("bank", overdraft="100.00")
+        yield served
+
+
+async def output(wallet: Wallet, line: str, stdin: str = "") -> str:
+    return (await run(wallet, line, stdin)).output
+
+
+async def test_commands_refund_force_and_pay_what_is_available(wallet: Wallet) -> None:
+    for account_id in ("ann", "bob"):
+        await wallet.open(account_id)
+    await run(wallet, "transfer bank ann 12 USD --transaction-id pay")
+    refund = "transfer ann bank {} USD --refund-of bank pay"
+    assert "to bank, refund of bank/pay," in await output(wallet, refund.format(4))
+    assert "(refund_exceeded)" in await output(wallet, refund.format(9))
+    assert "to ann, 4.00 refunded," in await output(wallet, "transfers show bank pay")
+
+    swept = await output(wallet, "transfer ann bank 50 USD --up-to")
+    assert "completed: 8.00 USD from ann to bank, up to 50.00," in swept
+    forced = await output(wallet, "transfer ann bank 3 USD --force")
+    assert "forced, new balance -3.00" in forced
+    listed = await output(wallet, "transfers list")
+    assert re.search(r"(?s)refund of +force +requested amount.*True.*50\.00.*bank/pay", listed)
+
+    await run(wallet, "transaction --leg bank ann 5 USD --leg bank bob 6 USD --transaction-id two")
+    await run(wallet, "transaction --leg bob bank 2 USD --refund-of bank two")
+    assert re.search(r"bob +6\.00 +USD +2\.00", await output(wallet, "transfers show bank two"))
+
+
+async def test_commands_set_and_remove_limits_and_replace_holds(wallet: Wallet) -> None:
+    await run(wallet, "accounts open ann --currency USD --max-balance 30 --spending-limit 25/day")
+    assert "(max_balance_exceeded)" in await output(wallet, "transfer bank ann 31 USD")
+    await run(wallet, "transfer bank ann 30 USD")
+    await run(wallet, "holds place ann a 20")
+    assert "(spending_limit_exceeded)" in await output(wallet, "holds place ann b 26 --replaces a")
+    assert "replaces" in await output(wallet, "holds place ann c 25 --replaces a")
+    assert re.search(r"(?s)replaced by.* voided .* c$", await output(wallet, "holds show ann a"))
+    assert (await output(wallet, "balance ann")).split()[-3:] == ["30.00", "25.00/day", "25.00"]
+
+    changed = await output(wallet, "accounts change ann --max-balance none")
+    assert ("max balance" in changed, "25.00/day" in changed) == (False, True)
+    assert "spen" not in await output(wallet, "accounts change ann --spending-limit none")
+
+    accounts = "account_id,currency,max_balance,spending_limit\nbob,USD,0,9/month\n"
+    await run(wallet, "accounts open --file -", accounts)
+    assert (await output(wallet, "balance bob")).split()[-3:] == ["0.00", "9.00/month", "0.00"]
+
+
+async def test_the_client_neither_drops_a_limit_nor_invents_a_flag(wallet: Wallet) -> None:
+    daily = {"amount": Decimal("5.000"), "per": "day"}
+    limits: list[dict[str, Any]] = [
+        {"max_balance": Decimal(0), "spending_limit": daily},
+        {"max_balance": 10.5},
+        {"max_balance": 1050},
+        {"spending_limit": 5},
+        {"spending_limit": {**daily, "amount": 5.0}},
+    ]
+    async with AsyncWalletClient(wallet.url) as client:
+        outcomes = await client.open_accounts(
+            {"account_id": number, "currency": "USD", **each} for number, each in enumerate(limits)
+        )
+        assert [each["status"] for each in outcomes] == ["completed", *["rejected"] * 4]
+        kept = await client.change_account("0", status="frozen", spending_limit=None)
+        assert kept["spending_limit"] == {"amount": "5.00", "per": "day"}
+        removed = await client.change_account("0", spending_limit=NO_LIMIT)
+        assert (removed["max_balance"], removed["spending_limit"]) == ("0.00", None)
+
+        wrong: dict[str, Any] = {"force": "false", "up_to": 1, "refund_of": "pay"}
+        for name, value in wrong.items():
+            with pytest.raises(TypeError, match=f"^{name} must be"):
+                await client.transfer("bank", "0", "1", "USD", "t", **{name: value})
