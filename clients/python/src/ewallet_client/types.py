@@ -52,7 +52,21 @@ class RefundOf(TypedDict):
     transaction_id: str
 
 
-class AccountOpened(TypedDict):
+class _Limits(TypedDict):
+    max_balance: str | None
+    spending_limit: SpendingLimit | None
+
+
+class _Refund(TypedDict):
+    refund_of: NotRequired[RefundOf]
+
+
+class _Terms(_Refund):
+    force: NotRequired[bool]
+    requested_amount: NotRequired[str]
+
+
+class AccountOpened(_Limits):
     """An account as it was opened."""
 
     account_id: str
@@ -92,8 +106,12 @@ class AssetList(TypedDict):
     assets: list[AssetDefinition]
 
 
-class AccountState(TypedDict):
-    """An account at one sequence. `available` is `balance` - `held` + `overdraft_limit`."""
+class AccountState(_Limits):
+    """An account at one sequence. `available` is `balance` - `held` + `overdraft_limit`.
+
+    A forced debit can make that negative. `spent` is None without a spending limit, and for a point
+    in time.
+    """
 
     account_id: str
     currency: str
@@ -101,6 +119,7 @@ class AccountState(TypedDict):
     held: str
     available: str
     overdraft_limit: str
+    spent: str | None
     owner: str
     status: str
     partition: int
@@ -159,7 +178,7 @@ class Statement(TypedDict):
     next_page_token: str | None
 
 
-class _Transfer(TypedDict):
+class _Transfer(_Terms):
     transaction_id: str
     from_account_id: str
     to_account_id: str
@@ -208,9 +227,10 @@ class TransferStep(TypedDict):
 
 
 class RecordedCompleted(TransferCompleted):
-    """The record of a completed transfer."""
+    """The record of a completed transfer. `refunded` is the sum of its refunds, if that is known."""
 
     steps: list[TransferStep]
+    refunded: NotRequired[str]
 
 
 class _Recorded(_Transfer):
@@ -255,7 +275,7 @@ class Leg(TypedDict):
     reference: str
 
 
-class _Transaction(TypedDict):
+class _Transaction(_Refund):
     transaction_id: str
     transfers: list[Leg]
     hold_id: NotRequired[str]
@@ -270,6 +290,16 @@ class PartitionSequence(TypedDict):
     sequence: int
 
 
+class RefundedPair(TypedDict):
+    """What a transaction paid from one account to another, and how much of it was refunded."""
+
+    from_account_id: str
+    to_account_id: str
+    currency: str
+    amount: str
+    refunded: str
+
+
 class TransactionCompleted(_Transaction):
     """A transaction whose transfers have all moved, durably. `balance` is the first payer's."""
 
@@ -277,6 +307,7 @@ class TransactionCompleted(_Transaction):
     balance: str
     sequences: list[PartitionSequence]
     completed_at: str
+    refunds: NotRequired[list[RefundedPair]]
 
 
 class TransactionRejected(_Transaction):
@@ -315,6 +346,8 @@ class Hold(TypedDict):
     closed_at: str | None
     captured_amount: str | None
     transaction_id: str | None
+    replaces: NotRequired[str]
+    replaced_by: NotRequired[str]
     partition: int
     sequence: int
 
@@ -372,7 +405,7 @@ class _AccountMessage(TypedDict):
     conflated: bool
 
 
-class StateMessage(_AccountMessage):
+class StateMessage(_AccountMessage, _Limits):
     """An account's current state. If `conflated`, it replaces changes that were skipped."""
 
     type: Literal["state"]
@@ -406,7 +439,7 @@ class _Event(TypedDict):
     caller: str
 
 
-class AccountEvent(_Event):
+class AccountEvent(_Event, _Limits):
     """An account's settings, as it was opened or changed."""
 
     type: Literal["account_opened", "account_changed"]
@@ -435,7 +468,7 @@ class EventTransfer(TypedDict):
     reference: str
 
 
-class TransferEvent(_Event, EventTransfer):
+class TransferEvent(_Event, EventTransfer, _Terms):
     """A transfer's start or outcome. Only `transfer_completed` says that money moved."""
 
     type: Literal["transfer_started", "transfer_completed", "transfer_rejected"]
@@ -446,7 +479,7 @@ class TransferEvent(_Event, EventTransfer):
     coordination: str | None
 
 
-class TransactionEvent(_Event):
+class TransactionEvent(_Event, _Refund):
     """A transaction's start or outcome. Only `transaction_completed` says that money moved."""
 
     type: Literal["transaction_started", "transaction_completed", "transaction_rejected"]
@@ -468,6 +501,7 @@ class HoldEvent(_Event):
     currency: str
     expires_at: str | None
     reference: str
+    replaces: NotRequired[str]
 
 
 Event = AccountEvent | AssetEvent | TransferEvent | TransactionEvent | HoldEvent
