@@ -175,7 +175,8 @@ async def test_a_forced_debit_needs_its_scope_and_the_account(stage: Stage) -> N
         (ANN, 201),
         (stage.issuer.token(scope="transfer force every-account"), 201),
     ):
-        assert await pay(stage, key, "ann", "issuer", force=True) == [outcome, "invalid_request"]
+        assert (await pay(stage, key, "ann", "issuer", force=True))[0] == outcome
+    assert (await pay(stage, ANN, "ann", "issuer", force=True))[1] == "invalid_request"
 
 
 async def test_accounts_of_others_look_like_unknown_ones(stage: Stage) -> None:

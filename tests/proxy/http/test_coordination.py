@@ -82,7 +82,7 @@ async def test_the_chosen_protocol_is_used_and_reported(apart: Wallet, protocol:
     assert response["body"]["balance"] == "-10.50"
     found = (await apart.get(recorded("t1")))["body"]
     steps = found.pop("steps")
-    assert found == response["body"]
+    assert found == response["body"] | {"refunded": "0.00"}
     assert steps[0]["name"] == "start"
     assert {step["name"] for step in steps} == PROTOCOLS[protocol]
     payer = response["body"]["partition"]

@@ -131,7 +131,8 @@ async def test_a_lost_transfer_is_eventually_reported_as_not_executed(
 async def test_a_recorded_transfer_is_the_same_as_its_response(wallet: Wallet) -> None:
     response = await wallet.transfer("t1", "10.50")
     recorded = await wallet.get(TRANSFER_T1)
-    assert (recorded["status"], recorded["body"]) == (200, response["body"] | {"steps": []})
+    expected = response["body"] | {"steps": [], "refunded": "0.00"}
+    assert (recorded["status"], recorded["body"]) == (200, expected)
 
 
 async def test_a_recorded_rejection_says_why(wallet: Wallet) -> None:

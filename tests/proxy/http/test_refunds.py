@@ -18,13 +18,16 @@ from contracts.messages.commands import (
     Transfer,
 )
 from contracts.messages.queries import RefundedQuery, RefundedResponse
+from contracts.subjects import query_subject
 from proxy.problems import UNAVAILABLE, Problem
+from reader.core.projection import COLUMNS_MIN
 from tests.proxy.conftest import Wallet, run_wallet
 from tests.proxy.http.test_transactions import (
     ANN,
     BANK,
     FEES,
     SHOP,
+    SLOTS,
     Response,
     books,
     call,
@@ -117,10 +120,12 @@ async def test_a_transaction_shows_what_is_refunded_for_each_pair(wallet: Wallet
     refund = await pay(wallet, "r1", *back, refund_of=ORDER)
     too_much = await pay(wallet, "r2", leg(SHOP, ANN, "1.00"), back[1], refund_of=ORDER)
     assert too_much.error == (422, "refund_exceeded", 1)
-    assert (await pay(wallet, "r3", leg(SHOP, ANN, "4.00"), refund_of=ORDER)).status == 201
     assert await record(wallet, SHOP, "r1") == refund.body
     for shown in (*await reports(wallet, SHOP, "r1"), *await reports(wallet, SHOP, "r2")):
         assert shown["refund_of"] == ORDER
+    batch = [{"transaction_id": f"b{n}", **leg(BANK, SHOP, "0.01")} for n in range(COLUMNS_MIN)]
+    await call(wallet, "POST", "/wallet/transfers", batch)  # it splits the reader's memtable
+    assert (await pay(wallet, "r3", leg(SHOP, ANN, "4.00"), refund_of=ORDER)).status == 201
     assert [[*each.values()] for each in (await record(wallet, ANN, "order"))["refunds"]] == [
         [ANN, SHOP, "USD", "25.00", "25.00"],
         [ANN, FEES, "USD", "3.00", "2.00"],
@@ -174,6 +179,27 @@ async def test_a_202_repeats_the_terms() -> None:
             sent = await call(wallet, "POST", "/wallet/transfer", plain | terms, Prefer="wait=0")
             del sent.body["final_at"]
             assert (sent.status, sent.body) == (202, {"status": "pending", **plain, **shown})
+
+
+async def test_a_record_lacks_only_its_refunds_while_the_payees_partition_is_unreadable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with run_wallet(4) as wallet:
+        await fund(wallet)
+        await pay(wallet, "order", leg(ANN, SHOP, "12.00"))
+        whole = await record(wallet, ANN, "order")
+        assert whole.pop("refunded") == "0.00"
+        broker, lost = wallet.world.proxy_connection, query_subject(SLOTS.partition_of(SHOP))
+        publish = broker.publish
+
+        async def lossy(subject: str, data: bytes) -> None:
+            if subject == lost:
+                wallet.gateway.stop_waiting()  # instead of waiting for the timeout
+            else:
+                await publish(subject, data)
+
+        monkeypatch.setattr(broker, "publish", lossy)
+        assert await record(wallet, ANN, "order") == whole
 
 
 def refund(transaction_id: str, amount_minor: int, caller: Caller | None = None) -> Transaction:

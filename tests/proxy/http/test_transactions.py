@@ -98,7 +98,9 @@ async def test_a_purchase_with_a_fee_is_paid_once_and_can_be_found(wallet: Walle
     again = await pay(wallet, "order", *PURCHASE)
     assert (again.status, again.body) == (201, paid.body)
     assert again.headers["Idempotent-Replayed"] == "true"
-    assert (await call(wallet, "GET", paid.headers["Location"])).body == paid.body
+    record = (await call(wallet, "GET", paid.headers["Location"])).body
+    assert [each["refunded"] for each in record.pop("refunds")] == ["0.00", "0.00"]
+    assert record == paid.body
     assert await books(wallet) == ["21.00", "77.60", "2.40"]
     assert await books(wallet, "held") == NOTHING
     listed = (await call(wallet, "GET", "/wallet/transfers")).body["transfers"]
@@ -208,7 +210,8 @@ async def test_a_capture_spends_part_of_a_hold_and_releases_the_rest(wallet: Wal
     credited = f"/wallet/accounts/{SHOP}?sequence={paid.body['to_sequence']}"
     assert (await call(wallet, "GET", credited)).body["balance"] == "60.00"
     assert (await pay(wallet, "t1", leg(ANN, SHOP, "60.00"), hold_id="h1")).body == paid.body
-    assert (await call(wallet, "GET", paid.headers["Location"])).body == paid.body | {"steps": []}
+    record = (await call(wallet, "GET", paid.headers["Location"])).body
+    assert record == paid.body | {"steps": [], "refunded": "0.00"}
 
     again = await call(wallet, "PUT", HOLD, {"amount": "90.00", "reference": "Ride"})
     assert (again.status, again.headers["Idempotent-Replayed"]) == (201, "true")

@@ -78,6 +78,17 @@ async def test_a_rejected_transfer_says_why(
     assert bool(outcome.get("errors")) == (code == "invalid_request")
 
 
+async def test_a_subscriber_sees_what_an_up_to_transfer_paid(wallet: LiveWallet) -> None:
+    body = payment("t1", amount="5000.00", up_to=True)
+    del body["op"]
+    async with wallet.socket() as client:
+        await client.subscribe("ann")
+        async with wallet.client.post("/wallet/transfer", json=body) as response:
+            assert response.status == 201
+        change = await client.hear()
+    assert (change["kind"], change["amount"]) == ("transfer", "1000.00")
+
+
 async def test_a_duplicate_json_member_is_rejected(wallet: LiveWallet) -> None:
     async with wallet.socket() as client:
         for twice in ('"amount":"1.00","amount":"9.00"', '"amount":"1.00","op":"transfer"'):

@@ -36,6 +36,7 @@ from contracts.messages.queries import (
     OutcomesQuery,
     Query,
     Rank,
+    RefundedQuery,
     Response,
     StatementQuery,
     TotalsQuery,
@@ -335,7 +336,7 @@ def _expected(books: TransactionBooks, query: Query, tip: int, tip_ms: int) -> R
             at_ms = books.facts[-1].at_ms
             return changes_response(books, query, tip=tip, tip_ms=at_ms)
         case _:
-            assert not isinstance(query, AssetsQuery | FundsQuery)
+            assert not isinstance(query, AssetsQuery | FundsQuery | RefundedQuery)
             return _expected_transfers(books, query, tip, tip_ms)
 
 
