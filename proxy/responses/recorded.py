@@ -186,9 +186,9 @@ def transfer_record(
         if response.sequences:  # it ran as a transaction
             ((_, to_sequence),) = response.sequences
         is_one_event = response.coordination is Coordination.NONE
-        completed: RecordedCompleted = {  # type: ignore[typeddict-item]  # `refunded` is optional
+        completed: RecordedCompleted = {
             "status": "completed",
-            **shared,
+            **shared,  # type: ignore[typeddict-item]  # mypy wants the optional `refunded` in it
             "balance": format_amount(response.balance_minor, response.currency),
             "to_sequence": response.sequence if is_one_event else to_sequence,
             "completed_at": at,

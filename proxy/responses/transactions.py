@@ -163,9 +163,9 @@ def _completed(
     fields: _Fields, outcome: Result | TransferResponse, currency: str, partition: int
 ) -> TransactionCompleted:
     sequences = sorted([(partition, outcome.sequence), *outcome.sequences])
-    return {  # type: ignore[typeddict-item]  # mypy wants `**` to have every optional key
+    return {
         "status": "completed",
-        **fields,
+        **fields,  # type: ignore[typeddict-item]  # mypy wants the optional `refunds` in it
         "balance": format_amount(outcome.balance_minor, currency),
         "partition": partition,
         "sequence": outcome.sequence,
