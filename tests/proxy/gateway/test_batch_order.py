@@ -18,7 +18,7 @@ from contracts.limits import (
     OUTBOX_TRANSFERS_MAX,
 )
 from contracts.messages.batches import COMPLETED
-from contracts.messages.commands import Caller, OpenAccount, Transfer
+from contracts.messages.commands import Caller, Limits, OpenAccount, Period, SpendingLimit, Transfer
 from contracts.messages.queries import FundsQuery, FundsResponse
 from contracts.rejections import Rejection
 from contracts.slot_map import SlotMap
@@ -282,7 +282,8 @@ async def test_the_accounts_of_other_owners_look_like_missing_ones_to_the_planne
 ) -> None:
     async with world.gateway() as gateway, world.reader(), world.writer():
         await open_with(gateway, {"mine": 7}, "ann")
-        await open_with(gateway, {"his": 9}, "ben")
+        limits = Limits(spending=SpendingLimit(5, Period.DAY))
+        await submit(gateway, OpenAccount("his", "USD", 9, "ben", limits=limits))
         own, other, missing = [
             await gateway.query_partition(0, FundsQuery(each, "ann"))
             for each in ("mine", "his", "none")
