@@ -227,7 +227,7 @@ class TransferStep(TypedDict):
 
 
 class RecordedCompleted(TransferCompleted):
-    """The record of a completed transfer. `refunded` is the sum of its refunds, if that is known."""
+    """The record of a completed transfer. `refunded` is the sum of its refunds, if known."""
 
     steps: list[TransferStep]
     refunded: NotRequired[str]
