@@ -38,6 +38,7 @@ class BatchColumns:
             from_account_id=self._account_ids.take(self.payers[rows]),
             to_account_id=self._account_ids.take(self.payees[rows]),
             amount=self.amounts_minor[rows],
+            force=False,
             **self._common(rows),
             **columns,
         )

@@ -38,6 +38,8 @@ MEMORY_MAX: Final = "1GB"
 DatabaseError = duckdb.Error
 """Any DuckDB error. Its message is suitable for users."""
 
+_OTHER_VERSION: Final = "Another version of ewallet made this file."
+
 _SCHEMA: Final = """
 CREATE SCHEMA IF NOT EXISTS stored;
 CREATE TABLE IF NOT EXISTS stored.positions (
@@ -74,6 +76,23 @@ SELECT
 FROM accounts GROUP BY currency ORDER BY currency;
 """
 """`in_transit` comes from postings of its own, so a sum of zero is a check and not a tautology."""
+
+_REFUNDS: Final = """
+CREATE OR REPLACE VIEW refunds AS
+SELECT transaction_id, from_account_id, to_account_id, currency, sum(amount) AS amount, refunded
+FROM transfers
+JOIN (
+    SELECT
+        refund_of_transaction_id AS transaction_id,
+        transfers.to_account_id AS from_account_id,
+        transfers.from_account_id AS to_account_id,
+        sum(amount) AS refunded
+    FROM transfers
+    WHERE refund_of_transaction_id IS NOT NULL AND status = 'completed' GROUP BY ALL
+) USING (transaction_id, from_account_id, to_account_id)
+WHERE status = 'completed' GROUP BY ALL;
+"""
+"""A payment consumes its id for every payer, so the join needs no first payer."""
 
 _FINAL, _CURRENT = "final", "current"
 """A table's two parts: rows that never change, and rows that each run replaces."""
@@ -188,7 +207,10 @@ class _Store:
             self._database.execute(
                 f"CREATE OR REPLACE VIEW {table} AS {' UNION ALL '.join(sources)}"
             )
-        self._database.execute(_TOTALS)
+        try:
+            self._database.execute(_TOTALS + _REFUNDS)
+        except duckdb.BinderException as error:  # a column is missing
+            raise self._unusable(_OTHER_VERSION) from error
 
     def delete_unused_files(self) -> None:
         """Delete the files that were loaded, replaced or never committed."""
@@ -207,7 +229,7 @@ class _Store:
             try:
                 return msgspec.msgpack.decode(data, type=Snapshot)
             except msgspec.DecodeError as error:
-                raise self._unusable("Another version of ewallet made this file.") from error
+                raise self._unusable(_OTHER_VERSION) from error
         return Snapshot()
 
     def _read(self, names: list[str]) -> str:

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from contracts.coordination import COORDINATION_NAMES
 from contracts.limits import ASSET_DECIMALS_MAX
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Period
 from contracts.money import currency_code, decimals_of, is_currency
 from proxy.problems import BY_REJECTION
 from proxy.responses.representations import KIND_NAMES
@@ -68,6 +68,7 @@ _CODES: Final = {reason: problem.code for reason, problem in BY_REJECTION.items(
 
 Text = Annotated[str, _TEXT]
 OptionalText = Annotated[str | None, _TEXT]
+Flag = Annotated[bool, _Column(pa.bool_(), pa.bool_())]
 Number = Annotated[int, _NUMBER]
 OptionalNumber = Annotated[int | None, _NUMBER]
 EventSequence = Annotated[int, _Column(pa.int64(), pa.int64())]
@@ -95,6 +96,9 @@ class AccountRow(Row):
     opened_at: Time
     partition: Number
     held: Amount = 0
+    max_balance: OptionalAmount = None
+    spending_limit: OptionalAmount = None
+    spending_limit_per: Annotated[int | None, _labelled(Period)] = None
 
 
 class TransferRow(Row):
@@ -117,6 +121,11 @@ class TransferRow(Row):
     leg: OptionalNumber = None
     """As in the API, the index of the transfer that made the transaction fail."""
     hold_id: OptionalText = None
+    refund_of_account_id: OptionalText = None
+    """The original's first payer."""
+    refund_of_transaction_id: OptionalText = None
+    force: Flag = False
+    requested_amount: OptionalAmount = None
 
 
 class EntryRow(Row):
@@ -162,6 +171,8 @@ class HoldRow(Row):
     closed_at: OptionalTime = None
     captured_amount: OptionalAmount = None
     transaction_id: OptionalText = None
+    replaces: OptionalText = None
+    replaced_by: OptionalText = None
 
 
 class AssetRow(Row):
@@ -239,7 +250,9 @@ def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) ->
     factors = 10 ** (ASSET_DECIMALS_MAX - np.array(decimals, np.int64))
     arrays = []
     for column, array in zip(_columns(kind).values(), raw.columns, strict=True):
-        if column is _AMOUNT:
+        if column is _AMOUNT and array.null_count == len(array):
+            arrays.append(pa.nulls(len(array), DECIMAL))
+        elif column is _AMOUNT:
             arrays.append(_amounts(array, factors[raw["currency"].to_numpy()]))
         elif column is _CURRENCY:
             codes = pa.array(map(currency_code, currencies), pa.string()).dictionary_encode()

@@ -27,7 +27,7 @@ from contracts.messages.batches import (
     sent_ranges,
 )
 from contracts.messages.changes import Kind
-from contracts.messages.commands import AccountStatus, OfTransaction
+from contracts.messages.commands import AccountStatus, Force, Limits, Refund, UpTo
 from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
 from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from ewallet.export.batches import BatchColumns
@@ -159,13 +159,22 @@ def _accounts_of(state: State, partition: int, batch: TransferBatch, outcomes: O
 def _account_opened(state: State, event: events.AccountOpened, at: _Context) -> None:
     settings = (event.overdraft_limit_minor, event.owner, AccountStatus.OPEN)
     currency = state.currency(event.currency)
-    state.open(AccountRow(event.account_id, currency, 0, *settings, at.at_ms, at.partition))
+    account = AccountRow(event.account_id, currency, 0, *settings, at.at_ms, at.partition)
+    _set_limits(account, event.limits)
+    state.open(account)
 
 
 def _account_changed(state: State, event: events.AccountChanged, _at: _Context) -> None:
     account = state.accounts[state.indexes[event.account_id]]
     account.overdraft_limit = event.overdraft_limit_minor
     account.owner, account.status = event.owner, event.status
+    _set_limits(account, event.limits)
+
+
+def _set_limits(account: AccountRow, limits: Limits) -> None:
+    account.max_balance, spending = limits.max_balance_minor, limits.spending
+    account.spending_limit = spending.amount_minor if spending else None
+    account.spending_limit_per = spending.per if spending else None
 
 
 def _asset_defined(state: State, event: events.AssetDefined, at: _Context) -> None:
@@ -324,9 +333,15 @@ def _end_transaction(
 
 
 def _transaction_rows(
-    state: State, event: OfTransaction, hold_id: str, coordination: int, at: _Context
+    state: State,
+    event: events.TransactionCompleted | events.TransactionRejected | events.TransactionBegun,
+    hold_id: str,
+    coordination: int,
+    at: _Context,
 ) -> list[TransferRow]:
     """Return a transaction's rows if it completes. One of a single transfer is a plain transfer."""
+    terms = event.terms
+    refund = terms if isinstance(terms, Refund) else None
     return [
         TransferRow(
             event.transaction_id,
@@ -344,6 +359,10 @@ def _transaction_rows(
             at.sequence,
             transfer_index=index if len(event.transfers) > 1 else None,
             hold_id=hold_id or None,
+            refund_of_account_id=refund.from_account_id if refund else None,
+            refund_of_transaction_id=refund.transaction_id if refund else None,
+            force=isinstance(terms, Force),
+            requested_amount=terms.requested_minor if isinstance(terms, UpTo) else None,
         )
         for index, each in enumerate(event.transfers)
     ]
@@ -388,6 +407,9 @@ def _reserve_and_clear(
 
 def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
     _reserve_and_clear(state, event, at)
+    if event.replaced is not None:
+        old = _close_hold(state, event.account_id, event.replaced.hold_id, HoldStatus.VOIDED, at)
+        old.replaced_by = event.hold_id
     state.holds[at.partition, event.account_id, event.hold_id] = HoldRow(
         account_id=event.account_id,
         hold_id=event.hold_id,
@@ -399,6 +421,7 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
         placed_at=at.at_ms,
         partition=at.partition,
         sequence=at.sequence,
+        replaces=event.replaced.hold_id if event.replaced else None,
     )
 
 

@@ -59,9 +59,9 @@ def sql(
 ) -> None:
     """Run an SQL QUERY.
 
-    The tables are accounts, transfers, entries, clearing, holds, assets and totals; "describe
-    transfers" lists a table's columns. The command first adds new events to a DuckDB file. It needs
-    only the readers' password.
+    The tables are accounts, transfers, entries, clearing, holds, assets, refunds and totals;
+    "describe transfers" lists a table's columns. The command first adds new events to a DuckDB
+    file. It needs only the readers' password.
     """
     if as_csv and as_json:
         raise click.UsageError("Give --csv or --json, not both.")

@@ -14,9 +14,21 @@ import pytest
 from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from contracts.limits import AMOUNT_MINOR_MAX
-from contracts.messages.commands import DefineAsset, OpenAccount, Transfer, VoidHold
+from contracts.messages.commands import (
+    AccountStatus,
+    DefineAsset,
+    Force,
+    Limits,
+    OpenAccount,
+    Period,
+    SpendingLimit,
+    Transfer,
+    UpTo,
+    VoidHold,
+)
 from contracts.messages.frames import decode_events
 from contracts.money import decimals_of
 from contracts.rejections import Rejection
@@ -29,11 +41,12 @@ from proxy.problems import BY_REJECTION
 from proxy.responses import representations
 from proxy.responses.events import TransactionEvent, TransferEvent
 from proxy.responses.holds import Hold
+from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import HEADER, Frames, History, history, sealed
 from tests.journals.recorded import FOLDER, read
 from tests.strategies import examples
 from tests.writer.transactions.market import Market
-from tests.writer.world import World, opened, transfer
+from tests.writer.world import World, changed, opened, transfer
 
 Tables = dict[str, list[dict[str, Any]]]
 
@@ -198,6 +211,53 @@ def test_holds_show_how_they_ended(partitions: int) -> None:
     assert sum(row["held"] for row in tables["accounts"]) == Decimal("0.20")
 
 
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_refunds_forced_debits_and_up_to_transfers_show_their_terms(partitions: int) -> None:
+    market = Market(partitions)
+    original, back = market.transaction("ann bob 30", "1"), market.transaction("bob ann 4", "2")
+    market.run(original)
+    market.run(replace(back, terms=refund_of(original, back.transfers)))
+    market.run(replace(market.transaction("ann bob 500", "3"), terms=UpTo(500)))
+    market.run(replace(market.transaction("ann bob 500", "4"), terms=UpTo(500)))
+    market.run(replace(market.transaction("ann bob 9", "5"), terms=Force()))
+    market.transfer_batch(market.transfer("bob ann 1", "6"))
+    rows = sorted(tables_of(frames_of(market))["transfers"], key=lambda row: row["transaction_id"])
+    names = "amount code refund_of_account_id refund_of_transaction_id force requested_amount"
+    assert columns(rows[:6], names) == [
+        (Decimal("0.30"), None, None, None, False, None),
+        (Decimal("0.04"), None, market.ids["ann"], "1", False, None),
+        (Decimal("0.74"), None, None, None, False, 5),
+        (5, "insufficient_funds", None, None, False, 5),
+        (Decimal("0.09"), None, None, None, True, None),
+        (Decimal("0.01"), None, None, None, False, None),
+    ]
+
+
+def test_accounts_show_their_current_limits() -> None:
+    world, monthly = World(1), SpendingLimit(300, Period.MONTH)
+    world.command(OpenAccount("ann", "USD", 0, limits=Limits(0, monthly)))
+    world.command(OpenAccount("bob", "USD", 0, limits=Limits(None, monthly)))
+    world.command(OpenAccount("cat", "USD", 0))
+    world.command(replace(changed(world, "bob", AccountStatus.OPEN), limits=Limits(50)))
+    accounts = tables_of(frames_of(world), [])["accounts"]
+    assert columns(accounts, "max_balance spending_limit spending_limit_per") == [
+        (0, 3, "month"),
+        (Decimal("0.50"), None, None),
+        (None, None, None),
+    ]
+
+
+def test_a_replaced_hold_is_voided_and_names_its_successor() -> None:
+    market = Market(1)
+    market.command(market.hold(20, "old"), replace(market.hold(25, "new"), replaces="old"))
+    tables = tables_of(frames_of(market))
+    assert columns(tables["holds"], "hold_id status replaces replaced_by") == [
+        ("old", "voided", None, "new"),
+        ("new", "open", "old", None),
+    ]
+    assert sum(row["held"] for row in tables["accounts"]) == Decimal("0.25")
+
+
 def test_the_command_writes_exact_decimals_and_timestamps_to_private_files(tmp_path: Path) -> None:
     world, amounts = History(1), {"JPY": AMOUNT_MINOR_MAX, "USD": 1_050, "GAS/9": 1}
     world.command(DefineAsset("GAS", 9))
@@ -229,10 +289,24 @@ def test_the_command_writes_exact_decimals_and_timestamps_to_private_files(tmp_p
 @pytest.mark.parametrize(
     ("table", "responses", "only_in_sql"),
     [
-        ("accounts", [representations.AccountState, representations.AccountOpened], set()),
+        (
+            "accounts",
+            [representations.AccountState, representations.AccountOpened],
+            {"spending_limit_per"},
+        ),
         ("assets", [representations.AssetDefinition], set()),
         ("holds", [Hold], set()),
-        ("transfers", [TransferEvent, TransactionEvent], {"time", "transfer_index", "status"}),
+        (
+            "transfers",
+            [TransferEvent, TransactionEvent],
+            {
+                "time",
+                "transfer_index",
+                "status",
+                "refund_of_account_id",
+                "refund_of_transaction_id",
+            },
+        ),
     ],
 )
 def test_columns_are_named_like_the_fields_of_the_api(

@@ -12,6 +12,7 @@ from typing import Final
 import duckdb
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination
@@ -35,9 +36,11 @@ from ewallet.export.database import DatabaseError, asset_decimals, catch_up, run
 from ewallet.export.rows import TABLES
 from infra.runtime.process import FatalError
 from simulation.broker.broker import MemoryBroker, MemoryServer
+from tests.ewallet.audit.consumer_history import refund_of
 from tests.ewallet.backup.backup_world import PARTITIONS, history, store
 from tests.journals.recorded import FOLDER, read
 from tests.reader.desk import Desk
+from tests.writer.transactions.market import Market
 
 HOLD: Final = "import duckdb, sys; held = duckdb.connect(sys.argv[1]); print(flush=True); input()"
 
@@ -93,6 +96,25 @@ async def test_interrupted_and_incremental_runs_give_the_tables_of_one_run(tmp_p
     files[-1].unlink()
     with pytest.raises(FatalError, match=r"Files are missing in .* Delete .* to rebuild it"):
         await catch_up(moved / "copy", broker, PARTITIONS)
+
+
+async def test_refunds_shows_what_each_payment_paid_and_got_back(tmp_path: Path) -> None:
+    market, broker = Market(1), new_broker()
+    original = market.transaction("ann bob 20, ann bob 8, bob cat 5, ann dan 1", "order")
+    market.run(original)
+    market.run(market.transaction("dan bob 7", "order"))
+    for number, legs in enumerate(["bob ann 4, cat bob 5", "bob ann 6", "bob ann 19"]):
+        back = market.transaction(legs, f"back-{number}")
+        market.run(replace(back, terms=refund_of(original, back.transfers)))
+    await store(broker, [(0, data) for data in market.journals[0]])
+    await catch_up(tmp_path / "copy", broker, 1)
+    ann, bob, cat = (market.ids[name] for name in ("ann", "bob", "cat"))
+    assert [*run_query(tmp_path / "copy", "FROM refunds ORDER BY ALL")] == [
+        ("transaction_id", "from_account_id", "to_account_id", "currency", "amount", "refunded"),
+        ("order", ann, bob, "USD", Decimal("0.28"), Decimal("0.10")),
+        ("order", bob, cat, "USD", Decimal("0.05"), Decimal("0.05")),
+    ]
+    assert [*run_query(tmp_path / "copy", "SELECT amount FROM transfers WHERE force")][1:] == []
 
 
 @pytest.mark.parametrize(
