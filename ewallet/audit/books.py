@@ -10,7 +10,7 @@ import numpy as np
 from contracts.identifiers import IdempotencyKey, is_identifier
 from contracts.limits import ID_LENGTH_MAX
 from contracts.messages.batches import Numbers, Outcomes, Texts, TransferBatch, numbers_of
-from contracts.messages.commands import AccountStatus, Caller
+from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Limits
 from contracts.messages.events import (
     AccountChanged,
     AccountOpened,
@@ -52,6 +52,7 @@ class Account(NamedTuple):
     overdraft_limit_minor: int
     owner: str
     status: AccountStatus
+    limits: Limits
 
 
 class Books:
@@ -65,6 +66,8 @@ class Books:
         self.limit_minor = array("q")
         self.statuses = array("B")
         self.owners: list[str] = []
+        self.limits: dict[int, Limits] = {}
+        """By account number. Accounts that were opened without limits may be missing."""
         self.currency_numbers = array("I")
         self.currencies: dict[str, int] = {}
         """Currency → its value in `currency_numbers`."""
@@ -88,6 +91,7 @@ class Books:
                 self.limit_minor[number],
                 self.owners[number],
                 AccountStatus(self.statuses[number]),
+                self.limits.get(number, NO_LIMITS),
             )
 
     def sums(self) -> Iterator[tuple[str, int, int]]:
@@ -125,6 +129,7 @@ class Books:
                 number = self.number_of(event.account_id)
                 self.limit_minor[number] = event.overdraft_limit_minor
                 self.owners[number], self.statuses[number] = event.owner, event.status
+                self.limits[number] = event.limits
         except OverflowError:
             raise ViolationError("limit", "a balance or limit does not fit in 64 bits") from None
         return postings
@@ -167,6 +172,8 @@ class Books:
         if account_id in self.numbers:
             raise ViolationError("account", f"{account_id} is opened twice")
         self.limit_minor.append(opened.overdraft_limit_minor)
+        if opened.limits != NO_LIMITS:
+            self.limits[len(self.numbers)] = opened.limits
         self.numbers[account_id] = len(self.numbers)
         self.posted_minor.append(0)
         self.held_minor.append(0)

@@ -63,8 +63,8 @@ _PAYEE_PATHS: Final[dict[Coordination, set[_Steps]]] = {
     },
 }
 FIRST_DEBITS: Final = frozenset({Step.DEBIT, Step.TRY_DEBIT, Step.PREPARE_DEBIT})
-_FIRST_CREDITS: Final = frozenset({Step.CREDIT, Step.TRY_CREDIT, Step.PREPARE_CREDIT})
-_PAYING: Final = frozenset({Step.CREDIT, Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT})
+FIRST_CREDITS: Final = frozenset({Step.CREDIT, Step.TRY_CREDIT, Step.PREPARE_CREDIT})
+PAYING: Final = frozenset({Step.CREDIT, Step.CONFIRM_CREDIT, Step.COMMIT_CREDIT})
 _COMPLETING: Final = frozenset({Step.COMPLETE, Step.COMMIT_DEBIT})
 
 
@@ -133,7 +133,7 @@ class Branches:
         """Advance a partition's branch, and return its transfer."""
         key = event.from_account_id, event.transaction_id
         transfer = self._transfers.get(key)
-        rule = "credit" if event.step in _PAYING else "protocol"
+        rule = "credit" if event.step in PAYING else "protocol"
         if transfer is None:
             detail = f"{event.step.name} of {key[1]} from {key[0]} has no debit in flight"
             raise MissingCauseError(self._slots.partition_of(key[0]), rule, detail)
@@ -245,7 +245,7 @@ def _impossible(event: _StepEvent, content: Content, steps: _Steps) -> str:
 
 def _is_early(transfer: Transfer, event: _StepEvent) -> bool:
     """Return whether a step needs one that the other branch may still take."""
-    if event.step in _PAYING and isinstance(event, StepTaken):
+    if event.step in PAYING and isinstance(event, StepTaken):
         return not (transfer.is_payer_done or transfer.is_debited or transfer.is_prepared)
     return (event.step in _COMPLETING or event.step is Step.REFUND) and not transfer.is_payee_done
 
@@ -258,8 +258,8 @@ def _advance_payee(transfer: Transfer, event: _StepEvent) -> bool:
         return False
     if isinstance(event, StepRejected):
         transfer.is_payee_done = True
-        return event.step in _FIRST_CREDITS
-    transfer.is_payee_done, transfer.is_paid = steps in paths, event.step in _PAYING
+        return event.step in FIRST_CREDITS
+    transfer.is_payee_done, transfer.is_paid = steps in paths, event.step in PAYING
     return not transfer.is_paid or transfer.is_debited or transfer.is_prepared
 
 

@@ -65,7 +65,7 @@ class ConsumedKeys:
         for column in chunk:
             np.save(self._file, column)
         self._chunk_count += 1
-        self._fingerprints.frombytes(self._fingerprints_of(chunk).tobytes())
+        self._fingerprints.frombytes(self.fingerprints(account_ids, names).tobytes())
 
     def reused(self) -> Finding | None:
         """Return the second use of some key, if there is one. Add no keys afterwards."""
@@ -87,7 +87,7 @@ class ConsumedKeys:
         """Compare the keys that have one of these fingerprints."""
         seen: dict[tuple[int, bytes, bytes], int] = {}
         for chunk in self._chunks():
-            rows = np.isin(self._fingerprints_of(chunk), suspects)
+            rows = np.isin(self.fingerprints(chunk.account_ids, chunk.names), suspects)
             partition, columns = chunk.partition.item(), (each[rows].tolist() for each in chunk[1:])
             for account_id, name, sequence in zip(*columns, strict=True):
                 key = (partition, account_id, name)
@@ -104,7 +104,7 @@ class ConsumedKeys:
     def _flush(self) -> None:
         for partition, rows in self._rows.items():
             account_ids, names, sequences = zip(*rows, strict=True)
-            self.add_columns(partition, _texts(account_ids), _texts(names), np.array(sequences))
+            self.add_columns(partition, texts_of(account_ids), texts_of(names), np.array(sequences))
         self._rows.clear()
         self._row_count = 0
 
@@ -113,16 +113,16 @@ class ConsumedKeys:
         for _ in range(self._chunk_count):
             yield _Chunk(*(np.load(self._file) for _ in _Chunk._fields))
 
-    def _fingerprints_of(self, chunk: _Chunk) -> Words:
-        """Padding adds nothing to a fingerprint, so the widths of the columns don't matter."""
-        sums = np.zeros(len(chunk.names), np.uint64)
-        for texts, row in zip((chunk.account_ids, chunk.names), self._coefficients, strict=True):
+    def fingerprints(self, account_ids: Texts, names: Texts) -> Words:
+        """Hash keys. Padding adds nothing, so the widths of the columns don't matter."""
+        sums = np.zeros(len(names), np.uint64)
+        for texts, row in zip((account_ids, names), self._coefficients, strict=True):
             words = texts.view(np.uint32).reshape(len(texts), texts.itemsize // 4)
             sums += words @ np.resize(row, words.shape[1])
         return sums
 
 
-def _texts(ids: tuple[str, ...]) -> Texts:
+def texts_of(ids: tuple[str, ...]) -> Texts:
     """Return ids as a column. Early journals have ids with any characters, so they are escaped."""
     texts = np.array([each.encode("unicode_escape") for each in ids], np.bytes_)
     return texts.astype(f"S{-(-texts.itemsize // 4) * 4}")

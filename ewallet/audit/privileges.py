@@ -1,12 +1,13 @@
 """Overdrafts and privileged callers, which break no rule but which an auditor must review.
 
-An overdraft creates money, and a privileged caller may debit any account. Journals record both, but
-can't prove that they were authorised. Counts and sums are exact, and the lists are bounded.
+An overdraft creates money, so can a forced debit, and a privileged caller may debit any account.
+Journals record all three, but can't prove that they were authorised. Counts and sums are exact, and
+the lists are bounded.
 """
 
 import heapq
 from collections import Counter
-from typing import Final, NamedTuple
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
@@ -30,6 +31,40 @@ class Grant(NamedTuple):
     caller: Caller | None
 
 
+class ForcedDebit(NamedTuple):
+    """A forced debit that was posted. They sort by amount."""
+
+    amount_minor: int
+    at_ms: int
+    partition: int
+    sequence: int
+    from_account_id: str
+    to_account_id: str
+    transaction_id: str
+    currency: str
+    caller: Caller | None
+
+
+_T = TypeVar("_T", Grant, ForcedDebit)
+
+
+class Largest(Generic[_T]):
+    """The count and the sums of some records, and the LISTED_MAX largest."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.sums_minor = Counter[str]()
+        """By currency."""
+        self.heap: list[_T] = []
+
+    def add(self, record: _T, amount_minor: int) -> None:
+        """Add a record, and an amount to the sum of its currency."""
+        self.count += 1
+        self.sums_minor[record.currency] += amount_minor
+        push = heapq.heappush if len(self.heap) < LISTED_MAX else heapq.heappushpop
+        push(self.heap, record)
+
+
 class Usage(Struct):
     """The accepted requests of one or more callers."""
 
@@ -40,7 +75,7 @@ class Usage(Struct):
 
 
 class Privileges:
-    """The overdrafts and the callers in a history, or in its part after a checkpoint."""
+    """The overdrafts, forced debits and callers in a history, or in its part after a checkpoint."""
 
     def __init__(self) -> None:
         self.debit_count = 0
@@ -53,18 +88,8 @@ class Privileges:
         """The time of the first request of each of them."""
         self.unlisted = Usage()
         """The requests of all further privileged callers."""
-        self.grant_count = 0
-        self.granted_minor = Counter[str]()
-        """By currency."""
-        self.grants: list[Grant] = []
-        """A heap of the LISTED_MAX largest."""
-
-    def add_grant(self, grant: Grant) -> None:
-        """Record an overdraft."""
-        self.grant_count += 1
-        self.granted_minor[grant.currency] += grant.granted_minor
-        push = heapq.heappush if len(self.grants) < LISTED_MAX else heapq.heappushpop
-        push(self.grants, grant)
+        self.grants = Largest[Grant]()
+        self.forced_debits = Largest[ForcedDebit]()
 
     def add_requests(self, caller: Caller | None, at_ms: int, debits: int, others: int) -> None:
         """Record accepted requests."""

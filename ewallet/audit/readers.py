@@ -96,7 +96,7 @@ async def _served(broker: Broker, books: Books, sequence: int) -> AsyncIterator[
         page = await _request(broker, books.partition, query, AccountsResponse)
         for account_id, each in page.accounts.items():
             amounts = each.posted_minor, each.held_minor, each.overdraft_limit_minor
-            yield Account(account_id, each.currency, *amounts, each.owner, each.status)
+            yield Account(account_id, each.currency, *amounts, each.owner, each.status, each.limits)
             after = account_id
         if len(page.accounts) < PAGE_ENTRIES_MAX:
             return

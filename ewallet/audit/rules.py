@@ -10,7 +10,7 @@ from contracts.assets import ASSET_PARTITION
 from contracts.coordination import Step
 from contracts.messages import events
 from contracts.messages.batches import Numbers, ReceivedRange, SentRange, sent_ranges
-from contracts.messages.commands import AccountStatus, Caller, Force
+from contracts.messages.commands import NO_LIMITS, AccountStatus, Caller, Force
 from contracts.messages.frames import DecidedBatch
 from contracts.money import asset_currency, currency_code
 from contracts.partitions import COORDINATOR
@@ -24,8 +24,10 @@ from ewallet.audit.content import content_of
 from ewallet.audit.context import Context, check_amount
 from ewallet.audit.findings import ViolationError
 from ewallet.audit.holds import Holds
+from ewallet.audit.limits import AccountLimits
 from ewallet.audit.outboxes import Debit, Debits, Outboxes
 from ewallet.audit.privileges import Grant
+from ewallet.audit.refunds import Refunds
 from ewallet.audit.transactions import Transactions
 
 COORDINATOR_EVENTS: Final = frozenset(
@@ -78,13 +80,15 @@ _OTHER_REQUESTS: Final = frozenset(
 class Rules:
     """Checks and books events. Methods raise ViolationError, or MissingCauseError to wait."""
 
-    def __init__(self, slots: SlotMap) -> None:
+    def __init__(self, slots: SlotMap, refunds: Refunds) -> None:
         self._slots = slots
         self._currencies: dict[str, str] = {}
         """By code."""
         self._assets: set[str] = set()
         self._outboxes, self._branches, holds = Outboxes(), Branches(slots), Holds()
-        self._transactions = transactions = Transactions(slots, holds)
+        self._transactions = transactions = Transactions(slots, holds, refunds)
+        self._limits: dict[int, AccountLimits] = {}
+        """Only for the partitions in which an account has had a limit."""
         self.checks: Mapping[type, Callable[[Context, Any], None]] = {
             events.AccountOpened: self._open,
             events.AccountChanged: self._change,
@@ -133,6 +137,8 @@ class Rules:
         if is_coordinator != (kind in COORDINATOR_EVENTS):
             raise ViolationError("encoding", f"{kind.__name__} does not belong in this journal")
         self.checks[kind](at, event)
+        if self._limits and (limits := self._limits.get(at.partition)):
+            limits.take(at, event)
         _check_postings(at.books, event, at.books.apply(event))
         if kind in _DEBITS:
             # A begun transaction is authorised by the caller that it names, not by its frame's.
@@ -141,6 +147,8 @@ class Rules:
             )
         elif kind in _OTHER_REQUESTS:
             _count(at, at.caller, others=1)
+            if isinstance(event, events.AccountOpened | events.AccountChanged):
+                self._set_limits(at, event)
 
     # --- accounts and assets ---
 
@@ -165,6 +173,13 @@ class Rules:
         kept_minor = books.limit_minor[number] if event.owner == books.owners[number] else 0
         if (granted_minor := event.overdraft_limit_minor - kept_minor) > 0:
             _grant(at, event, [*books.currencies][books.currency_numbers[number]], granted_minor)
+
+    def _set_limits(self, at: Context, event: events.AccountOpened | events.AccountChanged) -> None:
+        if at.partition not in self._limits:
+            if event.limits == NO_LIMITS:
+                return
+            self._limits[at.partition] = AccountLimits(at.books, self._transactions)
+        self._limits[at.partition].change(event.account_id, event.limits)
 
     def _define(self, at: Context, event: events.AssetDefined) -> None:
         if at.partition != ASSET_PARTITION or event.code in self._assets:
@@ -241,6 +256,8 @@ class Rules:
         changes = batches.changes_of(books, batch)
         if changes is None or not batches.may_receive(books, changes):
             return False
+        if (limits := self._limits.get(at.partition)) and not limits.allow(at, changes):
+            return False
         if isinstance(part, ReceivedRange):
             is_taken = (
                 Rejection.INSUFFICIENT_FUNDS not in part.outcomes.codes
@@ -250,6 +267,8 @@ class Rules:
             is_taken = batches.may_pay(books, batch, changes) and self._decide(at, part, batch)
         if is_taken:
             batches.post(books, batch, changes)
+            if limits:
+                limits.count(at, changes)
         return is_taken
 
     def _decide(self, at: Context, decided: DecidedBatch, batch: batches.Batch) -> bool:
@@ -293,7 +312,7 @@ def _grant(
     account = event.account_id, currency, event.owner
     grant = Grant(event.overdraft_limit_minor, *place, granted_minor, *account, at.caller)
     for privileges in at.privileges:
-        privileges.add_grant(grant)
+        privileges.grants.add(grant, granted_minor)
 
 
 def _check_postings(books: Books, event: events.Event, postings: Postings) -> None:

@@ -9,10 +9,11 @@ from collections.abc import Iterable
 from typing import Final
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from contracts.coordination import Sides
 from contracts.identifiers import IdempotencyKey
-from contracts.messages.commands import Force, OfTransaction
+from contracts.messages.commands import Caller, Force, OfTransaction, Refund, Terms, UpTo
 from contracts.messages.events import (
     Reservation,
     SharePosted,
@@ -28,6 +29,8 @@ from contracts.slot_map import SlotMap
 from ewallet.audit.context import Context
 from ewallet.audit.findings import MissingCauseError, ViolationError
 from ewallet.audit.holds import Holds
+from ewallet.audit.privileges import ForcedDebit
+from ewallet.audit.refunds import Refunds
 
 _RULE: Final = "transaction"
 
@@ -59,9 +62,10 @@ class _Transaction(Struct):
 class Transactions:
     """The transactions in flight. Methods that take an event raise ViolationError."""
 
-    def __init__(self, slots: SlotMap, holds: Holds) -> None:
+    def __init__(self, slots: SlotMap, holds: Holds, refunds: Refunds) -> None:
         self._slots = slots
         self._holds = holds
+        self._refunds = refunds
         self._transactions: dict[IdempotencyKey, _Transaction] = {}
 
     def in_transit_minor(self) -> Counter[str]:
@@ -75,17 +79,44 @@ class Transactions:
                 sums[each.currency] += units * each.amount_minor
         return sums
 
+    def begun(self, key: IdempotencyKey) -> TransactionBegun:
+        """Return the first event of a transaction in flight."""
+        return self._transactions[key].begun
+
     def complete(self, at: Context, event: TransactionCompleted) -> None:
         """Check a transaction within one partition."""
         for payer in dict.fromkeys(each.from_account_id for each in event.transfers):
             at.check_payer(payer, at.caller, is_forced=isinstance(event.terms, Force))
             at.consume(payer, event.transaction_id)
         self._capture(event)
+        if event.terms is None:
+            return
+        self._check_terms(at, event)
+        if isinstance(event.terms, Refund):
+            payers = {each.from_account_id for each in event.transfers}
+            self._refunds.reserve(event, event.terms, payers)
+            self._refunds.end(event, event.terms, payers, is_posted=True)
+        elif isinstance(event.terms, Force):
+            _list_forced(at, event, at.caller)
+
+    def _check_terms(self, at: Context, event: TransactionCompleted | TransactionBegun) -> None:
+        terms, amount_minor = event.terms, event.transfers[0].amount_minor
+        if hold_of(event) or (len(event.transfers) > 1 and not isinstance(terms, Refund)):
+            detail = f"{_name(event)} has terms that exclude its hold or its further transfers"
+            raise ViolationError(_RULE, detail)
+        if isinstance(terms, Refund):
+            self._refunds.cite(at, event, terms)
+        elif isinstance(terms, UpTo) and amount_minor > terms.requested_minor:
+            raise ViolationError(
+                "amount",
+                f"{_name(event)} pays {amount_minor} minor units, but at most"
+                f" {terms.requested_minor} were requested",
+            )
 
     def reject(self, at: Context, event: TransactionRejected) -> None:
         """Check a transaction that was rejected before it began."""
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
-            _check_shortfall(at, event, event.hold_id)
+            _check_shortfall(at, event, event.hold_id, event.terms)
         for payer in event.payer_ids:
             at.consume(payer, event.transaction_id)
 
@@ -100,6 +131,8 @@ class Transactions:
             raise ViolationError(_RULE, f"{_name(event)} begins outside its first payer's journal")
         at.check_owner(event.from_account_id, event.caller)
         at.consume(*key)
+        if event.terms is not None:
+            self._check_terms(at, event)
         transaction = _Transaction(event, at.frame_ms, at.partition, self._shares_of(event))
         self._transactions[key] = transaction
         self._reserve(at, transaction, event)
@@ -117,7 +150,9 @@ class Transactions:
 
     def reserve(self, at: Context, event: ShareReserved) -> None:
         """Check a reservation."""
-        self._reserve(at, self._with_open_share(at, event), event)
+        transaction = self._with_open_share(at, event)
+        _check_same_terms(event, transaction.begun)
+        self._reserve(at, transaction, event)
 
     def _reserve(
         self, at: Context, transaction: _Transaction, event: TransactionBegun | ShareReserved
@@ -140,6 +175,12 @@ class Transactions:
                 covered_minor += self._holds.amount_minor(payer, begun.hold_id)
             if covered_minor < _net_debit_minor(begun, payer):
                 raise ViolationError(_RULE, f"{_name(begun)} reserves less than {payer} pays")
+        if isinstance(event.terms, Refund):
+            if event.transfers != begun.transfers:
+                raise ViolationError(
+                    _RULE, f"{_name(begun)} has other transfers than when it began"
+                )
+            self._refunds.reserve(begun, event.terms, share.payers)
 
     def post(self, at: Context, event: SharePosted) -> None:
         """Check a posted share. The driver's is the commit, which needs all reservations."""
@@ -163,7 +204,13 @@ class Transactions:
         if hold_id != (transaction.begun.hold_id if is_driver else ""):
             raise ViolationError("hold", f"{_name(event)} does not capture the hold that it named")
         self._capture(event)
+        _check_same_terms(event, transaction.begun)
         _end(at, transaction, event)
+        if isinstance(event.terms, Refund):
+            payers = transaction.shares[at.partition].payers
+            self._refunds.end(event, event.terms, payers, is_posted=True)
+        elif is_driver and isinstance(event.terms, Force):
+            _list_forced(at, event, transaction.begun.caller)
 
     def release(self, at: Context, event: ShareReleased) -> None:
         """Check a released share. The driver's is the abort."""
@@ -179,7 +226,7 @@ class Transactions:
         if event.reason is Rejection.INSUFFICIENT_FUNDS:
             short = self._slots.partition_of(_failed_payer(event))
             if short == at.partition:
-                _check_shortfall(at, event, transaction.begun.hold_id)
+                _check_shortfall(at, event, transaction.begun.hold_id, transaction.begun.terms)
             elif at.partition == transaction.driver:
                 end = transaction.shares[short].end
                 if not isinstance(end, ShareReleased) or end.reason is not event.reason:
@@ -189,6 +236,9 @@ class Transactions:
         for payer in event.payer_ids:
             at.consume(payer, event.transaction_id)
         _end(at, transaction, event)
+        share, terms = transaction.shares[at.partition], transaction.begun.terms
+        if isinstance(terms, Refund) and not share.missing & Sides.DEBITS:
+            self._refunds.end(event, terms, share.payers, is_posted=False)
 
     def finish(self, at: Context, event: TransactionFinished) -> None:
         """Check that the outcome is that of all shares."""
@@ -227,6 +277,30 @@ class Transactions:
         return transaction
 
 
+def hold_of(event: TransactionCompleted | TransactionBegun) -> str:
+    """Return the id of the hold that a transaction captures; empty for none."""
+    if isinstance(event, TransactionBegun):
+        return event.hold_id
+    return event.capture.hold_id if event.capture else ""
+
+
+def _check_same_terms(event: ShareReserved | SharePosted, begun: TransactionBegun) -> None:
+    terms = event.terms
+    if isinstance(terms, Refund) and isinstance(begun.terms, Refund):
+        terms = replace(terms, refunded_minor=begun.terms.refunded_minor)  # each event has its own
+    if terms != begun.terms:
+        raise ViolationError(_RULE, f"{_name(event)} has other terms than when it began")
+
+
+def _list_forced(at: Context, event: OfTransaction, caller: Caller | None) -> None:
+    (each,) = event.transfers
+    place = at.at_ms, at.partition, at.sequence
+    payment = each.from_account_id, each.to_account_id, event.transaction_id, each.currency
+    debit = ForcedDebit(each.amount_minor, *place, *payment, caller)
+    for privileges in at.privileges:
+        privileges.forced_debits.add(debit, each.amount_minor)
+
+
 def _end(at: Context, transaction: _Transaction, event: SharePosted | ShareReleased) -> None:
     share = transaction.shares[at.partition]
     if _held_by_account(event.reservations) != share.held_minor:
@@ -258,14 +332,19 @@ def _failed_payer(event: TransactionRejected | ShareReleased) -> str:
     return event.transfers[event.transfer_index].from_account_id
 
 
-def _check_shortfall(at: Context, event: TransactionRejected | ShareReleased, hold_id: str) -> None:
+def _check_shortfall(
+    at: Context, event: TransactionRejected | ShareReleased, hold_id: str, terms: Terms | None
+) -> None:
     payer = _failed_payer(event)
+    if isinstance(terms, Force):
+        raise ViolationError("rejection", f"{_name(event)} is forced, but rejected for funds")
     if hold_id and payer == event.from_account_id:
         raise ViolationError("rejection", f"{_name(event)} is rejected for funds that are on hold")
     held_minor = 0
     if isinstance(event, ShareReleased):
         held_minor = _held_by_account(event.reservations)[payer]
-    at.check_shortfall(payer, _net_debit_minor(event, payer) - held_minor)
+    needed_minor = 1 if isinstance(terms, UpTo) else _net_debit_minor(event, payer)
+    at.check_shortfall(payer, needed_minor - held_minor)
 
 
 def _name(event: OfTransaction | _LaterEvent) -> str:

@@ -3,12 +3,15 @@
 Frames may arrive in any interleaving. An event whose cause is in another journal waits until that
 cause has been checked, and the frames behind it wait in a temporary file. An event that still waits
 at the end has no cause. This also exposes credits that fund each other's debits.
+
+A history with refunds is read a second time, to find their originals.
 """
 
+import sqlite3
 from array import array
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager
 from itertools import chain, repeat
 from tempfile import TemporaryFile
 from typing import IO, NamedTuple, TypeVar
@@ -30,9 +33,11 @@ from ewallet.audit.context import Context
 from ewallet.audit.findings import Finding, FindingError, MissingCauseError, ViolationError
 from ewallet.audit.keys import ConsumedKeys
 from ewallet.audit.privileges import Privileges
+from ewallet.audit.refunds import Refunds
 from ewallet.audit.replay import totals_of
 from ewallet.audit.rules import Rules
 from ewallet.backup.history import DamagedHistoryError, Frame, History, Progress, no_progress
+from infra.runtime.process import FatalError
 
 _T = TypeVar("_T")
 
@@ -60,18 +65,24 @@ async def verify(
         try:
             async for frame in history.frames(progress=progress):
                 verifier.add(frame)
+            if verifier.needs_originals:
+                async for frame in history.frames(progress=progress):
+                    verifier.add_again(frame)
         except DamagedHistoryError as damage:
             return Verification([finding_of(damage)])
         return verifier.end()
 
 
 def verify_frames(
-    partition_count: int, frames: Iterable[Frame], checkpoint: Checkpoint | None = None
+    partition_count: int, frames: Collection[Frame], checkpoint: Checkpoint | None = None
 ) -> Verification:
     """Verify the chained frames of a consistent cut, in any interleaving."""
     with _opened(partition_count, checkpoint) as verifier:
         for frame in frames:
             verifier.add(frame)
+        if verifier.needs_originals:
+            for frame in frames:
+                verifier.add_again(frame)
         return verifier.end()
 
 
@@ -82,8 +93,15 @@ def finding_of(damage: DamagedHistoryError) -> Finding:
 
 @contextmanager
 def _opened(partition_count: int, checkpoint: Checkpoint | None) -> Iterator["_Verifier"]:
-    with TemporaryFile() as keys, TemporaryFile() as backlog:
-        yield _Verifier(partition_count, checkpoint, ConsumedKeys(keys), _Backlog(backlog))
+    with (
+        TemporaryFile() as key_file,
+        TemporaryFile() as backlog,
+        closing(sqlite3.connect("")) as database,  # in a temporary file, if it outgrows its cache
+    ):
+        keys = ConsumedKeys(key_file)
+        yield _Verifier(
+            partition_count, checkpoint, keys, Refunds(database, keys), _Backlog(backlog)
+        )
 
 
 class _Wait(NamedTuple):
@@ -128,12 +146,15 @@ class _Verifier:
         partition_count: int,
         checkpoint: Checkpoint | None,
         keys: ConsumedKeys,
+        refunds: Refunds,
         backlog: _Backlog,
     ) -> None:
         self._tips = {each: genesis(each) for each in all_partitions(partition_count)}
         self._books = {each: Books(each) for each in self._tips}
-        self._rules = Rules(SlotMap(partition_count))
-        self._keys, self._backlog = keys, backlog
+        self._rules = Rules(SlotMap(partition_count), refunds)
+        self._keys, self._refunds, self._backlog = keys, refunds, backlog
+        self._read_again: set[int] = set()
+        """The journals whose tips the second pass has reached."""
         self._extension = None if checkpoint is None else Extension(checkpoint)
         self._checkpoint = checkpoint or {}
         self._privileges, self._since_checkpoint = Privileges(), Privileges()
@@ -158,6 +179,19 @@ class _Verifier:
             self._run(partition, (w for each in frames for w in self._check(partition, each)))
         except FindingError as error:
             self._findings.append(error.finding)
+
+    @property
+    def needs_originals(self) -> bool:
+        """Whether all frames must go to `add_again`, now that they have gone to `add`."""
+        return bool(self._refunds.journals) and not (self._findings or self._waiting)
+
+    def add_again(self, frame: Frame) -> None:
+        """Take a frame of the second pass. A running wallet has more of them by now."""
+        partition, tip = frame.partition, self._tips[frame.partition]
+        if partition in self._refunds.journals and frame.tip.sequence <= tip.sequence:
+            self._refunds.find_originals(partition, frame.content)
+            if frame.tip == tip:
+                self._read_again.add(partition)
 
     def _run(self, partition: int, check: Iterator[_Wait]) -> None:
         """Check as far as possible, and then resume the partitions that wait for what moved."""
@@ -214,6 +248,7 @@ class _Verifier:
         books = [each for each in self._books.values() if each.partition != COORDINATOR]
         totals = totals_of(books)
         findings = self._findings or self._without_cause() or self._unbalanced(totals)
+        findings = findings or self._without_original()
         reused = self._keys.reused()
         if reused is not None and not any(each.rule == reused.rule for each in findings):
             findings.append(reused)
@@ -229,6 +264,12 @@ class _Verifier:
         waits = [wait for _, (wait, _) in sorted(self._waiting.items())]
         first = [wait for wait in waits if wait.awaited not in self._waiting]
         return [wait.finding for wait in first or waits]
+
+    def _without_original(self) -> list[Finding]:
+        if self._read_again != self._refunds.journals:
+            raise FatalError("The history was replaced while it was being read. Verify it again.")
+        finding = self._refunds.unsupported()
+        return [finding] if finding else []
 
     def _unbalanced(self, totals: dict[str, Totals]) -> list[Finding]:
         """Compare the balances with the transfers in flight, not with the clearing accounts."""

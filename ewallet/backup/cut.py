@@ -52,7 +52,7 @@ _CLOCK_SKEW_MS_MAX: Final = 60_000
 
 
 class WalletHistory(History):
-    """The journals in NATS and its archive, up to a cut that is fixed when the reading begins."""
+    """The journals in NATS and its archive, up to a cut that is fixed when each reading begins."""
 
     def __init__(
         self,
@@ -73,7 +73,8 @@ class WalletHistory(History):
         """
         self.partition_count = partition_count
         self.complete_ms = unix_ms() + _CLOCK_SKEW_MS_MAX
-        self.last: dict[int, Link] = dict(after or {})
+        self._after = after or {}
+        self.last: dict[int, Link] = dict(self._after)
         """The last frame that was read of each partition."""
         self._broker = broker
         self._data_dir = data_dir
@@ -81,7 +82,7 @@ class WalletHistory(History):
         self._partitions = all_partitions(partition_count) if partitions is None else partitions
 
     async def _read(self, progress: Progress) -> AsyncIterator[Frame]:
-        begun_ms = unix_ms()
+        begun_ms, self.last = unix_ms(), dict(self._after)
         marks = {each: await self._checked_mark(each) for each in self._partitions}
         leaderless = await self._record_the_time()
         ends = {each: await journal_end(self._broker, each, marks[each]) for each in marks}

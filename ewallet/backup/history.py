@@ -100,6 +100,8 @@ class History(ABC):
 
         Each journal is in order. Different journals are interleaved roughly by time, so an effect
         may come shortly before its cause. Skip the frames after `until_ms`, but verify them too.
+        Each call reads from the beginning.
+
         Raise DamagedHistoryError, IncompleteHistoryError or UnsupportedFormatError, and
         FatalError, BrokerError or OSError if the history can't be read.
         """

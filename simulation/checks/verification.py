@@ -14,7 +14,7 @@ from simulation.world import World
 
 def check_verified(world: World) -> None:
     """Raise InvariantError if `verify` has a finding."""
-    findings = verify_frames(PARTITION_COUNT, _frames(world)).findings
+    findings = verify_frames(PARTITION_COUNT, [*_frames(world)]).findings
     check(not findings, "; ".join(map(str, findings)))
 
 

@@ -4,7 +4,7 @@ Whoever can write to a history can append events that obey every rule, with any 
 So the report keeps what a checkpoint proves apart from what only the journals say.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import to_builtins
@@ -13,7 +13,7 @@ from contracts.chain import Tip
 from contracts.money import currency_code, format_amount
 from contracts.partitions import partition_name
 from contracts.totals import Totals
-from ewallet.audit.privileges import LISTED_MAX, Grant, Privileges
+from ewallet.audit.privileges import LISTED_MAX, ForcedDebit, Grant, Largest, Privileges
 from ewallet.audit.verifier import Verification
 from ewallet.backup.history import proven_ms
 from ewallet.cli.escaping import escape_line
@@ -30,6 +30,15 @@ _GRANT_FIELDS: Final = (
     "overdraft_limit",
     "granted",
     "owner",
+    "caller",
+    "at",
+)
+_FORCED_FIELDS: Final = (
+    "from_account_id",
+    "to_account_id",
+    "transaction_id",
+    "currency",
+    "amount",
     "caller",
     "at",
 )
@@ -85,14 +94,8 @@ def _privileges(found: Privileges) -> Document:
         "debits": found.debit_count,
         "debits_without_caller": found.anonymous.debits,
         "other_requests_without_caller": found.anonymous.other_requests,
-        "overdrafts": {
-            "count": found.grant_count,
-            "sums": [
-                {"currency": currency_code(currency), "granted": format_amount(minor, currency)}
-                for currency, minor in sorted(found.granted_minor.items())
-            ],
-            "largest": [*map(_grant_row, sorted(found.grants, reverse=True))],
-        },
+        "overdrafts": _largest(found.grants, "granted", _grant_row),
+        "forced_debits": _largest(found.forced_debits, "amount", _forced_row),
         "privileged_callers": {
             "listed": [
                 {
@@ -107,6 +110,17 @@ def _privileges(found: Privileges) -> Document:
     }
 
 
+def _largest(found: Largest[Any], sum_field: str, row_of: Callable[[Any], Document]) -> Document:
+    return {
+        "count": found.count,
+        "sums": [
+            {"currency": currency_code(currency), sum_field: format_amount(minor, currency)}
+            for currency, minor in sorted(found.sums_minor.items())
+        ],
+        "largest": [*map(row_of, sorted(found.heap, reverse=True))],
+    }
+
+
 def _grant_row(grant: Grant) -> Document:
     return {
         "account_id": grant.account_id,
@@ -114,10 +128,27 @@ def _grant_row(grant: Grant) -> Document:
         "overdraft_limit": format_amount(grant.limit_minor, grant.currency),
         "granted": format_amount(grant.granted_minor, grant.currency),
         "owner": grant.owner or None,
-        "caller": grant.caller.name if grant.caller else None,
-        "at": format_timestamp(grant.at_ms),
-        "partition": partition_name(grant.partition),
-        "sequence": grant.sequence,
+        **_origin(grant),
+    }
+
+
+def _forced_row(debit: ForcedDebit) -> Document:
+    return {
+        "from_account_id": debit.from_account_id,
+        "to_account_id": debit.to_account_id,
+        "transaction_id": debit.transaction_id,
+        "currency": currency_code(debit.currency),
+        "amount": format_amount(debit.amount_minor, debit.currency),
+        **_origin(debit),
+    }
+
+
+def _origin(record: Grant | ForcedDebit) -> Document:
+    return {
+        "caller": record.caller.name if record.caller else None,
+        "at": format_timestamp(record.at_ms),
+        "partition": partition_name(record.partition),
+        "sequence": record.sequence,
     }
 
 
@@ -147,16 +178,15 @@ def report_text(result: Verification, report: Document, now_ms: int) -> str:
 def _lists(part: Document, when: str) -> Iterator[str]:
     overdrafts, callers = part["overdrafts"], part["privileged_callers"]
     if count := overdrafts["count"]:
-        yield "\n".join(
-            [
-                f"{counted(count, 'overdraft')} granted{when}:",
-                _table(("currency", "granted"), overdrafts["sums"], len(overdrafts["sums"])),
-                "The largest:",
-                _table(_GRANT_FIELDS, overdrafts["largest"], count),
-            ]
-        )
+        title = f"{counted(count, 'overdraft')} granted{when}:"
+        yield _largest_text(title, overdrafts, "granted", _GRANT_FIELDS)
     else:
         yield f"No overdraft was granted{when}."
+    if count := part["forced_debits"]["count"]:
+        title = f"{counted(count, 'forced debit')}{when}:"
+        yield _largest_text(title, part["forced_debits"], "amount", _FORCED_FIELDS)
+    else:
+        yield f"No debit was forced{when}."
     if listed := callers["listed"]:
         lines = [
             f"Privileged callers{when}, who may debit any account, the newest first:",
@@ -167,6 +197,13 @@ def _lists(part: Document, when: str) -> Iterator[str]:
         yield "\n".join(lines)
     else:
         yield f"No request of a privileged caller was accepted{when}."
+
+
+def _largest_text(title: str, found: Document, sum_field: str, fields: Sequence[str]) -> str:
+    sums = _table(("currency", sum_field), found["sums"], len(found["sums"]))
+    return "\n".join(
+        [title, sums, "The largest:", _table(fields, found["largest"], found["count"])]
+    )
 
 
 def _table(fields: Sequence[str], rows: Sequence[Document], count: int) -> str:

@@ -76,7 +76,7 @@ def linked(frames: Frames) -> Iterator[Frame]:
 
 
 def verified(frames: Frames, partitions: int) -> Verification:
-    return verify_frames(partitions, linked(frames))
+    return verify_frames(partitions, [*linked(frames)])
 
 
 def places(frames: Frames, partitions: int) -> list[Place]:

@@ -9,7 +9,14 @@ from msgspec.structs import replace
 
 from contracts.chain import tip_after
 from contracts.coordination import Sides
-from contracts.messages.commands import AccountStatus, Caller, LinkedTransfer, OpenAccount
+from contracts.messages.commands import (
+    AccountStatus,
+    Caller,
+    Force,
+    LinkedTransfer,
+    OpenAccount,
+    Transaction,
+)
 from contracts.messages.events import (
     AccountChanged,
     AccountOpened,
@@ -151,6 +158,7 @@ def test_nothing_is_new_in_the_history_of_the_checkpoint(wallet: Stopped) -> Non
         {"caller": "treasury", "debits": 1, "other_requests": 3, "first_at": first_at}
     ]
     assert "No overdraft was granted since the checkpoint." in text
+    assert "No debit was forced since the checkpoint." in text
     assert "No request of a privileged caller was accepted since the checkpoint." in text
     assert "does not cover" not in text
     assert json.loads(wallet.output("verify", "--json"))["since_checkpoint"] is None
@@ -188,6 +196,31 @@ def test_a_change_counts_as_an_overdraft_if_it_needs_the_scope_issue(
     wallet.forge(AccountChanged(wallet.bank, owner, limit_minor, AccountStatus.OPEN))
     listed = wallet.report()["since_checkpoint"]["overdrafts"]["largest"]
     assert [each["granted"] for each in listed] == granted
+
+
+def test_forced_debits_that_were_posted_are_listed_with_their_callers(wallet: Stopped) -> None:
+    world, bob = wallet.world, wallet.world.account("bob", 1)
+
+    def force(key: str, payee: str, amount_minor: int, caller: Caller) -> None:
+        transfers = (LinkedTransfer(wallet.ann, payee, amount_minor, "USD"),)
+        world.command(Transaction(key, transfers, "", caller, Force()))
+        world.settle()
+        wallet.save()
+
+    force("old", wallet.bank, 600, TREASURY)
+    wallet.checkpoint.write_text(wallet.output("checkpoint"))
+    force("failed", world.account("nobody", 1), 900, GHOST)
+    force("new", bob, 700, GHOST)
+    report = wallet.report()
+    forced, since = report["forced_debits"], report["since_checkpoint"]["forced_debits"]
+    assert (forced["count"], forced["sums"]) == (2, [{"currency": "USD", "amount": "13.00"}])
+    names = "from_account_id", "to_account_id", "transaction_id", "amount", "caller"
+    assert [[each[name] for name in names] for each in forced["largest"]] == [
+        [wallet.ann, bob, "new", "7.00", "ghost"],
+        [wallet.ann, wallet.bank, "old", "6.00", "treasury"],
+    ]
+    assert since["largest"] == forced["largest"][:1]
+    assert "7.00" in wallet.text().partition("1 forced debit since the checkpoint:")[2]
 
 
 def test_an_invented_privileged_caller_is_listed_however_it_debits(wallet: Stopped) -> None:

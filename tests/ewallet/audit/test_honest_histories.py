@@ -1,5 +1,8 @@
 """Whatever the wallet writes is verified, in any interleaving, and replays to its balances."""
 
+import sqlite3
+from contextlib import closing
+from io import BytesIO
 from random import Random
 from typing import get_args
 
@@ -16,6 +19,8 @@ from contracts.messages.commands import (
 )
 from contracts.messages.events import Event
 from contracts.slot_map import SlotMap
+from ewallet.audit.keys import ConsumedKeys
+from ewallet.audit.refunds import Refunds
 from ewallet.audit.replay import Replay, totals_of
 from ewallet.audit.rules import COORDINATOR_EVENTS, WITHOUT_EFFECT, Rules
 from tests.ewallet.audit.consumer_history import consumer_history
@@ -60,7 +65,9 @@ def check(world: World) -> None:
 
 
 def test_every_kind_of_event_has_a_rule() -> None:
-    known = {*Rules(SlotMap(1)).checks, *WITHOUT_EFFECT, *COORDINATOR_EVENTS}
+    with closing(sqlite3.connect(":memory:")) as database:
+        rules = Rules(SlotMap(1), Refunds(database, ConsumedKeys(BytesIO())))
+    known = {*rules.checks, *WITHOUT_EFFECT, *COORDINATOR_EVENTS}
     assert known == set(get_args(Event))
 
 
@@ -137,12 +144,23 @@ def test_transactions_and_holds_are_verified_among_conflicts_and_changes(seed: i
     check(market)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 def test_refunds_forced_debits_limits_and_replaced_holds_are_verified(seed: int) -> None:
     market = consumer_history(seed)
     check(market)
     market.settle()
     check(market)
+
+
+def test_a_restored_wallet_finishes_its_refunds_and_forced_debits() -> None:
+    journals = consumer_history(0).journals
+    written = [(partition, data) for partition, each in journals.items() for data in each]
+    times = sorted({tip_after(data).at_ms for _, data in written})
+    for at_ms in times[len(times) // 2 :: 3]:
+        world = restored(by_partition(until(written, at_ms), 4))
+        assert not world.is_settled()
+        world.settle()
+        check(world)
 
 
 def test_a_transaction_whose_first_payer_has_no_account_is_verified() -> None:

@@ -1,0 +1,205 @@
+"""Checks that the refunds of a payment return at most what it paid between each pair of accounts.
+
+A refund cites what its original paid. The first pass over a history checks refunds against their
+citations. The original can be of any age, so a second pass, which only a history with refunds
+needs, checks the citations against the originals. Both keep their state in a temporary database.
+
+A refund's first payer was a payee of the original. So the journal in which the refund begins has an
+earlier event that credits the original, and names all of its transfers.
+"""
+
+import sqlite3
+from collections import Counter
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages import events
+from contracts.messages.batches import COMPLETED, codes_of, columns_of
+from contracts.messages.commands import LinkedTransfer, OfTransaction, Refund
+from contracts.messages.frames import DecidedBatch, EventFrame, JournalFrame, ReceivedBatch
+from ewallet.audit import batches
+from ewallet.audit.branches import PAYING
+from ewallet.audit.context import Context
+from ewallet.audit.findings import Finding, ViolationError
+from ewallet.audit.keys import ConsumedKeys, Words, texts_of
+
+_RULE: Final = "refund"
+_CHUNK_KEYS: Final = 4_096
+
+_SCHEMA: Final = """
+CREATE TABLE totals (
+    original_payer, original_id, payer, payee, refunded, in_flight,
+    PRIMARY KEY (original_payer, original_id, payer, payee)
+) WITHOUT ROWID;
+CREATE TABLE citations (
+    original_payer, original_id, payer, payee, journal, sequence, cited, paid
+);
+CREATE INDEX by_pair ON citations (original_payer, original_id, payer, payee);
+"""
+"""`payer` and `payee` are the refund's. Amounts are in minor units."""
+_OF_PAIR: Final = "original_payer = ? AND original_id = ? AND payer = ? AND payee = ?"
+
+_Pair = tuple[str, str, str, str]
+"""The original's key, and the refund's payer and payee."""
+_Payment = tuple[int, IdempotencyKey, dict[tuple[str, str], int]]
+"""The sequence of a credit, its payment's key, and what that paid by payer and payee."""
+
+
+class Refunds:
+    """The refunds of a history. Methods that take an event's context raise ViolationError."""
+
+    def __init__(self, database: sqlite3.Connection, keys: ConsumedKeys) -> None:
+        """`database` is empty. `keys` lends its hash function."""
+        database.executescript(_SCHEMA)
+        self._database = database
+        self._keys = keys
+        self.journals: set[int] = set()
+        """The partitions in which the second pass must look for originals."""
+
+    # --- the first pass ---
+
+    def cite(self, at: Context, transaction: OfTransaction, refund: Refund) -> None:
+        """Note what a new refund says of its original. One that cites a 0 can only be rejected."""
+        if len(refund.paid_minor) != len(transaction.transfers):
+            raise ViolationError(_RULE, "a refund does not cite an amount for each transfer")
+        if all(refund.paid_minor):
+            self.journals.add(at.partition)
+            self._database.executemany(
+                "INSERT INTO citations VALUES (?, ?, ?, ?, ?, ?, ?, 0)",
+                [
+                    (*_pair(refund, each), at.partition, at.sequence, cited_minor)
+                    for each, cited_minor in zip(
+                        transaction.transfers, refund.paid_minor, strict=True
+                    )
+                ],
+            )
+
+    def reserve(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
+        """Check the debits of some payers, and count them as in flight."""
+        self._check_totals(transaction, refund, payers)
+        for index, pair, amount_minor in _legs(transaction, refund, payers):
+            refunded_minor, in_flight_minor = self._totals(pair)
+            in_flight_minor += amount_minor
+            if (excess_minor := refunded_minor + in_flight_minor - refund.paid_minor[index]) > 0:
+                raise ViolationError(
+                    _RULE,
+                    f"the refunds of {pair[1]} of {pair[0]} return {excess_minor} minor units more"
+                    f" than {pair[3]} paid to {pair[2]}",
+                )
+            self._store(pair, refunded_minor, in_flight_minor)
+
+    def end(
+        self, transaction: OfTransaction, refund: Refund, payers: set[str], *, is_posted: bool
+    ) -> None:
+        """Post or release the debits that were reserved."""
+        if is_posted:
+            self._check_totals(transaction, refund, payers)
+        for _, pair, amount_minor in _legs(transaction, refund, payers):
+            refunded_minor, in_flight_minor = self._totals(pair)
+            refunded_minor += amount_minor if is_posted else 0
+            self._store(pair, refunded_minor, in_flight_minor - amount_minor)
+
+    def _check_totals(self, transaction: OfTransaction, refund: Refund, payers: set[str]) -> None:
+        """Check what an event says was refunded before it: a writer relies on that in a replay."""
+        for index, pair, _ in _legs(transaction, refund, payers):
+            refunded_minor, _ = self._totals(pair)
+            if refund.refunded_minor[index : index + 1] != (refunded_minor,):
+                raise ViolationError(
+                    _RULE,
+                    f"the event does not record that {pair[2]} has refunded {refunded_minor} minor"
+                    f" units of {pair[1]} of {pair[0]} to {pair[3]}",
+                )
+
+    def _totals(self, pair: _Pair) -> tuple[int, int]:
+        query = f"SELECT refunded, in_flight FROM totals WHERE {_OF_PAIR}"  # noqa: S608
+        return self._database.execute(query, pair).fetchone() or (0, 0)
+
+    def _store(self, pair: _Pair, refunded_minor: int, in_flight_minor: int) -> None:
+        row = (*pair, refunded_minor, in_flight_minor)
+        self._database.execute("REPLACE INTO totals VALUES (?, ?, ?, ?, ?, ?)", row)
+
+    # --- the second pass ---
+
+    def find_originals(self, partition: int, frame: JournalFrame) -> None:
+        """Note what the cited payments in a verified frame paid."""
+        payments = _credited(frame) if isinstance(frame, EventFrame) else self._maybe_cited(frame)
+        self._database.executemany(
+            f"UPDATE citations SET paid = ? WHERE {_OF_PAIR} AND journal = ? AND sequence > ?",  # noqa: S608
+            (
+                (min(paid_minor, AMOUNT_MINOR_MAX), *key, payee, payer, partition, sequence)
+                for sequence, key, sums in payments
+                for (payer, payee), paid_minor in sums.items()
+            ),
+        )
+
+    def unsupported(self) -> Finding | None:
+        """Return a refund that cites more than its original paid, if there is one."""
+        query = "SELECT * FROM citations WHERE paid < cited ORDER BY rowid LIMIT 1"
+        for row in self._database.execute(query):
+            first_payer, original_id, payer, payee, partition, sequence, cited, paid = row
+            fact = f"it paid {paid}" if paid else "no such payment had completed, or it is a refund"
+            detail = (
+                f"a refund says that {original_id} of {first_payer} paid {cited} minor units from"
+                f" {payee} to {payer}, but {fact}"
+            )
+            return Finding(partition, sequence, _RULE, detail)
+        return None
+
+    def _maybe_cited(self, frame: DecidedBatch | ReceivedBatch) -> Iterator[_Payment]:
+        """Yield the credited transfers of a batch whose keys have a cited key's fingerprint."""
+        cited = self._cited
+        for sequence, part in batches.parts_of(frame):
+            ids, payers, payees, amounts_minor, transaction_ids = columns_of(part.transfers)
+            fingerprints = self._keys.fingerprints(ids.take(payers), transaction_ids)
+            is_cited = cited.take(np.searchsorted(cited, fingerprints), mode="clip") == fingerprints
+            is_cited &= codes_of(part.transfers, part.outcomes) == COMPLETED
+            for row in np.flatnonzero(is_cited).tolist():
+                payer, payee = ids[payers[row]].decode(), ids[payees[row]].decode()
+                key = payer, transaction_ids[row].decode()
+                yield sequence + row, key, {(payer, payee): int(amounts_minor[row])}
+
+    @cached_property
+    def _cited(self) -> Words:
+        """The sorted fingerprints of the originals' keys."""
+        rows = self._database.execute("SELECT DISTINCT original_payer, original_id FROM citations")
+        chunks = []
+        while keys := rows.fetchmany(_CHUNK_KEYS):
+            chunks.append(self._keys.fingerprints(*map(texts_of, zip(*keys, strict=True))))
+        return np.sort(np.concatenate(chunks))
+
+
+def _pair(refund: Refund, transfer: LinkedTransfer) -> _Pair:
+    original = refund.from_account_id, refund.transaction_id
+    return (*original, transfer.from_account_id, transfer.to_account_id)
+
+
+def _legs(
+    transaction: OfTransaction, refund: Refund, payers: set[str]
+) -> Iterator[tuple[int, _Pair, int]]:
+    """Yield the index, pair and amount of each transfer of some payers."""
+    for index, each in enumerate(transaction.transfers):
+        if each.from_account_id in payers:
+            yield index, _pair(refund, each), each.amount_minor
+
+
+def _credited(frame: EventFrame) -> Iterator[_Payment]:
+    """Yield the payments that a frame credits for good, except refunds."""
+    for sequence, event in enumerate(frame.events, frame.first_sequence):
+        sums = Counter[tuple[str, str]]()
+        if isinstance(event, events.TransferCompleted | events.CreditApplied) or (
+            isinstance(event, events.StepTaken) and event.step in PAYING
+        ):
+            sums[event.from_account_id, event.to_account_id] = event.amount_minor
+        elif isinstance(event, events.TransactionCompleted | events.SharePosted) and not (
+            isinstance(event.terms, Refund)
+        ):
+            for each in event.transfers:
+                sums[each.from_account_id, each.to_account_id] += each.amount_minor
+        else:
+            continue
+        yield sequence, (event.from_account_id, event.transaction_id), sums

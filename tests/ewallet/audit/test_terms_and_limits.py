@@ -1,0 +1,364 @@
+"""Forged refunds, forced debits, up-to transfers, limits and replaced holds are located."""
+
+from collections.abc import AsyncIterator
+
+import pytest
+from msgspec.structs import replace
+
+from contracts.coordination import Coordination, Sides, Step
+from contracts.messages.commands import (
+    AccountStatus,
+    Force,
+    Limits,
+    Period,
+    Refund,
+    SpendingLimit,
+    Terms,
+    UpTo,
+)
+from contracts.messages.events import (
+    AccountChanged,
+    Capture,
+    CreditApplied,
+    Event,
+    HoldPlaced,
+    HoldRejected,
+    Replaced,
+    Reservation,
+    SharePosted,
+    ShareReleased,
+    ShareReserved,
+    TransactionBegun,
+    TransactionCompleted,
+    TransactionRejected,
+    TransferCompleted,
+    TransferRejected,
+    TransferSent,
+)
+from ewallet.audit.verifier import verify
+from ewallet.backup.cut import WalletHistory
+from ewallet.backup.history import Frame, History, Progress
+from infra.runtime.process import FatalError
+from tests.ewallet.audit import test_rules as rules
+from tests.ewallet.audit.consumer_history import DAY_MS
+from tests.ewallet.audit.forgery import Contents, frame_of, places, rechained
+from tests.ewallet.audit.forgery import linked as chained
+from tests.ewallet.audit.test_rules import (
+    BOUNCED,
+    CLOSED,
+    CREDITED,
+    FUNDS,
+    HELD,
+    RETURNED,
+    SAGA,
+    SENT,
+    TCC,
+    TWO_PC,
+    VOIDED,
+    A,
+    B,
+    Line,
+    X,
+    Y,
+    decided,
+    finished,
+    linked,
+    pay,
+    received,
+    started,
+    step,
+    story,
+)
+from tests.ewallet.backup.backup_world import Frames, store
+from tests.ewallet.export.test_sql import new_broker
+
+_Leg = tuple[str, str, int]
+
+
+def home(account_id: str) -> int:
+    return int(account_id in {X, Y})
+
+
+def paid(amount: int, payer: str = A, payee: str = B, key: str = "t") -> Line:
+    return home(payer), TransferCompleted(*pay(amount, payer, payee, key))
+
+
+def made(*legs: _Leg, terms: Terms | None = None, key: str = "r") -> Line:
+    return home(legs[0][0]), TransactionCompleted(key, linked(*legs), None, terms)
+
+
+def refunded(
+    amount: int, cited: int, before: int = 0, key: str = "r", ends: tuple[str, str] = (B, A)
+) -> Line:
+    """A refund of A's payment "t", within one partition."""
+    return made((*ends, amount), terms=Refund(A, "t", (cited,), (before,)), key=key)
+
+
+def begun(leg: _Leg, terms: Terms | None = None, key: str = "r") -> Line:
+    """The beginning of a transaction of one transfer, which reserves the debit."""
+    payer, _, amount = leg
+    debit = (Reservation(payer, "USD", amount, 0),)
+    event = TransactionBegun(key, linked(leg), "", None, Sides.DEBITS, (payer,), debit, terms)
+    return home(payer), event
+
+
+def reserved(leg: _Leg, terms: Terms | None = None) -> Line:
+    credit = (Reservation(leg[1], "USD", 0, leg[2]),)
+    return home(leg[1]), ShareReserved(leg[0], "r", Sides.CREDITS, (), credit, terms)
+
+
+def committed(leg: _Leg, terms: Terms | None = None) -> Line:
+    debit = (Reservation(leg[0], "USD", leg[2], 0),)
+    return home(leg[0]), SharePosted("r", linked(leg), debit, None, terms)
+
+
+def aborted(leg: _Leg) -> Line:
+    debit = (Reservation(leg[0], "USD", leg[2], 0),)
+    return home(leg[0]), ShareReleased("r", linked(leg), CLOSED, 0, (), debit)
+
+
+def limited(
+    account_id: str, max_minor: int | None = None, spends: int | None = None, per: int = Period.DAY
+) -> Line:
+    limits = Limits(max_minor, None if spends is None else SpendingLimit(spends, Period(per)))
+    return home(account_id), AccountChanged(account_id, "ann", 10, AccountStatus.OPEN, limits)
+
+
+def replacing(amount: int, old: Replaced = Replaced("h", 6)) -> Line:  # noqa: B008
+    return 0, HoldPlaced(A, "new", amount, "USD", 0, "", old)
+
+
+FORCED = made((A, B, 15), terms=Force(), key="f")
+BACK, OF_T = (X, A, 3), Refund(A, "t", (5,), (0,))
+SPENDS_4, SPENDS_5, HOLDS_4, HOLDS_5 = (
+    *(limited(A, spends=each) for each in (4, 5)),
+    *(limited(X, each) for each in (4, 5)),
+)
+ONE_MORE, ONE_MORE_TO_X = paid(1, key="more"), paid(1, Y, X, "more")
+TRIED = [TCC, step(0, Step.TRY_DEBIT), step(1, Step.TRY_CREDIT)]
+PREPARED = [TWO_PC, step(0, Step.PREPARE_DEBIT), step(1, Step.PREPARE_CREDIT)]
+SAGA_PAID = [SAGA, step(0, Step.DEBIT), step(1, Step.CREDIT)]
+
+FORGERIES: dict[str, tuple[str, list[Line]]] = {
+    # Each story is honest up to its last event, which breaks the rule.
+    "a refund above its original": ("refund", [paid(5), refunded(6, 5)]),
+    "refunds that add up to more": ("refund", [paid(5), refunded(4, 5), refunded(2, 5, 4, "s")]),
+    "legs that add up to more": (
+        "refund",
+        [paid(5), made((B, A, 3), (B, A, 3), terms=Refund(A, "t", (5, 5), (0, 0)))],
+    ),
+    "a refund beside one in flight": (
+        "refund",
+        [SENT, CREDITED, begun(BACK, OF_T), begun(BACK, OF_T, "s")],
+    ),
+    "a refund beyond what a failed one gave back": (
+        "refund",
+        [*SAGA_PAID, begun(BACK, OF_T), aborted(BACK), *(begun(BACK, OF_T, k) for k in "su")],
+    ),
+    "a total that forgets a refund": ("refund", [paid(5), refunded(1, 5), refunded(1, 5, 0, "s")]),
+    "an inflated citation": ("refund", [paid(5), refunded(1, 6)]),
+    "a citation that is too short": ("refund", [made((B, A, 1), terms=Refund(A, "t", ()))]),
+    "a refund of nothing": ("refund", [paid(5, key="other"), refunded(1, 5)]),
+    "a refund in the original's direction": ("refund", [paid(5), refunded(1, 5, ends=(A, B))]),
+    "a refund to a stranger": ("refund", [SENT, CREDITED, refunded(1, 5, ends=(X, Y))]),
+    "a refund under a second payer's key": (
+        "refund",
+        [made((B, A, 1), (A, B, 5), key="t"), refunded(1, 5)],
+    ),
+    "a refund of a refund": (
+        "refund",
+        [paid(5), refunded(4, 5), made((A, B, 1), terms=Refund(B, "r", (4,), (0,)), key="s")],
+    ),
+    "a refund of a rejection": (
+        "refund",
+        [(0, TransferRejected(*pay(11), FUNDS)), refunded(1, 11)],
+    ),
+    "a refund of money in transit": ("refund", [SENT, begun(BACK, OF_T)]),
+    "a refund of a return": ("refund", [SENT, BOUNCED, (0, RETURNED), begun(BACK, OF_T)]),
+    "a refund of a reservation": ("refund", [*TRIED, begun(BACK, OF_T)]),
+    "a refund that drops its terms": (
+        "transaction",
+        [SENT, CREDITED, begun(BACK, OF_T), reserved(BACK, OF_T), committed(BACK)],
+    ),
+    # forced debits and up-to transfers
+    "a debit below the limit": ("limit", [FORCED, paid(1, B, A), ONE_MORE]),
+    "a reservation below the limit": ("limit", [FORCED, begun((A, X, 1))]),
+    "an up-to transfer below the limit": ("limit", [made((A, B, 11), terms=UpTo(11))]),
+    "a limit that is lowered further": (
+        "limit",
+        [FORCED, SPENDS_4, (0, AccountChanged(A, "ann", 9, AccountStatus.OPEN))],
+    ),
+    "a forced transaction": ("transaction", [made((A, B, 15), (A, B, 1), terms=Force())]),
+    "a share that becomes forced": (
+        "transaction",
+        [begun((A, X, 1)), reserved((A, X, 1), Force())],
+    ),
+    "a forced debit of a closed account": (
+        "account",
+        [(0, AccountChanged(A, "", 10, AccountStatus.CLOSED)), FORCED],
+    ),
+    "a forced debit that lacks funds": (
+        "rejection",
+        [(0, TransactionRejected("t", linked((A, B, 15)), "", FUNDS, 0, (A,), Force()))],
+    ),
+    "an up-to transfer above its request": ("amount", [made((A, B, 5), terms=UpTo(4))]),
+    "an up-to reservation above its request": ("amount", [begun((A, X, 5), UpTo(4))]),
+    "an up-to transfer that could have paid": (
+        "rejection",
+        [(0, TransactionRejected("t", linked((A, B, 15)), "", FUNDS, 0, (A,), UpTo(15)))],
+    ),
+    # holds that change
+    "a replacement of a voided hold": ("hold", [HELD, VOIDED, replacing(1)]),
+    "a replacement that frees too much": ("hold", [HELD, replacing(11, Replaced("h", 7))]),
+    "a replacement beyond the limit": ("limit", [HELD, replacing(11)]),
+    "a void of a replaced hold": ("hold", [HELD, replacing(10), VOIDED]),
+    "a replacement's unjustified rejection": (
+        "rejection",
+        [HELD, (0, HoldRejected(A, "new", 10, 0, FUNDS, "", "h"))],
+    ),
+    # maximum balances
+    "a full payee": ("limit", [HOLDS_5, paid(5, Y, X), ONE_MORE_TO_X]),
+    "a full payee of an outbox": ("limit", [HOLDS_4, SENT, CREDITED]),
+    "a full payee of a saga": ("limit", [HOLDS_4, *SAGA_PAID]),
+    "a full payee of TCC": ("limit", [HOLDS_4, *TRIED]),
+    "a full payee of 2PC": ("limit", [HOLDS_4, *PREPARED]),
+    "a full payee of a net credit": ("limit", [HOLDS_4, made((Y, X, 9), (X, Y, 4))]),
+    "a full payee of a share": ("limit", [HOLDS_4, begun((A, X, 5)), reserved((A, X, 5))]),
+    "a full payee of a forced debit": ("limit", [limited(B, 14), FORCED]),
+    "room that TCC has reserved": ("limit", [HOLDS_5, *TRIED, ONE_MORE_TO_X]),
+    "room that 2PC has reserved": ("limit", [HOLDS_5, *PREPARED, ONE_MORE_TO_X]),
+    "room that a share has reserved": (
+        "limit",
+        [HOLDS_5, begun((A, X, 5)), reserved((A, X, 5)), ONE_MORE_TO_X],
+    ),
+    # spending limits
+    "overspending": ("limit", [SPENDS_5, paid(5), ONE_MORE]),
+    "overspending through an outbox": ("limit", [SPENDS_4, SENT]),
+    "overspending by an early choreography": (
+        "limit",
+        [SPENDS_4, started(Coordination.CHOREOGRAPHY)],
+    ),
+    "overspending by a saga": ("limit", [SPENDS_4, *SAGA_PAID[:2]]),
+    "overspending by TCC": ("limit", [SPENDS_4, *TRIED[:2]]),
+    "overspending by 2PC": ("limit", [SPENDS_4, *PREPARED[:2]]),
+    "overspending by a net debit": ("limit", [SPENDS_4, made((A, B, 9), (B, A, 4))]),
+    "overspending by a share": ("limit", [SPENDS_4, begun((A, X, 5))]),
+    "overspending by an up-to transfer": ("limit", [SPENDS_4, made((A, B, 5), terms=UpTo(9))]),
+    "overspending by a hold": ("limit", [SPENDS_5, HELD]),
+    "overspending by a replacement": ("limit", [limited(A, spends=6), HELD, replacing(7)]),
+    "allowance that a completed saga spent": (
+        "limit",
+        [SPENDS_5, *SAGA_PAID, finished(Step.COMPLETE), ONE_MORE],
+    ),
+    "allowance that a capture spent": (
+        "limit",
+        [
+            *(limited(A, spends=6), HELD),
+            (0, TransactionCompleted("c", linked((A, B, 4)), Capture("h", 6, 4))),
+            *(paid(2), ONE_MORE),
+        ],
+    ),
+    "allowance from a hold that was not counted": (
+        "limit",
+        [HELD, SPENDS_4, paid(4), VOIDED, ONE_MORE],
+    ),
+    "allowance from a return that was not counted": (
+        "limit",
+        [SENT, SPENDS_4, paid(4, key="u"), BOUNCED, (0, RETURNED), ONE_MORE],
+    ),
+    "allowance from a refund": ("limit", [SPENDS_5, paid(5), refunded(5, 5), ONE_MORE]),
+    "allowance from a changed amount": ("limit", [SPENDS_4, paid(4), SPENDS_5, paid(2, key="u")]),
+}
+
+
+@pytest.mark.parametrize(("rule", "lines"), FORGERIES.values(), ids=FORGERIES)
+def test_a_forged_event_is_located(rule: str, lines: list[Line]) -> None:
+    rules.test_a_forged_event_is_located(rule, lines)
+
+
+def test_a_refund_before_its_original_is_located() -> None:
+    assert places(rechained(story([refunded(1, 5), paid(5)])), 2) == [(0, 3, "refund")]
+
+
+@pytest.mark.parametrize(
+    ("per", "last_ms"), [(Period.DAY, DAY_MS - 1), (Period.MONTH, 31 * DAY_MS - 1)]
+)
+def test_allowance_returns_when_the_window_ends(per: Period, last_ms: int) -> None:
+    contents = story([limited(A, spends=5, per=per), paid(5)])
+    for at_ms, expected in ((last_ms, [(0, 5, "limit")]), (last_ms + 1, [])):
+        assert (
+            places(rechained([*contents, (0, frame_of(ONE_MORE[1], at_ms=at_ms))]), 2) == expected
+        )
+
+
+# --- batches ---
+
+TWO = [paid(3, key="t")[1], paid(2, key="u")[1]]
+TWO_SENT = [TransferSent(*pay(3, A, X, "t"), 1, 0), TransferSent(*pay(2, A, X, "u"), 1, 1)]
+TWO_CREDITED = [CreditApplied(*pay(3, A, X, "t"), 0, 0), CreditApplied(*pay(2, A, X, "u"), 0, 1)]
+LOCAL: Contents = [(0, decided(TWO))]
+REMOTE: Contents = [(0, decided(TWO_SENT)), (1, received(TWO_CREDITED))]
+
+
+@pytest.mark.parametrize(
+    ("limit", "batches", "place"),
+    [
+        (SPENDS_4, LOCAL, (0, 5)),
+        (SPENDS_4, REMOTE, (0, 5)),
+        (SPENDS_5, [*LOCAL, (0, frame_of(ONE_MORE[1]))], (0, 6)),
+        (limited(B, 4), LOCAL, (0, 5)),
+        (HOLDS_4, REMOTE, (1, 5)),
+    ],
+)
+def test_a_broken_limit_in_a_batch_is_located(
+    limit: Line, batches: Contents, place: tuple[int, int]
+) -> None:
+    assert places(rechained([*story([limit]), *batches]), 2) == [(*place, "limit")]
+
+
+@pytest.mark.parametrize(("cited", "is_found"), [(3, False), (4, True)])
+def test_an_original_is_found_in_a_batch(cited: int, *, is_found: bool) -> None:
+    terms = replace(OF_T, paid_minor=(cited,))
+    for batches, (at, refund, *_) in ((LOCAL, refunded(3, cited)), (REMOTE, begun(BACK, terms))):
+        frames = rechained([*story([]), *batches, (at, frame_of(refund))])
+        assert places(frames, 2) == [(at, 5, "refund")] * is_found
+
+
+def test_a_rejection_in_a_batch_is_no_original() -> None:
+    rejected: Event = TransferRejected(*pay(11), FUNDS)
+    contents = [*story([]), (0, decided([rejected])), (0, frame_of(refunded(1, 11)[1]))]
+    assert places(rechained(contents), 2) == [(0, 4, "refund")]
+
+
+# --- the second pass ---
+
+
+class Readings(History):
+    """A history that has other frames each time it is read."""
+
+    partition_count, complete_ms = 2, 0
+
+    def __init__(self, *readings: list[Line]) -> None:
+        self.left: list[Frames] = [rechained(story(each)) for each in readings]
+
+    async def _read(self, _progress: Progress) -> AsyncIterator[Frame]:
+        for frame in chained(self.left.pop(0)):
+            yield frame
+
+
+async def test_only_a_history_with_refunds_is_read_twice_and_it_may_grow_meanwhile() -> None:
+    assert (await verify(Readings([paid(5), FORCED]))).findings == []
+    lines = [paid(5), refunded(4, 5)]
+    assert (await verify(Readings(lines, [*lines, ONE_MORE]))).findings == []
+
+
+async def test_another_history_in_the_second_pass_supports_no_refund() -> None:
+    with pytest.raises(FatalError, match="replaced while it was being read"):
+        await verify(Readings([paid(1), refunded(4, 5)], [paid(5), refunded(4, 5)]))
+
+
+async def test_originals_are_found_in_a_running_wallet() -> None:
+    broker = new_broker(2)
+    await store(broker, rechained(story([paid(5), refunded(4, 5)])))
+    history = WalletHistory(broker, 2, close_timeout_s=None, partitions=range(2))
+    assert (await verify(history)).findings == []
