@@ -244,7 +244,7 @@ def test_credits_first_make_up_for_what_an_account_is_below_its_limit() -> None:
 
 
 def test_a_retry_does_not_use_the_room_of_a_debit_that_may_come_back() -> None:
-    transfers, ledger = parse("ab5 da5"), Ledger({"a": 5, "d": 5}, {"a": 5})
+    transfers, ledger = parse("ab5 da5"), Ledger({"a": 10, "d": 5}, {"a": 10})
     request = Request(transfers, ledger)
     assert ledger.debit(transfers[0]) is None
     list(request.read())
