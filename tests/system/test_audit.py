@@ -8,7 +8,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import AccountStatus, Limits
 from contracts.messages.events import AccountChanged, AccountOpened
 from contracts.subjects import AUDIT_INBOX
 from ewallet.audit.readers import compare_totals, compare_with_readers
@@ -78,5 +78,7 @@ async def test_a_reader_that_serves_other_accounts_or_totals_than_the_journal_is
                 " 2001 [reader]"
             )
         ]
+        books.apply(AccountChanged(ACCOUNTS[0], "", 2_000, AccountStatus.OPEN, Limits(5)))
+        assert ["max_balance_minor=5" in each for each in await found()] == [True]
         books.apply(AccountOpened("0-hidden", "USD", 0))
         assert await found() == [f"{place}: a reader does not list 0-hidden [reader]"]

@@ -98,6 +98,16 @@ async def test_interrupted_and_incremental_runs_give_the_tables_of_one_run(tmp_p
         await catch_up(moved / "copy", broker, PARTITIONS)
 
 
+async def test_a_copy_with_an_earlier_versions_columns_says_how_to_rebuild(tmp_path: Path) -> None:
+    file, broker = tmp_path / "copy", await wallet(1)
+    await catch_up(file, broker, 1)
+    with duckdb.connect(file) as database:
+        for part in ("final", "current"):
+            database.execute(f"ALTER TABLE stored.transfers_{part} DROP refund_of_transaction_id")
+    with pytest.raises(FatalError, match=r"Another version .* Delete .* to rebuild it"):
+        await catch_up(file, broker, 1)
+
+
 async def test_refunds_shows_what_each_payment_paid_and_got_back(tmp_path: Path) -> None:
     market, broker = Market(1), new_broker()
     original = market.transaction("ann bob 20, ann bob 8, bob cat 5, ann dan 1", "order")
