@@ -24,6 +24,20 @@ _UNDECIDED: Final = frozenset({202, 429, 502, 503, 504})
 Document = dict[str, Any]
 
 
+async def send_until_decided(
+    session: aiohttp.ClientSession, url: str, method: str, path: str, body: Document | None = None
+) -> tuple[int, Document]:
+    """Retry a request to a path below `/wallet`, and return the status and body of its outcome."""
+    while True:
+        try:
+            async with session.request(method, f"{url}/wallet/{path}", json=body) as reply:
+                if reply.status not in _UNDECIDED:
+                    return reply.status, await reply.json(content_type=None)
+        except (aiohttp.ClientError, ConnectionError, TimeoutError):
+            pass
+        await asyncio.sleep(RETRY_S)
+
+
 @dataclass
 class Market:
     """Clients that retry each request until its outcome is known, and the outcomes they got."""
@@ -41,7 +55,9 @@ class Market:
         self.is_over = False
         body = {"currency": "USD", "overdraft_limit": "20.00"}
         for account_id in TRADERS:
-            status, reply = await self._send(session, "PUT", f"accounts/{account_id}", body)
+            status, reply = await send_until_decided(
+                session, self.url, "PUT", f"accounts/{account_id}", body
+            )
             assert status in (200, 201), reply
         await asyncio.gather(*(self._trade(session) for _ in range(clients)))
 
@@ -60,7 +76,7 @@ class Market:
         path = f"accounts/{payer}/holds/{hold_id}"
         if expires := rng.random() < 0.5:
             body["expires_at"] = (datetime.now(UTC) + _LIFETIME).isoformat(timespec="milliseconds")
-        status, reply = await self._send(session, "PUT", path, body)
+        status, reply = await send_until_decided(session, self.url, "PUT", path, body)
         if status != 201:
             assert reply["code"] in ("insufficient_funds", "expiry_in_past"), reply
             return
@@ -71,7 +87,7 @@ class Market:
                 winners.append("captured")
 
         async def void() -> None:
-            status, reply = await self._send(session, "DELETE", path)
+            status, reply = await send_until_decided(session, self.url, "DELETE", path)
             assert status == 200 or reply["code"] == "hold_captured", reply
             winners.extend(["voided"] * (status == 200))
 
@@ -90,23 +106,11 @@ class Market:
         if len(transfers) == 1:
             path, body = "transfer", {**transfers[0]}
         body |= {"transaction_id": transaction_id} | ({"hold_id": hold_id} if hold_id else {})
-        status, reply = await self._send(session, "POST", path, body)
+        status, reply = await send_until_decided(session, self.url, "POST", path, body)
         assert status in (201, 404, 409, 422), reply
         if status == 201:
             self.completed[transaction_id] = transfers
         return status == 201
-
-    async def _send(
-        self, session: aiohttp.ClientSession, method: str, path: str, body: Document | None = None
-    ) -> tuple[int, Document]:
-        while True:
-            try:
-                async with session.request(method, f"{self.url}/wallet/{path}", json=body) as reply:
-                    if reply.status not in _UNDECIDED:
-                        return reply.status, await reply.json(content_type=None)
-            except (aiohttp.ClientError, ConnectionError, TimeoutError):
-                pass
-            await asyncio.sleep(RETRY_S)
 
     # --- after the load ---
 
@@ -145,7 +149,7 @@ class Market:
         assert minor(account["held"]) == 0, account
 
     async def _get(self, session: aiohttp.ClientSession, path: str) -> Document:
-        status, reply = await self._send(session, "GET", path)
+        status, reply = await send_until_decided(session, self.url, "GET", path)
         assert status == 200, reply
         return reply
 
