@@ -66,6 +66,8 @@ export function transferPath({ from_account_id: payer, transaction_id: id }) {
   return `${accountPath(payer)}/transfers/${encodeURIComponent(id)}`;
 }
 
+export const holdPath = (accountId, holdId) => `${accountPath(accountId)}/holds/${encodeURIComponent(holdId)}`;
+
 /** Retry `work` with exponential backoff until the wallet responds, calling `onLost(sentence)` after each
  * failure. Return null if the response is no longer wanted. */
 export async function retryUntilResponse(work, onLost = () => {}, isWanted = () => true) {

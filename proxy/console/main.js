@@ -7,6 +7,7 @@ import { Status } from "./status.js";
 import { html, render } from "./vendor/lit-html/lit-html.js";
 import { AccountView } from "./views/account.js";
 import { AccountsView } from "./views/accounts.js";
+import { HoldView } from "./views/hold.js";
 import { NewTransferView } from "./views/new_transfer.js";
 import { OverviewView } from "./views/overview.js";
 import { ReceiptView } from "./views/receipt.js";
@@ -23,7 +24,8 @@ const VIEWS = {
   "accounts/0": AccountsView, "accounts/1": AccountView, "find/1": AccountsView,
   "transfers/0": TransfersView, "transfers/2": ReceiptView, "transfers/4": ReceiptView,
   "new/0": NewTransferView, "new/1": NewTransferView, "new/4": NewTransferView,
-  "refund/2": RefundView,
+  "refund/0": RefundView, "refund/2": RefundView, "refund/5": RefundView,
+  "holds/2": HoldView,
   "system/0": SystemView,
 };
 
@@ -96,6 +98,7 @@ function openView() {
   const [area = "", ...names] = location.hash.replace(/^#\/?/, "").split("/").filter(Boolean);
   const links = [...document.querySelectorAll("nav a")];
   const isHidden = names.length === 0 && links.find((each) => each.hash === `#/${area}`)?.hidden;
+  if (isHidden && !session.may("read") && session.may("refund")) return location.replace("#/refund");
   if (isHidden && area !== "accounts") return location.replace("#/accounts");
   const View = VIEWS[`${area}/${names.length}`];
   if (!View) return location.replace("#/");

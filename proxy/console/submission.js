@@ -33,13 +33,14 @@ export function newTransactionId() {
 
 const warn = (event) => event.preventDefault(); // a closed tab stops retrying
 
-/** Send a transfer, and return the response with its outcome. `onDelay(sentence)` explains each delay. */
+/** Send a transfer or a transaction, and return the response with its outcome. `onDelay(sentence)` explains
+ * each delay. */
 export async function send(transfer, { protocol, onDelay = () => {} } = {}) {
   const headers = { Prefer: "server-timing", ...(protocol && { "Wallet-Coordination": protocol }) };
   localStorage.setItem(transferAddress(transfer), JSON.stringify(transfer));
   addEventListener("beforeunload", warn);
-  const response = await retryUntilSettled(
-    () => request("POST", "/wallet/transfer", { body: transfer, headers }), onDelay);
+  const path = transfer.transfers ? "/wallet/transactions" : "/wallet/transfer";
+  const response = await retryUntilSettled(() => request("POST", path, { body: transfer, headers }), onDelay);
   removeEventListener("beforeunload", warn);
   responses.set(transferAddress(transfer), response);
   return response;

@@ -88,7 +88,7 @@ def take_all(wallet: BrowsedWallet, browser: Browser) -> None:
         send(page, payer, payee, "12.30")
         expect_paid(page, "12.30 USD")
     expect(page.locator(".bars")).to_have_count(2)
-    page.set_viewport_size({"width": 1100, "height": 560})
+    page.set_viewport_size({"width": 1100, "height": 630})
     take(page, "console-transfer")
 
 

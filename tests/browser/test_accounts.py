@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import Locator, Page, Route, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
+from tests.browser.test_transfers import send
 from tests.browser.wallet import BrowsedWallet
 
 pytestmark = [pytest.mark.browser, pytest.mark.server]
@@ -69,6 +70,37 @@ def test_an_account_is_opened_shown_and_frozen(visit: Visit, wallet: BrowsedWall
     expect(dialog).to_be_hidden()
     expect(page.get_by_role("heading", level=1)).to_contain_text("Frozen")
     assert wallet.account("opened-here")["overdraft_limit"] == "50.00"
+
+
+def test_limits_are_set_shown_enforced_and_removed(visit: Visit, wallet: BrowsedWallet) -> None:
+    bank, user = wallet.open("limits-bank", "1000"), wallet.open("limits-user")
+    visit.expected = "status of 422"
+    page = visit.go(f"accounts/{user}")
+    dialog = page.get_by_role("dialog", name="Change account")
+    now = page.get_by_role("region", name="Balance now")
+
+    def set_limits(max_balance: str, spending: str) -> None:
+        page.get_by_role("button", name="Change account").click()
+        dialog.get_by_label("Maximum balance").fill(max_balance)
+        dialog.get_by_label("Spending limit").fill(spending)
+        dialog.get_by_label("Per").select_option("month")
+        dialog.get_by_role("button", name="Change").click()
+
+    set_limits("50", "10")
+    expect(now).to_contain_text("Maximum balance50.00Spending limit10.00 a month")
+    wallet.pay(bank, user, "30.00", "limits-1")
+    wallet.pay(user, bank, "4.00", "limits-2")
+    expect(now).to_contain_text("Spent this month (UTC)4.00")
+    wallet.reject(bank, user, "25.00", "limits-3")
+    visit.go(f"transfers/{bank}/limits-3")
+    expect(page.locator("main")).to_contain_text(f"{user} may not hold this much")
+    send(page, user, bank, "7.00")
+    expect(page.locator("main")).to_contain_text("Over spending limit. No money moved.")
+    visit.go(f"accounts/{user}")
+    set_limits("", "")
+    expect(now).not_to_contain_text("Spending limit")
+    account = wallet.account(user)
+    assert (account["max_balance"], account["spending_limit"]) == (None, None)
 
 
 def test_a_change_whose_response_was_lost_does_not_undo_a_later_one(
@@ -149,7 +181,7 @@ def test_a_return_after_a_rejected_credit_says_why(visit: Visit, wallet: Browsed
     statement(page).nth(0).click()
     expect(page.get_by_role("region", name="Receipt")).to_contain_text("can't receive money")
     expect(page.locator(".bars")).to_contain_text("Rejected: payee closed")
-    expect(page.get_by_role("link", name="Send it back")).to_have_count(0)
+    expect(page.get_by_role("link", name="Refund", exact=True)).to_have_count(0)
 
 
 def test_arrow_keys_go_back_through_past_balances(visit: Visit, wallet: BrowsedWallet) -> None:

@@ -49,6 +49,7 @@ def test_every_view_is_accessible_and_never_wider_than_the_screen(
         "transfers": "Insufficient funds",
         f"transfers/{payer}/long-transaction-{'x' * 47}": "Payee credited",
         f"transfers/{payer}/rejected": "No money moved",
+        f"refund/{payer}/long-transaction-{'x' * 47}": "1.00 USD left",
         f"new/{payer}": "available",
         "system": "intact, at",
     }.items():

@@ -7,7 +7,7 @@ from urllib.error import HTTPError
 from zoneinfo import ZoneInfo
 
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.browser.browsing import WAIT_MS, Visit
 from tests.browser.test_accounts import statement
@@ -43,7 +43,6 @@ def test_a_transaction_shows_every_leg_and_the_one_that_failed(
     both = [f"{buyer} → {shop} 10.00 USD", f"{shop} → {fees} 0.30 USD"]
     expect(legs).to_have_text(both)
     expect(receipt(page)).to_contain_text(f"New balance of {buyer}")
-    expect(page.get_by_role("link", name="Send it back")).to_have_count(0)
     statement(visit.go(f"accounts/{fees}")).click()
     expect(legs).to_have_text(both[1:])
     expect(receipt(page)).to_contain_text(f"only the transfers of {fees}")
@@ -83,38 +82,98 @@ def test_open_holds_are_listed_until_they_are_captured_or_voided(
     expect(receipt(page)).to_contain_text("Holdride-1")
 
 
-def send_back(page: Page) -> None:
-    page.get_by_role("form", name="Send it back").get_by_role("button", name="Send").click()
-
-
-def test_a_payment_is_sent_back_once_from_any_tab_even_after_a_rejected_refund(
+def test_a_hold_links_to_the_one_that_it_replaces_and_back(
     visit: Visit, wallet: BrowsedWallet
 ) -> None:
-    payer, other = wallet.open("back-payer", "100"), wallet.open("back-other", "100")
-    payee, longest = wallet.open("back-payee", "100"), "b" * 64
-    wallet.pay(payer, payee, "10.00", longest)
-    wallet.pay(other, payee, "10.00", longest)
-    wallet.change(payee, status="frozen")
-    visit.expected = "status of 4"
-    page = visit.go(f"transfers/{payer}/{longest}")
-    page.get_by_role("link", name="Send it back").click()
-    send_back(page)
-    expect(page.locator("main")).to_contain_text("Payer frozen or closed")
-    second = visit.context.new_page()
-    second.goto(page.url)
-    wallet.change(payee, status="open")
-    send_back(second)
-    expect_paid(second, "10.00 USD")
-    expect(second.get_by_role("link", name="Send it back")).to_have_count(0)
-    # Another id would let payments that were refunded before an upgrade be refunded again.
-    expect(receipt(second)).to_contain_text("refund-410a973c5cbd4d313b37e41100378e97-2")
-    second.close()
-    send_back(page)
-    expect(receipt(page)).to_contain_text("had already been sent back")
-    assert (balance(wallet, payer), balance(wallet, payee)) == ("0.00", "10.00")
+    guest = wallet.open("replaced-guest", "30")
+    path = f"/wallet/accounts/{guest}/holds"
+    wallet.send("PUT", f"{path}/night-1", {"amount": "20.00"})
+    wallet.send("PUT", f"{path}/night-2", {"amount": "25.00", "replaces": "night-1"})
+    page = visit.go(f"accounts/{guest}")
+    page.get_by_role("link", name="night-2 replaces night-1").click()
+    hold = page.get_by_role("region", name="Hold", exact=True)
+    hold.get_by_role("link", name="night-1").click()
+    expect(hold).to_contain_text("StatusVoided")
+    expect(hold).to_contain_text("Replaced bynight-2")
 
-    send_back(visit.go(f"refund/{other}/{longest}"))  # the same id, but another payment
-    expect(receipt(page)).to_contain_text(f"New balance of {payee}0.00 USD")
+
+def refund_link(page: Page) -> Locator:
+    return receipt(page).get_by_role("link", name="Refund", exact=True)
+
+
+def refund(page: Page) -> None:
+    page.get_by_role("button", name="Refund", exact=True).click()
+
+
+def test_a_refund_offers_what_is_left_and_never_exceeds_the_payment(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer, payee = wallet.open("back-payer", "100"), wallet.open("back-payee", "100")
+    wallet.pay(payer, payee, "12.00", "back-1")
+
+    def refund_elsewhere(amount: str) -> None:
+        original = {"from_account_id": payer, "transaction_id": "back-1"}
+        terms = {"transaction_id": f"back-api-{amount[0]}", "refund_of": original}
+        wallet.send("POST", "/wallet/transfer", leg(payee, payer, amount) | terms)
+
+    refund_elsewhere("4.00")
+    visit.expected = "status of 4"
+    page = visit.go(f"transfers/{payer}/back-1")
+    expect(receipt(page)).to_contain_text("Refunded4.00 USD")
+    refund_link(page).click()
+    amount = page.get_by_label(f"{payee} → {payer}")
+    expect(amount).to_have_value("8.00")
+    refund_elsewhere("7.95")
+    refund(page)
+    expect(page.locator("main")).to_contain_text("Exceeds the payment. No money moved.")
+    expect(amount).to_have_value("0.05")
+    refund(page)
+    expect_paid(page, "0.05 USD")
+    page.reload()  # so that it shows the record
+    original = receipt(page).get_by_role("link", name="back-1", exact=True)
+    expect(original).to_be_visible()
+    expect(refund_link(page)).to_have_count(0)
+    original.click()
+    expect(receipt(page)).to_contain_text("Refunded12.00 USD, in full")
+    expect(refund_link(page)).to_have_count(0)
+    expect(visit.go(f"refund/{payer}/back-1").locator("main")).to_contain_text("refunded in full")
+    assert balance(wallet, payer) == "0.00"
+
+
+def test_a_transaction_is_refunded_for_each_pair_of_accounts(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    buyer, fees = wallet.open(wallet.id_in(0, "pairs-buyer"), "100"), wallet.open("pairs-fees")
+    shop, rider = wallet.open(wallet.id_in(1, "pairs-shop")), wallet.open("pairs-rider")
+    paid = ((shop, "6.00"), (shop, "4.00"), (rider, "2.00"), (fees, "0.30"))
+    transact(wallet, "pairs-1", *(leg(buyer, *each) for each in paid))
+    page = visit.go(f"transfers/{buyer}/pairs-1")
+    refund_link(page).click()
+    page.get_by_label(f"{rider} → {buyer}").fill("0")
+    page.get_by_label(f"{fees} → {buyer}").fill("0.10")
+    refund(page)
+    expect(receipt(page).get_by_role("listitem")).to_contain_text(["10.00 USD", "0.10 USD"])
+    receipt(page).get_by_role("link", name="pairs-1").click()
+    expect(receipt(page)).to_contain_text(f"Refunded, {shop} → {buyer}10.00 USD, in full")
+    refund_link(page).click()
+    expect(page.get_by_label(f"{fees} → {buyer}")).to_have_value("0.20")
+    assert balance(wallet, buyer) == "-2.20"
+
+
+def test_a_payment_that_the_console_of_release_1_0_refunded_is_not_refunded_again(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer, payee = wallet.open("old-payer", "100"), wallet.open("old-payee", "100")
+    wallet.pay(payer, payee, "10.00", "old-1")
+    attempt = "refund-e224f2827b820cf0e29a9be8d48d8ede-"
+    wallet.reject(payee, payer, "1000.00", f"{attempt}1")
+    wallet.pay(payee, payer, "10.00", f"{attempt}2")
+    page = visit.go(f"refund/{payer}/old-1")
+    refund(page)
+    page.get_by_role("link", name=f"{attempt}2").click()
+    expect_paid(page, "10.00 USD")
+    expect(refund_link(page)).to_have_count(0)
+    assert balance(wallet, payer) == "0.00"
 
 
 def test_a_custom_asset_is_listed_suggested_and_sent_with_its_decimals(

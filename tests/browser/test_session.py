@@ -125,6 +125,7 @@ def test_a_session_that_ends_while_money_is_sent_does_not_pay_twice(
     page.get_by_label("From").fill("eve-payer")
     page.get_by_label("To", exact=True).fill("eve-payee")
     page.get_by_label("Amount").fill("5.00")
+    expect(page.get_by_label("If funds").locator("option")).to_have_count(2)  # it may not force
     page.get_by_role("button", name="Send").click()
     form = page.get_by_role("form", name="New transfer")
     expect(form).to_contain_text("You are signed out.")
@@ -192,10 +193,12 @@ def test_an_endpoint_is_tried_with_a_key(browser: Browser, guarded: Stack) -> No
     visit.check()
 
 
-def test_a_payee_opens_the_receipt_of_an_incoming_payment(browser: Browser, guarded: Stack) -> None:
+def test_a_payee_opens_the_receipt_of_a_payment_and_refunds_it_without_the_scope_transfer(
+    browser: Browser, guarded: Stack
+) -> None:
     keys = {
         name: make_key(guarded, name, "read", *scopes)
-        for name, scopes in (("shop", ["open"]), ("buyer", ["open", "transfer", "issue"]))
+        for name, scopes in (("shop", ["open", "refund"]), ("buyer", ["open", "transfer", "issue"]))
     }
     visit = Visit(browser, guarded.url)
     visit.expected = "status of 4"
@@ -216,8 +219,22 @@ def test_a_payee_opens_the_receipt_of_an_incoming_payment(browser: Browser, guar
     receipt = page.get_by_role("region", name="Receipt")
     for text in ("700 JPY", "card → till", "Completed", "New balance of till"):
         expect(receipt).to_contain_text(text)
+    receipt.get_by_role("link", name="Refund").click()
+    page.get_by_label("Amount").fill("200")
+    page.get_by_role("button", name="Refund").click()
+    expect(receipt).to_contain_text("New balance of till550 JPY")
+    expect(page.get_by_role("link", name="New transfer")).to_have_count(0)
     page.goto("/console#/transfers/card/tea")
     expect(page.get_by_role("main")).to_contain_text("Only the owner of card can look up")
+
+    visit.context.clear_cookies()
+    page.goto("/console")
+    sign_in(page, make_key(guarded, "support", "refund", "every-account"))  # it can't even read
+    typed = {"Payer": "card", "transaction id": "cake", "payee": "till"}
+    for label, text in (typed | {"Amount": "50", "Currency": "JPY"}).items():
+        page.get_by_label(label).fill(text)
+    page.get_by_role("button", name="Refund").click()
+    expect(receipt).to_contain_text("New balance of till500 JPY")
     visit.check()
 
 

@@ -66,10 +66,31 @@ def test_one_click_sends_one_transfer_and_shows_its_receipt(
     expect(receipt(page)).to_contain_text(f"New balance of {payer}\N{MINUS SIGN}10.50 USD")
     expect(receipt(page)).to_contain_text("Lunch")
     assert sent == [f"{wallet.url}/wallet/transfer"]
-    receipt(page).get_by_role("link", name="Send it back").click()
-    page.get_by_role("button", name="Send").click()
+    visit.expected = "status of 404"  # the console of release 1.0 has not refunded it
+    receipt(page).get_by_role("link", name="Refund").click()
+    page.get_by_role("button", name="Refund").dblclick()
     expect(receipt(page)).to_contain_text(f"New balance of {payee}0.00 USD")
     assert balance(wallet, payer) == "0.00"
+
+
+def test_a_transfer_pays_what_is_available_or_is_forced(
+    visit: Visit, wallet: BrowsedWallet
+) -> None:
+    payer, payee = wallet.open("terms-payer", "6"), wallet.open("terms-payee")
+    page = visit.go()
+    for terms, paid, shown in (
+        ("up_to", "6.00 USD", "Requestedup to 10.00 USD"),
+        ("force", "10.00 USD", "DebitForced"),
+    ):
+        fill(page, payer, payee, "10.00")
+        form(page).get_by_text("More options").click()
+        form(page).get_by_label("If funds").select_option(terms)
+        form(page).get_by_role("button", name="Send").click()
+        expect_paid(page, paid)
+        expect(receipt(page)).to_contain_text(shown)
+    now = visit.go(f"accounts/{payer}").get_by_role("region", name="Balance now")
+    expect(now).to_contain_text("Available\N{MINUS SIGN}10.00")
+    expect(now).to_contain_text("can't spend until it has recovered")
 
 
 def test_enter_held_down_sends_once_even_if_that_is_rejected(

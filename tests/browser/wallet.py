@@ -68,7 +68,7 @@ class BrowsedWallet:
         """Return the current state of an account."""
         return self.send("GET", f"/wallet/accounts/{account_id}")
 
-    def change(self, account_id: str, **settings: str) -> None:
+    def change(self, account_id: str, **settings: object) -> None:
         self.send("PATCH", f"/wallet/accounts/{account_id}", settings)
 
     @contextmanager

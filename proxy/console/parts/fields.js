@@ -10,15 +10,21 @@ export function idField({ label, name, value = "", suggests = false, about = not
     list=${suggests ? "known-accounts" : nothing} aria-describedby=${about}></label>`;
 }
 
-/** An amount field. `like` is any amount in its currency, if that is known, and shows the number of decimals. */
-export function amountField({ label, name, value = "", like = "" }) {
+/** An amount field. `like` is any amount in its currency, if that is known, and shows the number of decimals.
+ * The field is optional if `ifEmpty` says what no amount means. */
+export function amountField({ label, name, value = "", like = "", ifEmpty = "", about = nothing }) {
   const zero = like.replace(/^-?\d+/, "0").replace(/\d/g, "0");
-  return html`<label>${label} <input name=${name} value=${value} required inputmode="decimal"
-    maxlength="32" pattern="[0-9]+(\\.[0-9]+)?" placeholder=${zero}
+  return html`<label>${label} <input name=${name} value=${value} ?required=${!ifEmpty} inputmode="decimal"
+    maxlength="32" pattern="[0-9]+(\\.[0-9]+)?" placeholder=${ifEmpty || zero} aria-describedby=${about}
     title="an amount such as ${zero ? `1${zero}` : "10.50"}"></label>`;
 }
 
 export function currencyField(value = "USD") {
   return html`<label class="short">Currency <input name="currency" value=${value} .value=${value}
     list="known-assets" required maxlength="8" pattern="[A-Z0-9]{3,8}" title="a code such as USD"></label>`;
+}
+
+/** A form's `keydown` listener, so that a key that is held down counts once. */
+export function ignoreHeldEnter(event) {
+  if (event.repeat && event.key === "Enter") event.preventDefault();
 }

@@ -12,6 +12,16 @@ export function amount(text) {
 
 export const money = (text, currency) => `${amount(text)} ${currency}`;
 
+export const isZero = (text) => !/[1-9]/.test(text);
+
+/** Subtract an amount from one that is no smaller and has as many decimals. */
+export function difference(larger, smaller) {
+  const places = larger.split(".")[1]?.length ?? 0;
+  const minor = (text) => BigInt(text.replace(".", ""));
+  const digits = String(minor(larger) - minor(smaller)).padStart(places + 1, "0");
+  return places ? `${digits.slice(0, -places)}.${digits.slice(-places)}` : digits;
+}
+
 /** Return a signed amount, as a statement shows it. */
 export function change({ direction, amount: text }) {
   return (direction === "debit" ? MINUS : "+") + amount(text);

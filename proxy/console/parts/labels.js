@@ -9,6 +9,17 @@ const REJECTIONS = {
     ({ from_account_id: payer }) => `Send less, or send money to ${payer} first. Money enters the `
       + "wallet through an account that may go below zero, such as a bank's. Operators allow that "
       + "with “Change account”."],
+  spending_limit_exceeded: ["Over spending limit", ({ from_account_id: payer }) =>
+    `${payer} can't spend this much more in the current day or month. Send less, or wait for the next one. `
+    + "Operators raise the limit with “Change account”."],
+  max_balance_exceeded: ["Over maximum balance", ({ to_account_id: payee }) =>
+    `${payee} may not hold this much. Send less, or wait until it has spent some. Operators raise the maximum `
+    + "with “Change account”."],
+  original_not_found: ["Payment unknown", ({ from_account_id: payee, to_account_id: payer }) =>
+    `The refund names no completed payment from ${payer} to ${payee}. Check the payment's payer and id. A refund `
+    + "can't be refunded."],
+  refund_exceeded: ["Exceeds the payment", () =>
+    "Together with the earlier refunds, this would return more than was paid. Refund at most what is left."],
   from_account_not_found: ["Payer unknown", ({ from_account_id: payer }) => unknown(payer)],
   to_account_not_found: ["Payee unknown", ({ to_account_id: payee }) => unknown(payee)],
   from_account_not_open: ["Payer frozen or closed",
@@ -42,8 +53,10 @@ export const reason = (code) => REJECTIONS[code]?.[0] ?? code.replaceAll("_", " 
 /** Return what to do about a rejection, or an empty text. */
 export const advice = (code, transfer) => REJECTIONS[code]?.[1](transfer) ?? "";
 
-/** The kinds of statement entries, other than a plain transfer. */
-export const KINDS = { transaction: "Transaction", capture: "Capture", return: "Returned" };
+/** The kinds of payments and statement entries, other than a plain transfer. */
+export const KINDS = {
+  transaction: "Transaction", capture: "Capture", return: "Returned", refund: "Refund", forced: "Forced",
+};
 
 /** The commit protocols that users may choose. */
 export const CHOICES = {
@@ -57,7 +70,7 @@ export const PROTOCOLS = { ...CHOICES, "2pc": "two-phase commit" };
 /** Labels for the steps of a cross-partition transfer. */
 const STEPS = {
   start: "Started", debit: "Payer debited", credit: "Payee credited", complete: "Completed",
-  refund: "Payer refunded",
+  refund: "Returned to payer",
   try_debit: "Held for payee", try_credit: "Payee can accept",
   confirm_debit: "Payer debited", confirm_credit: "Payee credited",
   cancel_debit: "Hold released", cancel_credit: "Credit cancelled", expire_debit: "Hold expired",

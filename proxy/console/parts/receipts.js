@@ -4,10 +4,15 @@ import { problemText } from "../api.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { money } from "./format.js";
 import { advice, reason } from "./labels.js";
-import { outcome } from "./tables.js";
+import { holdAddress, outcome, transferAddress } from "./tables.js";
 
 const accounts = ({ from_account_id: payer, to_account_id: payee }) =>
   html`<a href="#/accounts/${payer}">${payer}</a> → <a href="#/accounts/${payee}">${payee}</a>`;
+
+export const transferLink = (record) =>
+  html`<a class="id" href=${transferAddress(record)}>${record.transaction_id}</a>`;
+
+export const holdLink = (accountId, holdId) => html`<a class="id" href=${holdAddress(accountId, holdId)}>${holdId}</a>`;
 
 /** Show who paid whom how much: for a transaction, in every leg, marking the one that failed. */
 export function summary(record) {

@@ -10,8 +10,12 @@ export function outcome({ status, code }) {
   return html`<span class="tag bad" title=${code}>${reason(code)}</span>`;
 }
 
-export const transferAddress = ({ from_account_id: payer, transaction_id: id }) =>
-  `#/transfers/${payer}/${id}`;
+/** Return the key of a transfer or transaction as two segments of an address. */
+export const paymentKey = (record) => `${(record.transfers?.[0] ?? record).from_account_id}/${record.transaction_id}`;
+
+export const transferAddress = (record) => `#/transfers/${paymentKey(record)}`;
+
+export const holdAddress = (accountId, holdId) => `#/holds/${accountId}/${holdId}`;
 
 /** Return a tag for a `kind`, or nothing for a plain transfer. */
 export const kindTag = (kind) => (KINDS[kind] ? html`<span class="tag">${KINDS[kind]}</span>` : nothing);
@@ -27,7 +31,8 @@ export function transferTable(label, transfers) {
 /** A transaction is one row, with a line for each of its transfers. */
 function transferRow(record) {
   const lines = (text) => (record.transfers ?? [record]).map((leg, index) => html`<div>${text(leg, index)}</div>`);
-  const tag = kindTag(record.transfers ? "transaction" : record.hold_id && "capture");
+  const tag = kindTag((record.refund_of && "refund") || (record.force && "forced")
+    || (record.transfers ? "transaction" : record.hold_id && "capture"));
   return html`<tr>
     <td class="when"><a href=${transferAddress(record)}
       aria-label="Receipt of ${record.transaction_id}">${timestamp(record.at)}</a></td>

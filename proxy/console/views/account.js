@@ -7,12 +7,14 @@ import { formDialog } from "../parts/dialog.js";
 import { amountField } from "../parts/fields.js";
 import { amount, change, timestamp, timestampText, money } from "../parts/format.js";
 import { PagedList } from "../parts/paged_list.js";
+import { facts } from "../parts/receipts.js";
 import { Returns } from "../parts/returns.js";
 import { accountStatus, kindTag, listEnd } from "../parts/tables.js";
 import { wholeScale } from "../parts/time_chart.js";
 import { reason } from "../parts/labels.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 import { Holds } from "./holds.js";
+import { limitFacts, limitFields, Spent, withLimits } from "./limits.js";
 import { StatementDownload } from "./statement_download.js";
 
 const FALLBACK_MS = 2000;
@@ -30,6 +32,7 @@ export class AccountView {
   #balances;
   #returns;
   #holds;
+  #spent;
   #download;
   #fallback; // a timer; null once the view is closed
   #past = "Any time, to the millisecond."; // or the result of a lookup
@@ -43,6 +46,7 @@ export class AccountView {
     this.#balances = new BalanceHistory(accountId, app.update);
     this.#returns = new Returns(accountId, app.update);
     this.#holds = new Holds(app, accountId);
+    this.#spent = new Spent(accountId, app.update);
     this.#download = new StatementDownload(accountId, app.update);
     this.#statement = new PagedList(
       (sequence) => `${accountPath(accountId)}/entries?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`,
@@ -57,14 +61,16 @@ export class AccountView {
       () => request("GET", `${accountPath(this.#id)}?consistency=stale`), undefined, isWanted);
     if (!response?.ok || !isWanted()) return;
     this.#account = response.body;
-    this.#refreshLists(response.body.sequence);
+    this.#refreshParts(response.body.sequence);
     this.#app.update();
   }
 
-  /** Reload the lists, which then include every entry up to a sequence, however many share it. */
-  #refreshLists(sequence) {
+  /** Reload what live messages don't carry. The lists then include every entry up to a sequence,
+   * however many share it. */
+  #refreshParts(sequence) {
     this.#statement.refresh(sequence);
     this.#holds.refresh(sequence);
+    if (this.#account.spending_limit) this.#spent.refresh(sequence);
   }
 
   setVisible(isVisible) {
@@ -78,6 +84,7 @@ export class AccountView {
     this.#app.reportState("account", null);
     this.#statement.close();
     this.#holds.close();
+    this.#spent.close();
     this.#balances.close();
   }
 
@@ -98,7 +105,7 @@ export class AccountView {
       if (message.type === "state") this.#isLive = true;
       this.#balances.add(message.at, message.balance);
       if (isAgain && this.#balances.range !== null) this.#balances.read(this.#balances.range);
-      this.#refreshLists(message.sequence);
+      this.#refreshParts(message.sequence);
     }
     this.#app.update();
   }
@@ -133,12 +140,16 @@ export class AccountView {
 
   #now() {
     const { balance, currency, available, held, overdraft_limit: limit } = this.#account;
+    const isOverdrawn = available.startsWith("-");
     return html`<section class="card ${this.#isLive ? "" : "stale"}" aria-label="Balance now">
       <h2>Balance now <span>${this.#isLive ? "live" : "last known"}</span></h2>
       <p class="total" aria-live="polite">${amount(balance)} <small>${currency}</small></p>
-      <dl><div><dt>Available</dt><dd>${amount(available)}</dd></div>
-        <div><dt>Held</dt><dd>${amount(held)}</dd></div>
-        <div><dt>Overdraft limit</dt><dd>${amount(limit)}</dd></div></dl>
+      ${facts({
+        Available: html`<span class=${isOverdrawn ? "bad" : ""}>${amount(available)}</span>`,
+        Held: amount(held), "Overdraft limit": amount(limit), ...limitFacts(this.#account, this.#spent.amount),
+      })}
+      ${isOverdrawn ? html`<p class="note">A forced debit took this account below its limit. It can't spend until
+        it has recovered.</p>` : nothing}
       ${this.#app.session.may("transfer") ? html`<p class="actions">
         <a class="button" href="#/new/${this.#id}">Send from here</a></p>` : nothing}</section>`;
   }
@@ -221,13 +232,14 @@ export class AccountView {
         ${amountField({ label: "Overdraft limit", name: "overdraft_limit", value: limit, like: limit })}
         <label>Status <select name="status">${["open", "frozen", "closed"].map((each) => html`
           <option ?selected=${each === status}>${each}</option>`)}</select></label>
-        <label>Owner <input name="owner" maxlength="256" value=${owner}></label>`,
+        <label>Owner <input name="owner" maxlength="256" value=${owner}></label>
+        ${limitFields(this.#account)}`,
     });
   }
 
   #change = async (event) => {
     event.preventDefault();
-    const body = Object.fromEntries(new FormData(event.target));
+    const body = withLimits(Object.fromEntries(new FormData(event.target)));
     // Sent only once: a change has no idempotency key, so a retry could undo someone else's later change.
     const response = await request("PATCH", accountPath(this.#id), { body }).catch((error) => {
       if (!(error instanceof UnreachableError)) throw error;

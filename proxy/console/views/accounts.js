@@ -111,6 +111,6 @@ function accountTable(accounts) {
       <td class="with"><a href="#/accounts/${each.account_id}">${each.account_id}</a></td>
       <td class="when">${accountStatus(each)}</td>
       <td class="wide">${each.owner || "–"}</td>
-      <td class="num wide">${amount(each.available)}</td>
+      <td class="num wide ${each.available.startsWith("-") ? "bad" : ""}">${amount(each.available)}</td>
       <td class="num">${money(each.balance, each.currency)}</td></tr>`)}</tbody></table>`;
 }

@@ -1,25 +1,25 @@
 // An account's open holds, each with a button that voids it.
 
-import { accountPath, request, retryUntilSettled } from "../api.js";
+import { accountPath, holdPath, request, retryUntilSettled } from "../api.js";
 import { amount, money, timestamp } from "../parts/format.js";
 import { reason } from "../parts/labels.js";
 import { PagedList } from "../parts/paged_list.js";
-import { listEnd } from "../parts/tables.js";
+import { mayRefund } from "../parts/refunds.js";
+import { holdAddress, listEnd } from "../parts/tables.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
 const PAGE = 20;
 
 export class Holds {
   #app;
-  #path;
   #list;
   #voids = new Map(); // hold id to the state of its void; the row stays while the user points at the list
 
   constructor(app, accountId) {
     this.#app = app;
-    this.#path = `${accountPath(accountId)}/holds`;
+    const path = `${accountPath(accountId)}/holds`;
     this.#list = new PagedList(
-      (sequence) => `${this.#path}?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`, "holds", app.update);
+      (sequence) => `${path}?limit=${PAGE}&min_sequence=${sequence}&consistency=stale`, "holds", app.update);
   }
 
   /** Show the holds as of a sequence of the account's partition, or later. */
@@ -41,7 +41,8 @@ export class Holds {
           <th class="num">Amount<th class="num">Action</tr></thead>
         <tbody>${list.items.map((hold) => html`<tr>
           <td class="when">${hold.expires_at ? timestamp(hold.expires_at) : "No expiry"}</td>
-          <td class="with">${hold.hold_id}</td>
+          <td class="with"><a href=${holdAddress(hold.account_id, hold.hold_id)}>${hold.hold_id}
+            ${hold.replaces ? html`<small>replaces ${hold.replaces}</small>` : nothing}</a></td>
           <td class="wide">${hold.reference}</td>
           <td class="widest">${timestamp(hold.placed_at)}</td>
           <td class="num">${amount(hold.amount)}</td>
@@ -52,11 +53,11 @@ export class Holds {
   #action(hold) {
     const state = this.#voids.get(hold.hold_id);
     if (state) return html`<span class="tag ${state.tone}">${state.text}</span>`;
-    return this.#app.session.may("transfer") ? html`<button class="quiet" type="button"
+    return mayRefund(this.#app.session) ? html`<button class="quiet" type="button"
       aria-label="Void ${hold.hold_id}" @click=${() => this.#void(hold)}>Void</button>` : nothing;
   }
 
-  async #void({ hold_id: id, amount: held, currency }) {
+  async #void({ account_id: accountId, hold_id: id, amount: held, currency }) {
     if (!confirm(`Void ${id}? This releases ${money(held, currency)}, and the hold can't be captured afterwards.`)) return;
     const show = (tone, text) => {
       this.#voids.set(id, { tone, text });
@@ -64,8 +65,9 @@ export class Holds {
     };
     show("warn", "Voiding …");
     const { ok, body } = await retryUntilSettled(
-      () => request("DELETE", `${this.#path}/${encodeURIComponent(id)}`), () => show("warn", "Retrying …"));
-    if (ok) show("good", "Voided");
+      () => request("DELETE", holdPath(accountId, id)), () => show("warn", "Retrying …"));
+    if (body.replaced_by) show("warn", `Replaced by ${body.replaced_by}`); // which still holds the funds
+    else if (ok) show("good", "Voided");
     else show("bad", reason(body.code));
   }
 }

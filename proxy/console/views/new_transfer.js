@@ -1,7 +1,7 @@
 // The transfer form. One click sends one transfer, and its receipt replaces the form.
 
 import { accountPath, request, retryUntilResponse } from "../api.js";
-import { amountField, currencyField, idField } from "../parts/fields.js";
+import { amountField, currencyField, idField, ignoreHeldEnter } from "../parts/fields.js";
 import { money } from "../parts/format.js";
 import { rejection } from "../parts/receipts.js";
 import { transferAddress } from "../parts/tables.js";
@@ -15,6 +15,7 @@ const USUAL_MS = 2000; // a transfer that takes longer gets a notice
 export class NewTransferView {
   title = "New transfer";
   area = "transfers";
+  #session;
   #update;
   #given; // values of fields, from the address
   #payer = null; // the payer's account, as soon as it is known
@@ -22,8 +23,9 @@ export class NewTransferView {
   #isOpen = true;
   #feedback = null; // why the transfer is late, or was rejected
 
-  constructor({ update }, payer = "", payee = "", amount = "", currency = "USD") {
+  constructor({ session, update }, payer = "", payee = "", amount = "", currency = "USD") {
     showUnseen();
+    this.#session = session;
     this.#update = update;
     this.#given = { payer, payee, amount, currency };
     if (payer) this.#lookUp(payer);
@@ -48,6 +50,11 @@ export class NewTransferView {
         <!-- No maxlength: it counts an emoji twice and silently truncates pasted text. -->
         <label>Reference, for both statements <input name="reference"></label>
         <details><summary>More options</summary>
+          <label>If funds or the spending limit don't cover it
+            <select name="terms"><option value="">reject the transfer</option>
+              <option value="up_to">pay what is available</option>
+              ${this.#session.may("force") ? html`<option value="force">force the debit, even if frozen</option>` : nothing}
+            </select></label>
           <label>Commit protocol, if the accounts are in different partitions
             <select name="protocol"><option value="">the wallet's default</option>
               ${Object.entries(CHOICES).map(([protocol, words]) => html`
@@ -91,8 +98,8 @@ export class NewTransferView {
     this.#showFeedback(null);
     const late = setTimeout(() => this.#feedback ?? this.#showFeedback(
       html`<p>This takes longer than usual. This page waits for the outcome.</p>`), USUAL_MS);
-    const { protocol, ...form } = Object.fromEntries(new FormData(event.target));
-    const transfer = { ...form, transaction_id: newTransactionId() };
+    const { protocol, terms, ...form } = Object.fromEntries(new FormData(event.target));
+    const transfer = { ...form, ...(terms && { [terms]: true }), transaction_id: newTransactionId() };
     const response = await send(transfer, { protocol, onDelay: (text) => this.#showFeedback(html`<p>${text}</p>`) });
     clearTimeout(late);
     if (!this.#isOpen) return; // the user has opened another view meanwhile
@@ -110,9 +117,4 @@ export class NewTransferView {
     this.#feedback = feedback;
     this.#update();
   }
-}
-
-/** A key that is held down counts once. */
-function ignoreHeldEnter(event) {
-  if (event.repeat && event.key === "Enter") event.preventDefault();
 }

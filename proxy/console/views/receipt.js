@@ -1,13 +1,13 @@
 // The receipt of a transfer, with its timeline, or of a transaction.
 
 import { accountPath, request, problemText, transferPath, retryUntilResponse } from "../api.js";
-import { count, exactTimestamp, money } from "../parts/format.js";
-import { facts, summary } from "../parts/receipts.js";
-import { outcome } from "../parts/tables.js";
+import { count, exactTimestamp, isZero, money } from "../parts/format.js";
+import { facts, holdLink, summary, transferLink } from "../parts/receipts.js";
+import { isLegacyRefund, mayRefund, refundable, refundsOf } from "../parts/refunds.js";
+import { outcome, paymentKey } from "../parts/tables.js";
 import { advice, PROTOCOLS } from "../parts/labels.js";
 import { responseTo, forget, isReplayed, send, unseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
-import { isRefund, isRefundable } from "./refund.js";
 import { branches, stageBars, stepBars } from "./timeline.js";
 
 const PAUSE_MS = 1000;
@@ -21,6 +21,7 @@ const EVENTS = {
 export class ReceiptView {
   title = "Receipt";
   area = "transfers";
+  #session;
   #update;
   #named;
   #transfer;
@@ -29,7 +30,8 @@ export class ReceiptView {
   #isOpen = true;
 
   /** `accountId` and `at` name a statement entry, which is shown if the record can't be read. */
-  constructor({ update }, payer, id, accountId, at) {
+  constructor({ session, update }, payer, id, accountId, at) {
+    this.#session = session;
     this.#update = update;
     this.#named = { from_account_id: payer, transaction_id: id };
     const response = responseTo(this.#named);
@@ -55,7 +57,10 @@ export class ReceiptView {
       if (response.ok) {
         this.#transfer = response.body;
         forget(named);
-      } else if (sent && !sent.ok) { // rejected for what was typed, so the wallet keeps no record
+      } else if (sent?.ok) { // the key may pay but not read
+        this.#transfer = sent.body;
+        forget(named);
+      } else if (sent) { // rejected for what was typed, so the wallet keeps no record
         this.#feedback = `Rejected: ${problemText(sent.body)}`;
         forget(named);
       } else this.#feedback = advice(response.body.code, named) || problemText(response.body);
@@ -102,7 +107,9 @@ export class ReceiptView {
   }
 
   template() {
-    if (this.#entries.length > 0) return html`<h1>Receipt</h1><div class="two">${fromEntries(this.#entries)}</div>`;
+    if (this.#entries.length > 0) {
+      return html`<h1>Receipt</h1><div class="two">${fromEntries(this.#entries, this.#session)}</div>`;
+    }
     if (this.#transfer) {
       return html`<h1>Receipt</h1>
         <div class="two">${this.#receipt()}${this.#transfer.transfers ? nothing : this.#timeline()}</div>`;
@@ -120,7 +127,11 @@ export class ReceiptView {
       Outcome: outcome(transfer),
       Time: exactTimestamp(at),
       Reference: transfer.reference || null,
-      Hold: transfer.hold_id ? html`<span class="id">${transfer.hold_id}</span>` : null,
+      Hold: transfer.hold_id ? holdLink(payer, transfer.hold_id) : null,
+      "Refund of": transfer.refund_of ? transferLink(transfer.refund_of) : null,
+      Debit: transfer.force ? html`<span class="tag warn">Forced</span>` : null,
+      Requested: transfer.requested_amount ? `up to ${money(transfer.requested_amount, currency)}` : null,
+      ...refundedRows(transfer),
       [`New balance of ${payer}`]: status === "completed" ? money(transfer.balance, currency) : null,
       "Commit protocol": PROTOCOLS[transfer.coordination] ?? null,
       [eventLabel(transfer)]:
@@ -131,17 +142,9 @@ export class ReceiptView {
       ${facts(rows)}
       ${status === "rejected" ? html`<p class="feedback">No money moved.
         ${advice(transfer.code, transfers[transfer.leg ?? 0])}</p>` : nothing}
-      ${isRefund(transfer) ? this.#refundNote() : nothing}
-      <p class="actions"><a class="button" href="#/new">New transfer</a>${nextAction(transfer)}</p></section>`;
-  }
-
-  #refundNote() {
-    if (this.#transfer.status === "rejected") {
-      return html`<p class="note">To try again, choose “Send it back” on the receipt of the payment.</p>`;
-    }
-    const response = responseTo(this.#named);
-    return response && isReplayed(response)
-      ? html`<p role="status">The payment had already been sent back, so no more money moved.</p>` : nothing;
+      <p class="actions">
+        ${this.#session.may("transfer") ? html`<a class="button" href="#/new">New transfer</a>` : nothing}
+        ${nextAction(transfer, this.#session)}</p></section>`;
   }
 
   #timeline() {
@@ -165,18 +168,31 @@ function eventLabel({ status, coordination }) {
   return status === "completed" && coordination === "choreography" ? "Debited by" : "Decided by";
 }
 
-/** Only a plain transfer can be tried again in the form, which would send a refund under a new id. */
-function nextAction(record) {
-  const { from_account_id: payer, to_account_id: payee, transaction_id: id, amount, currency } = record;
-  if (isRefundable(record)) return html`<a class="button quiet" href="#/refund/${payer}/${id}">Send it back</a>`;
-  if (record.status !== "rejected" || record.transfers || record.hold_id || isRefund(record)) return nothing;
-  return html`<a class="button quiet" href="#/new/${payer}/${payee}/${amount}/${currency}">Try again</a>`;
+/** Return how much has been refunded, if anything; for a transaction, of each pair of accounts. */
+function refundedRows(record) {
+  return Object.fromEntries(refundsOf(record).filter((pair) => !isZero(pair.refunded)).map((pair) => [
+    record.transfers ? `Refunded, ${pair.to_account_id} → ${pair.from_account_id}` : "Refunded",
+    `${money(pair.refunded, pair.currency)}${isZero(pair.left) ? ", in full" : ""}`,
+  ]));
+}
+
+const action = (text, address) => html`<a class="button quiet" href=${address}>${text}</a>`;
+
+function nextAction(record, session) {
+  if (refundable(record).length > 0) return mayRefund(session) ? action("Refund", `#/refund/${paymentKey(record)}`) : nothing;
+  if (record.status !== "rejected") return nothing;
+  if (record.refund_of) return mayRefund(session) ? action("Try again", `#/refund/${paymentKey(record.refund_of)}`) : nothing;
+  // The address of the transfer form describes only a plain transfer.
+  const { from_account_id: payer, to_account_id: payee, amount, currency } = record;
+  const isPlain = !(record.transfers || record.hold_id || record.force || record.requested_amount || isLegacyRefund(record));
+  return isPlain && session.may("transfer") ? action("Try again", `#/new/${payer}/${payee}/${amount}/${currency}`) : nothing;
 }
 
 /** Show a payment from one account's entries, which say nothing of other balances or other transfers. */
-function fromEntries(entries) {
+function fromEntries(entries, session) {
   const last = entries.at(-1);
   const isTransaction = entries.length > 1 || last.kind === "transaction";
+  const isRefundable = !isTransaction && last.direction === "credit" && !isLegacyRefund(last);
   return html`<section class="card" aria-label="Receipt">
     ${summary(isTransaction ? { transfers: entries } : last)}
     ${facts({
@@ -187,7 +203,10 @@ function fromEntries(entries) {
       Transaction: html`<span class="id">${last.transaction_id}</span>`,
     })}
     ${isTransaction ? html`<p class="note">These are only the transfers of ${last.account_id}. The statement of
-      the transaction's first payer leads to all of them.</p>` : nothing}</section>`;
+      the transaction's first payer leads to all of them.</p>` : nothing}
+    ${isRefundable && mayRefund(session) ? html`<p class="actions">${action(
+      "Refund", `#/refund/${paymentKey(last)}/${last.account_id}/${last.amount}/${last.currency}`)}</p>` : nothing}
+    </section>`;
 }
 
 /** Show a transfer that this browser has sent but the wallet has no record of yet. */
@@ -197,5 +216,6 @@ function unknown(transfer) {
       takes long, send it again: the money moves once. A new transfer could pay twice.</p>
     <p class="actions">
       <button type="button" @click=${() => send(transfer)}>Send it again</button>
-      <a class="button quiet" href="#/new" @click=${() => forget(transfer)}>New transfer</a></p></section>`;
+      <a class="button quiet" href=${transfer.refund_of ? `#/refund/${paymentKey(transfer.refund_of)}` : "#/new"}
+        @click=${() => forget(transfer)}>${transfer.refund_of ? "New refund" : "New transfer"}</a></p></section>`;
 }

@@ -1,96 +1,159 @@
-// Sends a payment back, at most once.
-//
-// The refund's transaction id is derived from the payment, so a second refund, from any tab or browser, is a
-// retry of the first. A rejection consumes the id, so attempts are numbered: one is sent only after the wallet
-// has replayed the rejection of the one before it. At most one of them can therefore complete.
+// The refund form. The ledger rejects what exceeds the payment, so the amounts here are only suggestions.
 
 import { request, problemText, retryUntilResponse, transferPath } from "../api.js";
-import { rejection, summary } from "../parts/receipts.js";
+import { amountField, currencyField, idField, ignoreHeldEnter } from "../parts/fields.js";
+import { isZero, money } from "../parts/format.js";
+import { advice } from "../parts/labels.js";
+import { rejection, transferLink } from "../parts/receipts.js";
+import { findLegacyRefund, isLegacyRefund, refundable, refundsOf } from "../parts/refunds.js";
 import { transferAddress } from "../parts/tables.js";
-import { forget, isReplayed, send } from "../submission.js";
+import { forget, newTransactionId, send, showUnseen } from "../submission.js";
 import { html, nothing } from "../vendor/lit-html/lit-html.js";
 
-/** Return whether the console sent a transfer as a refund. */
-export const isRefund = (transfer) => /^refund-[0-9a-f]{32}-\d+$/.test(transfer.transaction_id);
-
-/** Return whether a record is a completed single payment, and not a refund itself. */
-export const isRefundable = (record) => record.status === "completed" && !record.transfers && !isRefund(record);
-
-/** 128-bit FNV-1a of an ASCII text, in hexadecimal. `crypto.subtle` does not exist over plain HTTP. */
-function hash(text) {
-  const step = (sum, letter) => BigInt.asUintN(128, (sum ^ BigInt(letter.charCodeAt(0))) * (2n ** 88n + 0x13bn));
-  return [...text].reduce(step, 0x6c62272e07bb014262b821756295c58dn).toString(16).padStart(32, "0");
-}
-
-/** Return an attempt to refund a payment. Changing its id would let earlier payments be refunded again. */
-function refundOf({ from_account_id: payer, to_account_id: payee, transaction_id: id, amount, currency }, attempt) {
-  return {
-    from_account_id: payee, to_account_id: payer, amount, currency, reference: `Refund of ${id}`,
-    transaction_id: `refund-${hash(`${payer}/${id}`)}-${attempt}`, // both ids together may be too long
-  };
-}
+/** A payee, or a key without the scope `read`, may refund a payment whose record it can't see. */
+const UNREADABLE = ["transfer_not_visible", "insufficient_scope"];
 
 export class RefundView {
-  title = "Send it back";
+  title = "Refund";
   area = "transfers";
   #update;
-  #payment = null;
-  #feedback = "Loading …";
-  #isSending = false;
+  #given; // values of fields, from the address
+  #original = null; // the payment's record
+  #isTyped; // whether the user describes the payment, because there is no record to take it from
+  #feedback = nothing;
+  #isSending = false; // stays true after a success, so that a double click sends nothing more
   #isOpen = true;
 
-  constructor({ update }, payer, id) {
+  constructor({ update }, payer = "", id = "", payee = "", amount = "", currency = "USD") {
+    showUnseen();
     this.#update = update;
-    this.#read(transferPath({ from_account_id: payer, transaction_id: id }));
+    this.#given = { payer, id, payee, amount, currency };
+    this.#isTyped = !id;
+    if (id) this.#read({ from_account_id: payer, transaction_id: id });
   }
 
   close() {
     this.#isOpen = false;
   }
 
-  async #read(path) {
-    const response = await retryUntilResponse(() => request("GET", path), undefined, () => this.#isOpen);
+  async #read(named) {
+    this.#feedback = "Loading …";
+    const response = await retryUntilResponse(() => request("GET", transferPath(named)), undefined, () => this.#isOpen);
     if (!response) return;
-    if (!response.ok) this.#showFeedback(problemText(response.body));
-    else if (!isRefundable(response.body)) this.#showFeedback("Only a completed payment can be sent back.");
-    else {
-      this.#payment = response.body;
-      this.#showFeedback(nothing);
-    }
+    const { ok, body } = response;
+    if (ok && refundable(body).length > 0) this.#original = body;
+    this.#isTyped = !ok && UNREADABLE.includes(body.code);
+    if (this.#original || this.#isTyped) this.#showFeedback(nothing);
+    else if (!ok) this.#showFeedback(advice(body.code, named) || problemText(body));
+    else this.#showFeedback(html`${transferLink(body)} ${whyNot(body)}`);
   }
 
   template() {
-    const payment = this.#payment;
     const feedback = html`<div class="feedback" role="status">${this.#feedback}</div>`;
-    return html`<h1>Send it back</h1>${payment === null ? feedback : html`<div class="aside">
-      <form class="card" aria-label="Send it back" @submit=${this.#submit}>
-        <div>${summary(refundOf(payment, 1))}</div>
-        <p class="note">This refunds <a class="id" href=${transferAddress(payment)}>${payment.transaction_id}</a>
-          in full. If it has already been sent back from the console, no more money moves.</p>
-        <button aria-disabled=${this.#isSending}>${this.#isSending ? "Sending …" : "Send"}</button>
-        ${feedback}</form></div>`}`;
+    if (!this.#original && !this.#isTyped) return html`<h1>Refund</h1>${feedback}`;
+    return html`<h1>Refund</h1>
+      <div class="aside">
+      <form class="card" autocomplete="off" aria-label="Refund" @submit=${this.#submit} @keydown=${ignoreHeldEnter}>
+        ${this.#isTyped ? typedFields(this.#given) : recordedFields(this.#original)}
+        <label>Reference, for both statements <input name="reference"
+          value=${this.#given.id && `Refund of ${this.#given.id}`}></label>
+        <button aria-disabled=${this.#isSending}>${this.#isSending ? "Refunding …" : "Refund"}</button>
+        ${feedback}
+      </form>
+      <section class="note" aria-label="What happens">
+        <p>A payment can be refunded in several parts. Together they never exceed it, whoever makes them.</p>
+        ${this.#original?.transfers ? html`<p>These transfers all happen, or none does. Enter 0 to leave one
+          out.</p>` : nothing}
+        ${this.#isTyped ? html`<p>Your key can't read the payment, so this page can't tell how much of it is
+          left.</p>` : nothing}
+      </section></div>`;
   }
 
   #submit = async (event) => {
     event.preventDefault();
-    if (this.#isSending) return;
+    if (this.#isSending || showUnseen()) return;
+    const { original, transfers } = this.#entered(new FormData(event.target));
+    if (transfers.length === 0) {
+      this.#showFeedback(html`<p class="bad">Enter an amount above 0.</p>`);
+      return;
+    }
     this.#isSending = true;
     this.#showFeedback(nothing);
-    for (let attempt = 1; ; attempt += 1) {
-      const refund = refundOf(this.#payment, attempt);
-      const response = await send(refund, { onDelay: (text) => this.#showFeedback(text) });
-      if (!this.#isOpen) return undefined; // the user has opened another view meanwhile
-      forget(refund);
-      if (response.ok) return location.replace(transferAddress(refund));
-      if (!isReplayed(response) || response.body.code === "idempotency_conflict") {
-        this.#isSending = false;
-        return this.#showFeedback(rejection(response.body, refund));
-      }
+    const earlier = !this.#original?.transfers && await findLegacyRefund(original, transfers[0].from_account_id);
+    if (!this.#isOpen) return;
+    if (earlier) {
+      this.#reject(html`<p class="bad"><b>Already refunded.</b> No money moved.</p>
+        <p>An earlier version of the console returned the payment in full, as ${transferLink(earlier)}.</p>`);
+      return;
     }
+    const refund = {
+      ...(transfers.length > 1 ? { transfers } : transfers[0]), transaction_id: newTransactionId(), refund_of: original,
+    };
+    const response = await send(refund, { onDelay: (text) => this.#showFeedback(html`<p>${text}</p>`) });
+    if (!this.#isOpen) return; // the user has opened another view meanwhile
+    forget(refund);
+    if (response.ok) location.replace(transferAddress(refund));
+    else this.#reject(rejection(response.body, transfers[response.body.leg ?? 0]));
+    if (response.body.code === "refund_exceeded" && this.#original) this.#reread(original);
   };
+
+  /** Return the key of the original, and the transfers that the form asks for. */
+  #entered(form) {
+    const { payer, id, payee, currency, reference } = { ...this.#given, ...Object.fromEntries(form) };
+    const pairs = this.#isTyped ? [{ from_account_id: payer, to_account_id: payee, currency }] : refundsOf(this.#original);
+    const transfers = pairs.map((pair, index) => ({
+      from_account_id: pair.to_account_id, to_account_id: pair.from_account_id,
+      amount: form.get(`amount-${index}`) ?? "0", currency: pair.currency, reference,
+    }));
+    return {
+      original: { from_account_id: payer, transaction_id: id },
+      transfers: transfers.filter((each) => !isZero(each.amount)),
+    };
+  }
+
+  /** Show what is left now: someone else may have made a refund since the form was opened. */
+  async #reread(named) {
+    const response = await retryUntilResponse(() => request("GET", transferPath(named)), undefined, () => this.#isOpen);
+    if (response?.ok && refundsOf(response.body).length > 0) this.#original = response.body;
+    this.#update();
+  }
+
+  #reject(feedback) {
+    this.#isSending = false;
+    this.#showFeedback(feedback);
+  }
 
   #showFeedback(feedback) {
     this.#feedback = feedback;
     this.#update();
   }
+}
+
+function whyNot(record) {
+  if (record.status !== "completed") return "has not completed, so there is nothing to refund.";
+  if (record.refund_of || isLegacyRefund(record)) return "is a refund, which can't be refunded.";
+  if (refundsOf(record).length > 0) return "has been refunded in full.";
+  return "has a payee whose partition can't be read right now, so what is left is unknown. Try again shortly.";
+}
+
+/** One amount for each pair of accounts, filled in with what is left. */
+function recordedFields(original) {
+  return html`<p>Refund of ${transferLink(original)}</p>
+    ${refundsOf(original).map((pair, index) => html`<div>
+      ${amountField({
+        label: `${pair.to_account_id} → ${pair.from_account_id}`, name: `amount-${index}`, value: pair.left,
+        like: pair.left, about: `left-${index}`,
+      })}
+      <small id="left-${index}">${money(pair.left, pair.currency)} left of ${money(pair.amount, pair.currency)}</small>
+    </div>`)}`;
+}
+
+function typedFields({ payer, id, payee, amount, currency }) {
+  return html`${idField({ label: "Payer of the payment", name: "payer", value: payer })}
+    ${idField({ label: "Its transaction id", name: "id", value: id })}
+    ${idField({ label: "Its payee, who refunds it", name: "payee", value: payee })}
+    <div class="row">
+      ${amountField({ label: "Amount", name: "amount-0", value: amount, like: amount })}
+      ${currencyField(currency)}
+    </div>`;
 }
