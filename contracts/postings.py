@@ -243,7 +243,7 @@ class TransactionEntry(Struct, frozen=True, gc=False):
     amount_minor: int
     """Positive for a credit, negative for a debit."""
     currency: str
-    reference: str
+    memo: str
     transaction_id: str
     transfer_index: int
 
@@ -258,7 +258,7 @@ def transaction_entries(event: TransactionCompleted | SharePosted) -> list[Trans
     for index, transfer in enumerate(event.transfers):
         payer, payee = transfer.from_account_id, transfer.to_account_id
         amount_minor = transfer.amount_minor
-        details = (transfer.currency, transfer.reference, event.transaction_id, index)
+        details = (transfer.currency, transfer.memo, event.transaction_id, index)
         if here is None or payee in here:
             credits_.append(TransactionEntry(payee, payer, TO_PAYEE * amount_minor, *details))
         if here is None or payer in here:

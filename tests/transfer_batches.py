@@ -36,7 +36,7 @@ def batch_frame_of(
         each for one in transfers for each in (one.from_account_id, one.to_account_id)
     )
     indexes = {account_id: index for index, account_id in enumerate(ids)}
-    references = tuple(each.reference for each in transfers)
+    memos = tuple(each.memo for each in transfers)
     return TransferBatch(
         sender_id=sender_id,
         first_number=first_number,
@@ -48,7 +48,7 @@ def batch_frame_of(
         amounts_minor=np.array([each.amount_minor for each in transfers], "<i8").tobytes(),
         transaction_ids="".join(each.transaction_id for each in transfers),
         id_ends=np.cumsum([len(each.transaction_id) for each in transfers], dtype="<u4").tobytes(),
-        references=references if any(references) else (),
+        memos=memos if any(memos) else (),
     )
 
 

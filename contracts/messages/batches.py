@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from contracts import legacy_formats
 from contracts.identifiers import has_id_characters
 from contracts.limits import BATCH_FRAME_TRANSFERS_MAX, ID_LENGTH_MAX
-from contracts.messages.commands import Caller, Currency, Id, Reference, Transfer
+from contracts.messages.commands import Caller, Currency, Id, Memo, Transfer
 from contracts.messages.events import (
     CreditApplied,
     CreditRejected,
@@ -70,8 +70,8 @@ class TransferBatch(StrictStruct, frozen=True):
     """All transaction ids, concatenated. ASCII only."""
     id_ends: bytes
     """Per transfer, the end offset of its id in `transaction_ids`, 32 bits."""
-    references: Annotated[tuple[Reference, ...], Meta(max_length=BATCH_FRAME_TRANSFERS_MAX)] = ()
-    """One per transfer, or empty if no transfer has a reference. Since format 9, journals store
+    memos: Annotated[tuple[Memo, ...], Meta(max_length=BATCH_FRAME_TRANSFERS_MAX)] = ()
+    """One per transfer, or empty if no transfer has a memo. Since format 9, journals store
     none for duplicates and deferred transfers.
     """
 
@@ -83,10 +83,8 @@ class TransferBatch(StrictStruct, frozen=True):
     @property
     def size(self) -> int:
         """An upper bound on its encoded size in bytes."""
-        references = len("".join(self.references).encode()) + 3 * len(self.references)
-        return (
-            512 + len(self.account_ids) + len(self.transaction_ids) + 20 * self.count + references
-        )
+        memos = len("".join(self.memos).encode()) + 3 * len(self.memos)
+        return 512 + len(self.account_ids) + len(self.transaction_ids) + 20 * self.count + memos
 
 
 class Columns(NamedTuple):
@@ -116,7 +114,7 @@ def columns_of(transfers: TransferBatch) -> Columns:
     ]
     if not 0 < count <= BATCH_FRAME_TRANSFERS_MAX or sizes != [4 * count] * 4:
         raise InvalidBatchError(f"columns of {sizes} bytes")
-    if len(transfers.amounts_minor) % 8 or len(transfers.references) not in {0, count}:
+    if len(transfers.amounts_minor) % 8 or len(transfers.memos) not in {0, count}:
         raise InvalidBatchError("columns of different length")
     payers = np.frombuffer(transfers.payers, "<u4").astype(np.int64)
     payees = np.frombuffer(transfers.payees, "<u4").astype(np.int64)
@@ -162,7 +160,7 @@ def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> Tran
     indexes[used] = np.arange(len(used))
     spaced = np.full((len(used), columns.account_ids.itemsize + 1), ord(" "), np.uint8)
     spaced[:, :-1] = columns.account_ids.take(used).view(np.uint8).reshape(len(used), -1)
-    transaction_ids, references = columns.transaction_ids.take(rows), transfers.references
+    transaction_ids, memos = columns.transaction_ids.take(rows), transfers.memos
     return TransferBatch(
         sender_id=transfers.sender_id,
         first_number=transfers.first_number,
@@ -174,7 +172,7 @@ def subset_of(transfers: TransferBatch, columns: Columns, rows: Numbers) -> Tran
         amounts_minor=columns.amounts_minor[rows].astype("<i8").tobytes(),
         transaction_ids=transaction_ids.tobytes().translate(None, b"\0").decode(),
         id_ends=np.cumsum(np.char.str_len(transaction_ids), dtype="<u4").tobytes(),
-        references=tuple(map(references.__getitem__, rows.tolist())) if references else (),
+        memos=tuple(map(memos.__getitem__, rows.tolist())) if memos else (),
     )
 
 
@@ -187,7 +185,7 @@ def commands_of(
     transfers: TransferBatch, columns: Columns, indexes: Sequence[int]
 ) -> list[Transfer]:
     """Return the transfers at the given indexes of a batch as commands."""
-    ids, references = columns.account_ids, transfers.references
+    ids, memos = columns.account_ids, transfers.memos
     payers, payees = ids[columns.payers[indexes]], ids[columns.payees[indexes]]
     texts = (payers, payees, columns.transaction_ids[indexes])
     return [
@@ -197,7 +195,7 @@ def commands_of(
             amount_minor=amount_minor,
             currency=transfers.currency,
             transaction_id=transaction_id,
-            reference=references[index] if references else "",
+            memo=memos[index] if memos else "",
             caller=transfers.caller,
         )
         for index, amount_minor, payer, payee, transaction_id in zip(
@@ -303,11 +301,11 @@ class ReceivedRange(StrictStruct, frozen=True):
         commands = commands_of(self.transfers, columns_of(self.transfers), rows)
         for row, transfer in zip(rows, commands, strict=True):
             code, offset = codes[row], self.first_offset + row
-            content, reference = _content_of(transfer), transfer.reference
+            content, memo = _content_of(transfer), transfer.memo
             if code == COMPLETED:
-                yield CreditApplied(*content, self.sender, offset, reference)
+                yield CreditApplied(*content, self.sender, offset, memo)
             else:
-                yield CreditRejected(*content, self.sender, offset, Rejection(code), reference)
+                yield CreditRejected(*content, self.sender, offset, Rejection(code), memo)
 
 
 def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
@@ -321,13 +319,13 @@ def texts_in(data: bytes, lengths: NDArray[Any]) -> Texts:
     return padded.view(f"S{size}").ravel()
 
 
-def references_of(transfers: TransferBatch) -> tuple[Texts, Numbers]:
-    """Return each transfer's reference in UTF-8, and its length in bytes."""
-    references, count = transfers.references, transfers.count
-    if not references:
+def memos_of(transfers: TransferBatch) -> tuple[Texts, Numbers]:
+    """Return each transfer's memo in UTF-8, and its length in bytes."""
+    memos, count = transfers.memos, transfers.count
+    if not memos:
         return np.zeros(count, "S4"), np.zeros(count, np.int64)
-    text = "".join(references)
-    data, lengths = text.encode(), np.fromiter(map(len, references), np.int64, count)
+    text = "".join(memos)
+    data, lengths = text.encode(), np.fromiter(map(len, memos), np.int64, count)
     if len(data) > len(text):
         # Every byte but a continuation byte (10xxxxxx) starts a character.
         starts = np.flatnonzero(np.frombuffer(data, np.uint8) & 0xC0 != 0x80)  # noqa: PLR2004
@@ -360,7 +358,7 @@ def events_of(transfers: TransferBatch, outcomes: Outcomes, rows: range) -> Iter
     for row, command in zip(rows, commands, strict=True):
         code = codes[row]
         if code == SENT:
-            yield TransferSent(*_content_of(command), *positions[row], command.reference)
+            yield TransferSent(*_content_of(command), *positions[row], command.memo)
         else:
             yield event_of(command, code, next(first_sequences) if code == DUPLICATE else 0)
 
@@ -372,8 +370,8 @@ def event_of(command: Transfer, code: int, first_sequence: int = 0) -> Event:
     if code == DEFERRED:
         return TransferDeferred()
     if code == COMPLETED:
-        return TransferCompleted(*_content_of(command), command.reference)
-    return TransferRejected(*_content_of(command), Rejection(code), command.reference)
+        return TransferCompleted(*_content_of(command), command.memo)
+    return TransferRejected(*_content_of(command), Rejection(code), command.memo)
 
 
 def _content_of(command: Transfer) -> tuple[str, str, int, str, str]:

@@ -56,7 +56,7 @@ class Change(Struct, frozen=True, array_like=True):
     amount_minor: int
     """Never negative: `direction` gives the sign."""
     direction: Direction
-    reference: str = ""
+    memo: str = ""
     counterparty_id: str = ""
     """The other account of the transfer; empty for a reservation that has no single one."""
     kind: Kind = Kind.TRANSFER

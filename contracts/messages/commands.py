@@ -29,7 +29,7 @@ Amount = Annotated[int, Meta(ge=1, le=AMOUNT_MINOR_MAX)]
 Limit = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
 OptionalId = Annotated[str, Meta(max_length=ID_LENGTH_MAX)]
-Reference = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
+Memo = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
 Timestamp = Annotated[int, Meta(ge=0, le=TIMESTAMP_MS_MAX)]
 """Unix ms."""
 
@@ -111,7 +111,7 @@ class Transfer(StrictStruct, frozen=True, tag=2):
     transaction_id: Id
     coordination: Coordination = Coordination.CHOREOGRAPHY
     """Commit protocol across partitions. A retry that names another one is still a duplicate."""
-    reference: Reference = ""
+    memo: Memo = ""
     """Free text for the payer's and the payee's statements."""
     caller: Caller | None = None
     """None if the wallet runs without authentication. Then every client may debit every account."""
@@ -184,7 +184,7 @@ class LinkedTransfer(StrictStruct, frozen=True):
     to_account_id: Id
     amount_minor: Amount
     currency: Currency
-    reference: Reference = ""
+    memo: Memo = ""
 
 
 LinkedTransfers = Annotated[
@@ -281,7 +281,7 @@ class PlaceHold(_OfAccount, frozen=True, tag=11):
     """In the account's currency."""
     expires_at_ms: Timestamp = 0
     """0 if it never expires."""
-    reference: Reference = ""
+    memo: Memo = ""
     caller: Caller | None = None
     """None if the wallet runs without authentication."""
     currency: Currency | None = None

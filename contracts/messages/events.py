@@ -123,14 +123,14 @@ class AccountChangeRejected(StrictStruct, frozen=True, tag=14):
 class TransferCompleted(_OfTransfer, frozen=True, tag=4):
     """The amount left the payer and reached the payee, in one event."""
 
-    reference: str = ""
+    memo: str = ""
 
 
 class TransferRejected(_OfTransfer, frozen=True, tag=5):
     """A transfer was rejected; nothing moved."""
 
     reason: Rejection
-    reference: str = ""
+    memo: str = ""
 
 
 class TransferForbidden(StrictStruct, frozen=True, tag=15):
@@ -201,7 +201,7 @@ class TransferSent(_OfTransfer, frozen=True, tag=16):
     """The payee's partition."""
     offset: int
     """Position in the outbox for that partition. Offsets start at 0 and have no gaps."""
-    reference: str = ""
+    memo: str = ""
 
 
 class TransferReturned(_OfTransfer, frozen=True, tag=17):
@@ -215,7 +215,7 @@ class TransferReturned(_OfTransfer, frozen=True, tag=17):
     debit_sequence: int
     """Sequence of the transfer's `TransferSent`."""
     reason: Rejection
-    reference: str = ""
+    memo: str = ""
 
 
 class OutboxSettled(StrictStruct, frozen=True, tag=18):
@@ -237,7 +237,7 @@ class CreditApplied(_OfTransfer, frozen=True, tag=23):
     sender: int
     """The payer's partition."""
     offset: int
-    reference: str = ""
+    memo: str = ""
 
 
 class CreditRejected(_OfTransfer, frozen=True, tag=24):
@@ -246,7 +246,7 @@ class CreditRejected(_OfTransfer, frozen=True, tag=24):
     sender: int
     offset: int
     reason: Rejection
-    reference: str = ""
+    memo: str = ""
 
 
 # --- transfers that take steps: in the payer's journal ---
@@ -259,7 +259,7 @@ class TransferStarted(_OfTransfer, frozen=True, tag=7):
     """
 
     coordination: Coordination
-    reference: str = ""
+    memo: str = ""
 
 
 class TransferAwaited(_OfKey, frozen=True, tag=8):
@@ -289,7 +289,7 @@ class StepTaken(StrictStruct, frozen=True, tag=10):
     amount_minor: int
     currency: str
     transaction_id: str
-    reference: str = ""
+    memo: str = ""
 
 
 class StepRejected(StrictStruct, frozen=True, tag=11):
@@ -302,7 +302,7 @@ class StepRejected(StrictStruct, frozen=True, tag=11):
     currency: str
     transaction_id: str
     reason: Rejection
-    reference: str = ""
+    memo: str = ""
 
 
 # --- in the coordinator's journal ---
@@ -312,7 +312,7 @@ class CoordinationBegun(_OfTransfer, frozen=True, tag=20):
     """The coordinator began to drive a transfer."""
 
     coordination: Coordination
-    reference: str = ""
+    memo: str = ""
 
 
 class StepResponseRecorded(_OfKey, frozen=True, tag=21):
@@ -465,7 +465,7 @@ class HoldPlaced(_OfHold, frozen=True, tag=40):
     currency: str
     expires_at_ms: int
     """Unix ms; 0 if it never expires."""
-    reference: str = ""
+    memo: str = ""
     replaced: Replaced | None = None
 
 
@@ -475,7 +475,7 @@ class HoldRejected(_OfHold, frozen=True, tag=41):
     amount_minor: int
     expires_at_ms: int
     reason: Rejection
-    reference: str = ""
+    memo: str = ""
     replaces: str = ""
 
 

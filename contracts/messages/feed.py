@@ -69,7 +69,7 @@ class FeedRecord(Struct, frozen=True, array_like=True):
     """RETURN for a rejected transfer whose payer was debited and refunded."""
     currency: str = ""
     """For `AccountChanged`, that of the account."""
-    reference: str = ""
+    memo: str = ""
     """For `HoldVoided` and `HoldExpired`, that of the hold."""
 
 

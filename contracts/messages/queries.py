@@ -336,7 +336,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     """Signed amount, negative when the account paid."""
     balance_minor: int
     """Posted balance after this entry."""
-    reference: str = ""
+    memo: str = ""
     kind: Kind = Kind.TRANSFER
 
 
@@ -371,7 +371,7 @@ class TransferRecord(Struct, frozen=True, array_like=True):
     to_account_id: str
     amount_minor: int
     currency: str
-    reference: str = ""
+    memo: str = ""
 
 
 class TransactionRecord(Struct, frozen=True, array_like=True):
@@ -390,7 +390,7 @@ class TransactionRecord(Struct, frozen=True, array_like=True):
 class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     """A transfer's recorded outcome, or its progress.
 
-    For a transaction, the accounts, amount, currency and reference are those of its first transfer,
+    For a transaction, the accounts, amount, currency and memo are those of its first transfer,
     and there are no steps.
     """
 
@@ -413,7 +413,7 @@ class TransferResponse(Struct, frozen=True, array_like=True, tag=4):
     """Steps of the payer's branch, oldest first. Empty for a transfer within one partition, and in
     listings. With an outbox they include the credit, as of its acknowledgement.
     """
-    reference: str = ""
+    memo: str = ""
     from_account_id: str = ""
     transaction_id: str = ""
     debit: Rank | None = None
@@ -481,7 +481,7 @@ class UnfinishedTransfer(Struct, frozen=True, array_like=True):
     started_at_ms: int
     last_step: Step | None
     """Latest step of the payer's branch; None if it has only started."""
-    reference: str = ""
+    memo: str = ""
 
 
 class UnfinishedResponse(Struct, frozen=True, array_like=True, tag=6):
@@ -602,7 +602,7 @@ class HoldResponse(Struct, frozen=True, array_like=True, tag=30):
     currency: str
     expires_at_ms: int | None
     """Unix ms; None if it never expires."""
-    reference: str
+    memo: str
     status: HoldStatus
     rejection: Rejection | None = None
     """The reason, if the status is REJECTED."""

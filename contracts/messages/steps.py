@@ -15,8 +15,8 @@ from contracts.messages.commands import (
     Caller,
     Currency,
     Id,
+    Memo,
     OfTransaction,
-    Reference,
     Terms,
 )
 from contracts.messages.strict import StrictStruct
@@ -32,7 +32,7 @@ class Coordinate(StrictStruct, frozen=True, tag=1):
     currency: Currency
     transaction_id: Id
     coordination: Coordination
-    reference: Reference = ""
+    memo: Memo = ""
 
 
 class TakeStep(StrictStruct, frozen=True, tag=2):
@@ -48,7 +48,7 @@ class TakeStep(StrictStruct, frozen=True, tag=2):
     """Partition that receives the response."""
     reason: Rejection | None = None
     """Why the transfer is being aborted; set on steps that undo or prevent another."""
-    reference: Reference = ""
+    memo: Memo = ""
 
 
 class StepResponse(StrictStruct, frozen=True, tag=3):
@@ -94,7 +94,7 @@ class Credit(StrictStruct, frozen=True, tag=5):
     transaction_id: Id
     sender: _Partition
     offset: int
-    reference: Reference = ""
+    memo: Memo = ""
 
 
 class CreditRange(StrictStruct, frozen=True, tag=6):

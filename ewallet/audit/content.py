@@ -11,7 +11,7 @@ class Content(NamedTuple):
     amount_minor: int
     currency: str
     transaction_id: str
-    reference: str
+    memo: str
 
 
 class HasContent(Protocol):
@@ -28,7 +28,7 @@ class HasContent(Protocol):
     @property
     def transaction_id(self) -> str: ...  # noqa: D102
     @property
-    def reference(self) -> str: ...  # noqa: D102
+    def memo(self) -> str: ...  # noqa: D102
 
 
 def content_of(transfer: HasContent) -> Content:
@@ -39,14 +39,14 @@ def content_of(transfer: HasContent) -> Content:
         transfer.amount_minor,
         transfer.currency,
         transfer.transaction_id,
-        transfer.reference,
+        transfer.memo,
     )
 
 
 def describe(content: Content) -> str:
     """Return a transfer's content for a finding."""
-    reference = f", reference {content.reference!r}" if content.reference else ""
+    memo = f", memo {content.memo!r}" if content.memo else ""
     return (
         f"{content.transaction_id} ({content.amount_minor} minor units of {content.currency} from"
-        f" {content.from_account_id} to {content.to_account_id}{reference})"
+        f" {content.from_account_id} to {content.to_account_id}{memo})"
     )

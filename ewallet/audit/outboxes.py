@@ -47,17 +47,17 @@ class Debits(NamedTuple):
 
     def equal(self, transfers: TransferBatch, columns: Columns) -> bool:
         """Return whether a batch has exactly these transfers."""
-        sent, rows, references = self.columns, self.rows, self.transfers.references
+        sent, rows, memos = self.columns, self.rows, self.transfers.memos
         pairs = (
             (sent.amounts_minor[rows], columns.amounts_minor),
             (sent.transaction_ids[rows], columns.transaction_ids),
             (sent.account_ids[sent.payers[rows]], columns.account_ids[columns.payers]),
             (sent.account_ids[sent.payees[rows]], columns.account_ids[columns.payees]),
         )
-        chosen = tuple(map(references.__getitem__, rows.tolist())) if references else ()
+        chosen = tuple(map(memos.__getitem__, rows.tolist())) if memos else ()
         return (
             transfers.currency == self.transfers.currency
-            and transfers.references == chosen
+            and transfers.memos == chosen
             and all(np.array_equal(*pair) for pair in pairs)
         )
 

@@ -28,7 +28,7 @@ class BatchColumns:
             batch.count, pa.py_buffer(offsets), pa.py_buffer(text)
         )
         self._transaction_ids.validate(full=True)
-        self._references = pa.array(batch.references, pa.string()) if batch.references else None
+        self._references = pa.array(batch.memos, pa.string()) if batch.memos else None
 
     def transfers(self, rows: Numbers, **columns: Any) -> pa.RecordBatch:
         """Return the transfers at these indexes. `columns` has their outcomes."""

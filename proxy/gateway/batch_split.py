@@ -233,7 +233,7 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
     is_involved[accounts] = True
     accounts = (np.cumsum(is_involved) - 1)[accounts].astype("<u4")
     ids = transfers.transaction_ids.take(indexes)
-    references = [] if transfers.references is None else transfers.references[indexes].tolist()
+    memos = [] if transfers.memos is None else transfers.memos[indexes].tolist()
     return TransferBatch(
         sender_id=sender_id,
         first_number=0,
@@ -245,7 +245,7 @@ def batch_frame_of(transfers: Transfers, indexes: Numbers, sender_id: str) -> Tr
         amounts_minor=transfers.amounts_minor[indexes].astype("<i8").tobytes(),
         transaction_ids=ids.tobytes().replace(b"\0", b"").decode(),
         id_ends=np.cumsum(np.strings.str_len(ids)).astype("<u4").tobytes(),
-        references=tuple(references) if any(references) else (),
+        memos=tuple(memos) if any(memos) else (),
     )
 
 

@@ -183,7 +183,7 @@ def change_message(partition: int, settings: AccountChanges, change: Change) -> 
         "counterparty_id": change.counterparty_id,
         "direction": _NAMES[change.direction],
         "amount": format_amount(change.amount_minor, settings.currency),
-        "reference": change.reference,
+        "reference": change.memo,
     }
 
 

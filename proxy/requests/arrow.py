@@ -108,7 +108,7 @@ def _columns(
         currency_codes=np.array([*map(lookup, currencies.dictionary.to_pylist())], object),
         currencies=currencies.indices.to_numpy().astype(np.int64),
         transaction_ids=_texts(table["transaction_id"]),
-        references=references,
+        memos=references,
         coordination=coordination,
         caller=caller,
     )

@@ -30,7 +30,7 @@ class Transfers(Struct, frozen=True):
     currencies: Numbers
     """Indices into `currency_codes`."""
     transaction_ids: Texts
-    references: Strings | None
+    memos: Strings | None
     """None if no transfer has one."""
     coordination: Coordination
     """The commit protocol for cross-partition transfers."""
@@ -58,7 +58,7 @@ class Transfers(Struct, frozen=True):
             currency=self.currency_codes[self.currencies[index]],
             transaction_id=self.transaction_ids[index].decode(),
             coordination=self.coordination,
-            reference="" if self.references is None else self.references[index],
+            memo="" if self.memos is None else self.memos[index],
             caller=self.caller,
         )
 
@@ -74,7 +74,7 @@ def columns_of(
     payers = [transfer.from_account_id for transfer in transfers]
     payees = [transfer.to_account_id for transfer in transfers]
     ids = [transfer.transaction_id for transfer in transfers]
-    references = [transfer.reference for transfer in transfers]
+    memos = [transfer.memo for transfer in transfers]
     account_ids, legs = _dictionary_encode([*payers, *payees])
     currency_codes, indices = _dictionary_encode(
         currencies or [transfer.currency for transfer in transfers]
@@ -87,7 +87,7 @@ def columns_of(
         currency_codes=currency_codes,
         currencies=indices,
         transaction_ids=texts_in("".join(ids).encode(), np.array([*map(len, ids)], np.int64)),
-        references=np.array(references, object) if any(references) else None,
+        memos=np.array(memos, object) if any(memos) else None,
         coordination=coordination,
         caller=caller,
     )

@@ -69,6 +69,11 @@ class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
     ]
     reference: Reference = ""
 
+    @property
+    def memo(self) -> str:
+        """The reference, as the memo of a command."""
+        return self.reference
+
 
 class SpendingLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """What an account may spend in each UTC day or month."""
@@ -202,6 +207,7 @@ def _transfer_of(
 ) -> Transfer:
     values = valid_values(TransferRequest, members, lookup=lookup)
     amount_minor = values.pop("amount")
+    values["memo"] = values.pop("reference")
     return Transfer(amount_minor=amount_minor, coordination=coordination, caller=caller, **values)
 
 

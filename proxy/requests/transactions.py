@@ -153,6 +153,7 @@ def parse_single_transfer(
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX])
     transaction_id, hold_id = values.pop("transaction_id"), values.pop("hold_id")
     values["amount_minor"] = values.pop("amount")
+    values["memo"] = values.pop("reference")
     if hold_id is None and terms is None:
         return Transfer(
             **values, transaction_id=transaction_id, coordination=coordination, caller=caller
@@ -196,7 +197,10 @@ def parse_transaction(
     if problems:
         first = next((index for index, (_, found) in enumerate(legs) if found), None)
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX], leg=first)
-    transfers = tuple(LinkedTransfer(amount_minor=leg.pop("amount"), **leg) for leg, _ in legs)
+    transfers = tuple(
+        LinkedTransfer(amount_minor=leg.pop("amount"), memo=leg.pop("reference"), **leg)
+        for leg, _ in legs
+    )
     return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller, terms)
 
 

@@ -172,7 +172,7 @@ def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
         case events.TransactionRejected():
             return _transaction("rejected", event, event.hold_id or None)
         case events.HoldPlaced() | events.HoldVoided() | events.HoldExpired():
-            return _hold(event, record.reference)
+            return _hold(event, record.memo)
         case _:
             assert_never(event)
 
@@ -241,7 +241,7 @@ def _content(transfer: _Transfer | LinkedTransfer) -> Fields:
         "to_account_id": transfer.to_account_id,
         "amount": format_amount(transfer.amount_minor, transfer.currency),
         "currency": currency_code(transfer.currency),
-        "reference": transfer.reference,
+        "reference": transfer.memo,
     }
 
 
@@ -251,7 +251,7 @@ def _hold(
     name = "hold_voided" if isinstance(event, events.HoldVoided) else "hold_expired"
     expires_at, replaces = None, {}
     if isinstance(event, events.HoldPlaced):
-        name, reference = "hold_placed", event.reference
+        name, reference = "hold_placed", event.memo
         expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None
         replaces = {"replaces": event.replaced.hold_id} if event.replaced else {}
     return {

@@ -85,7 +85,7 @@ def hold_state(found: HoldResponse) -> Hold:
         "status": _STATUS_NAMES[found.status],
         "amount": format_amount(found.amount_minor, currency),
         "currency": currency_code(currency),
-        "reference": found.reference,
+        "reference": found.memo,
         "expires_at": _optional_timestamp(found.expires_at_ms),
         "placed_at": format_timestamp(found.at_ms),
         "closed_at": _optional_timestamp(found.closed_at_ms),
@@ -116,7 +116,7 @@ def hold_placed(command: PlaceHold, result: Result, partition: int) -> Hold:
             amount_minor=command.amount_minor,
             currency=command.currency,
             expires_at_ms=command.expires_at_ms or None,
-            reference=command.reference,
+            memo=command.memo,
             status=HoldStatus.OPEN,
             replaces=command.replaces,
         )

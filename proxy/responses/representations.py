@@ -379,7 +379,7 @@ def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) 
         "to_account_id": transfer.to_account_id,
         "amount": format_amount(transfer.amount_minor, transfer.currency),
         "currency": currency_code(transfer.currency),
-        "reference": transfer.reference,
+        "reference": transfer.memo,
     }
 
 
@@ -464,7 +464,7 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
                 "direction": "debit" if entry.amount_minor < 0 else "credit",
                 "amount": format_amount(abs(entry.amount_minor), currency),
                 "balance": format_amount(entry.balance_minor, currency),
-                "reference": entry.reference,
+                "reference": entry.memo,
             }
             for entry in response.entries
         ],

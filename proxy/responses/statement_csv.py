@@ -31,7 +31,7 @@ def entry_lines(page: EntriesResponse) -> bytes:
             format_amount(entry.amount_minor, currency),
             format_amount(entry.balance_minor, currency),
             code,
-            *map(without_formulas, (entry.counterparty_id, entry.transaction_id, entry.reference)),
+            *map(without_formulas, (entry.counterparty_id, entry.transaction_id, entry.memo)),
         )
         for entry in page.entries
     )

@@ -139,7 +139,7 @@ def legs_of(transfers: Transfers) -> list[Leg]:
             "to_account_id": transfer.to_account_id,
             "amount": format_amount(transfer.amount_minor, transfer.currency),
             "currency": currency_code(transfer.currency),
-            "reference": transfer.reference,
+            "reference": transfer.memo,
         }
         for transfer in transfers
     ]
@@ -216,7 +216,7 @@ def _only_transfer(command: Transaction, paid_minor: int = 0) -> Transfer:
         paid_minor or only.amount_minor,
         only.currency,
         command.transaction_id,
-        reference=only.reference,
+        memo=only.memo,
     )
 
 

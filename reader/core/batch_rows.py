@@ -22,7 +22,7 @@ from contracts.messages.batches import (
     TransferBatch,
     accounts_of,
     codes_of,
-    references_of,
+    memos_of,
     texts_in,
 )
 from contracts.messages.events import CreditApplied, TransferSent
@@ -46,8 +46,8 @@ _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUM
 """Outcome code → whether that outcome produces a row."""
 _SLICE_ROWS: Final = 32
 """A batch is stored in slices of this many transfers. Those that all moved money become tables."""
-_REFERENCE_BYTES_PER_EVENT: Final = 375
-"""Bytes of references for which one transfer of a batch counts as an ordinary event."""
+_MEMO_BYTES_PER_EVENT: Final = 375
+"""Bytes of memos for which one transfer of a batch counts as an ordinary event."""
 
 
 class ColumnarRows(ABC):
@@ -64,15 +64,15 @@ class ColumnarRows(ABC):
             if isinstance(frame, DecidedBatch)
             else [each.transfers for each in frame.ranges]
         )
-        self._references: Texts | None = None
-        if any(each.references for each in batches):
-            self._references = np.concatenate([references_of(each)[0] for each in batches])
+        self._memos: Texts | None = None
+        if any(each.memos for each in batches):
+            self._memos = np.concatenate([memos_of(each)[0] for each in batches])
 
     @property
     def columnar_count(self) -> int:
-        """Number of transfers that take little memory: all, less an allowance for references."""
-        reference_bytes = 0 if self._references is None else self._references.nbytes
-        return max(len(self._has_row) - reference_bytes // _REFERENCE_BYTES_PER_EVENT, 0)
+        """Number of transfers that take little memory: all, less an allowance for memos."""
+        memo_bytes = 0 if self._memos is None else self._memos.nbytes
+        return max(len(self._has_row) - memo_bytes // _MEMO_BYTES_PER_EVENT, 0)
 
     # --- lookups ---
 
@@ -150,8 +150,8 @@ class ColumnarRows(ABC):
         check_may_block()
         return Table(self.first_sequence, self._at_ms, self._columns())
 
-    def _reference_column(self) -> Texts:
-        return np.zeros(len(self._has_row), "S1") if self._references is None else self._references
+    def _memo_column(self) -> Texts:
+        return np.zeros(len(self._has_row), "S1") if self._memos is None else self._memos
 
     @abstractmethod
     def _columns(self) -> Sequence[NDArray[Any]]:
@@ -172,7 +172,7 @@ class DecidedRows(ColumnarRows):
 
         An account that is not open in this partition has NO_ACCOUNT and a balance of 0.
         """
-        self._batch = batch = _without_references(decided.transfers)
+        self._batch = batch = _without_memos(decided.transfers)
         self._receivers = decided.outcomes.receivers
         self._numbers = accounts
         self._before = posted_minor
@@ -273,7 +273,7 @@ class DecidedRows(ColumnarRows):
             ids[self._payers[index]].decode(),
             ids[self._payees[index]].decode(),
             row.transaction_id,
-            row.reference,
+            row.memo,
             row.amount_minor,
             self._batch.currency,
             int(self._codes[index]),
@@ -285,7 +285,7 @@ class DecidedRows(ColumnarRows):
             self._numbers[self._payers],
             self._numbers[self._payees],
             self._transaction_ids,
-            self._reference_column(),
+            self._memo_column(),
             self._amounts,
             *self._balances(),
         )
@@ -311,7 +311,7 @@ class ReceivedRows(ColumnarRows):
     def __init__(self, received: ReceivedBatch, posted_minor: Numbers) -> None:
         """Take the posted balances of all accounts before the batch."""
         ranges = received.ranges
-        self._batches = [_without_references(each.transfers) for each in ranges]
+        self._batches = [_without_memos(each.transfers) for each in ranges]
         codes = np.concatenate([codes_of(each.transfers, each.outcomes) for each in ranges])
         is_applied = codes == COMPLETED
         super().__init__(received, is_applied, is_applied)
@@ -368,7 +368,7 @@ class ReceivedRows(ColumnarRows):
             np.full(count, NO_ACCOUNT, np.int8),
             self._payees,
             np.concatenate([*map(_transaction_ids, batches)]),
-            self._reference_column(),
+            self._memo_column(),
             self._amounts,
             np.zeros(count, np.int8),
             self._balances(),
@@ -384,9 +384,9 @@ def balances_of(numbers: Numbers, posted_minor: Numbers) -> Numbers:
     return balances
 
 
-def _without_references(batch: TransferBatch) -> TransferBatch:
-    """Drop the references, which take a quarter of the memory as a column."""
-    return replace(batch, references=())
+def _without_memos(batch: TransferBatch) -> TransferBatch:
+    """Drop the memos, which take a quarter of the memory as a column."""
+    return replace(batch, memos=())
 
 
 def _payers(batch: TransferBatch) -> NDArray[np.uint32]:

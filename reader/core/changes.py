@@ -42,7 +42,7 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
                 row.remote_id or ids[other],
                 amount_minor,
                 balance_minor,
-                row.reference,
+                row.memo,
                 _RETURN if row.is_return else _TRANSFER,
             )
         ]
@@ -55,7 +55,7 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
                 line.counterparty_id,
                 (TO_PAYER if line.direction is _DEBIT else TO_PAYEE) * line.amount_minor,
                 line.balance_minor,
-                line.reference,
+                line.memo,
                 line.kind,
             )
             for line in row.lines
@@ -70,7 +70,7 @@ def entries_of(account: int, row: EntryRow, ids: Sequence[str]) -> list[Entry]:
             row.counterparty_id,
             row.moved_minor,
             row.balance_minor,
-            row.reference,
+            row.memo,
             _RETURN if row.step == Step.REFUND else _TRANSFER,
         )
     ]
@@ -122,7 +122,7 @@ def _line_changes(row: LinesRow, lines: Sequence[Line], ids: Sequence[str]) -> l
                 row.transaction_id,
                 line.amount_minor,
                 line.direction,
-                line.reference,
+                line.memo,
                 line.counterparty_id,
                 line.kind,
                 _hold_id(row.hold, line.kind) if row.hold else "",
@@ -149,7 +149,7 @@ def _debit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:
         row.transaction_id,
         row.amount_minor,
         _DEBIT,
-        row.reference,
+        row.memo,
         row.remote_id or ids[row.payee],
     )
 
@@ -164,7 +164,7 @@ def _credit(row: TransferRow, ids: Sequence[str], held_minor: int) -> Change:
         row.transaction_id,
         row.amount_minor,
         _CREDIT,
-        row.reference,
+        row.memo,
         row.remote_id or ids[row.payer],
         _RETURN if row.is_return else _TRANSFER,
     )
@@ -184,7 +184,7 @@ def _step(row: StepRow, account_id: str) -> Change:
         row.transaction_id,
         abs(row.moved_minor or row.held_change_minor),
         direction,
-        row.reference,
+        row.memo,
         row.counterparty_id,
         _RETURN if row.step == Step.REFUND else _TRANSFER,
     )

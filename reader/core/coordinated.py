@@ -114,7 +114,7 @@ class CoordinatedTransfers:
             unopened_id="",
             counterparty_id=event.to_account_id,
             transaction_id=event.transaction_id,
-            reference=event.reference,
+            memo=event.memo,
             amount_minor=event.amount_minor,
         )
         start = self._add(event, row, context)
@@ -157,7 +157,7 @@ class CoordinatedTransfers:
             unopened_id=payee_id if payee == NO_ACCOUNT else "",
             counterparty_id=payer_id,
             transaction_id=event.transaction_id,
-            reference=event.reference,
+            memo=event.memo,
             amount_minor=event.amount_minor,
         )
         if self._add(event, row, context).moved_minor:

@@ -34,7 +34,7 @@ class _Content(Protocol):
     @property
     def transaction_id(self) -> str: ...
     @property
-    def reference(self) -> str: ...
+    def memo(self) -> str: ...
 
 
 class Publisher(Struct, frozen=True):
@@ -48,8 +48,8 @@ class Publisher(Struct, frozen=True):
     """A transfer that one of its accounts has started."""
     transaction_of: Callable[[IdempotencyKey], TransactionRecord]
     """A transaction that it drives."""
-    reference_of: Callable[[str, str], str]
-    """The reference of a hold that was placed, given its account id and its hold id."""
+    memo_of: Callable[[str, str], str]
+    """The memo of a hold that was placed, given its account id and its hold id."""
 
     def records(self, frame: JournalFrame, rows: range, frame_hash: bytes) -> Iterator[FeedRecord]:
         """Yield the records for the events at these indexes of a frame."""
@@ -61,11 +61,11 @@ class Publisher(Struct, frozen=True):
         for sequence, at_ms, event, caller in list(facts)[rows.start : rows.stop]:
             if (public := self.public(event)) is None:
                 continue
-            currency = reference = ""
+            currency = memo = ""
             if isinstance(event, events.AccountChanged):
                 currency = self.currency_of(event.account_id)
             elif isinstance(event, events.HoldVoided | events.HoldExpired):
-                reference = self.reference_of(event.account_id, event.hold_id)
+                memo = self.memo_of(event.account_id, event.hold_id)
             yield FeedRecord(
                 sequence,
                 frame_hash,
@@ -74,24 +74,24 @@ class Publisher(Struct, frozen=True):
                 public,
                 Kind.RETURN if _is_refund(event) else Kind.TRANSFER,
                 currency,
-                reference,
+                memo,
             )
 
     def public(self, event: events.Event) -> PublicEvent | None:
         """Return what the feed reports for an event, or None if it is internal."""
         match event:
             case events.CreditApplied():
-                return events.TransferCompleted(*_content(event), event.reference)
+                return events.TransferCompleted(*_content(event), event.memo)
             case events.TransferSent():
                 protocol = Coordination.CHOREOGRAPHY
-                return events.TransferStarted(*_content(event), protocol, event.reference)
+                return events.TransferStarted(*_content(event), protocol, event.memo)
             case events.StepTaken() if event.step in PAYING_STEPS:
-                return events.TransferCompleted(*_content(event), event.reference)
+                return events.TransferCompleted(*_content(event), event.memo)
             case events.TransferReturned():
-                return events.TransferRejected(*_content(event), event.reason, event.reference)
+                return events.TransferRejected(*_content(event), event.reason, event.memo)
             case events.TransferFinished() if event.reason is not None:
                 started = self.transfer_of(_key(event))
-                return events.TransferRejected(*_content(started), event.reason, started.reference)
+                return events.TransferRejected(*_content(started), event.reason, started.memo)
             case events.SharePosted() if self.drives(_key(event)):
                 transaction = (event.transaction_id, event.transfers)
                 return events.TransactionCompleted(*transaction, event.capture, event.terms)

@@ -2,7 +2,7 @@
 
 A partition may have a million, so each is packed into one `bytes` object:
 
-    account id, space, hold id, space, four numbers, replaced hold's id, space, reference in UTF-8
+    account id, space, hold id, space, four numbers, replaced hold's id, space, memo in UTF-8
 
 A space sorts before every character of an id, so packed holds sort by account id and hold id.
 """
@@ -38,7 +38,7 @@ class OpenHolds:
         assert self._find(hold.account_id, hold.hold_id) is None, "a hold id is used once"
         key = f"{hold.account_id} {hold.hold_id} ".encode()
         numbers = _NUMBERS.pack(hold.sequence, hold.at_ms, hold.amount_minor, hold.expires_at_ms)
-        self._packed.add(key + numbers + f"{hold.replaces} {hold.reference}".encode())
+        self._packed.add(key + numbers + f"{hold.replaces} {hold.memo}".encode())
 
     def pop(self, account_id: str, hold_id: str) -> Hold:
         """Remove and return a hold, which must be open."""
@@ -70,6 +70,6 @@ def _after(key: str) -> bytes:
 def _unpacked(packed: bytes) -> Hold:
     account_id, hold_id, rest = packed.split(b" ", 2)
     sequence, at_ms, amount_minor, expires_at_ms = _NUMBERS.unpack_from(rest)
-    replaces, _, reference = rest[_NUMBERS.size :].decode().partition(" ")
-    content = amount_minor, expires_at_ms, reference
+    replaces, _, memo = rest[_NUMBERS.size :].decode().partition(" ")
+    content = amount_minor, expires_at_ms, memo
     return Hold(account_id.decode(), hold_id.decode(), sequence, at_ms, *content, replaces=replaces)

@@ -81,7 +81,7 @@ class TransferRow(Row, frozen=True, tag=3):
     payer: int
     payee: int
     transaction_id: str
-    reference: str
+    memo: str
     amount_minor: int
     payer_balance_minor: int
     payee_balance_minor: int
@@ -108,7 +108,7 @@ class RejectionRow(Row, frozen=True, tag=4):
     payer_id: str
     payee_id: str
     transaction_id: str
-    reference: str
+    memo: str
     amount_minor: int
     currency: str
     reason: int
@@ -168,7 +168,7 @@ class StepRow(Row, frozen=True, tag=5):
     counterparty_id: str
     """Id of the other branch's account. It belongs to another partition and has no number here."""
     transaction_id: str
-    reference: str
+    memo: str
     amount_minor: int
     previous_step: int = 0
     """Sequence of the previous step on the payer's branch; 0 for a start and for the payee."""
@@ -201,7 +201,7 @@ class Line(Struct, frozen=True, array_like=True, gc=False):
     balance_minor: int
     held_minor: int
     counterparty_id: str = ""
-    reference: str = ""
+    memo: str = ""
 
 
 class Hold(Struct, frozen=True, array_like=True, gc=False):
@@ -214,7 +214,7 @@ class Hold(Struct, frozen=True, array_like=True, gc=False):
     amount_minor: int
     expires_at_ms: int
     """0 if it never expires."""
-    reference: str
+    memo: str
     status: HoldStatus = HoldStatus.OPEN
     rejection: Rejection | None = None
     captured_minor: int = 0

@@ -223,7 +223,7 @@ class Transactions:
         hold = _requested(event, sequence, context.at_ms)
         if event.replaced is None:
             self.holds.add(hold)
-            lines = self._post_held(event, sequence, Kind.HOLD, hold.reference)
+            lines = self._post_held(event, sequence, Kind.HOLD, hold.memo)
             self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
         else:
             self._replace(event, replace(hold, replaces=event.replaced.hold_id), context)
@@ -239,10 +239,8 @@ class Transactions:
         posted, held = accounts.posted_minor[account], accounts.held_minor[account]
         between = held - new.amount_minor
         lines = [
-            Line(
-                account, _RELEASE, Kind.VOID, old.amount_minor, posted, between, "", old.reference
-            ),
-            Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.reference),
+            Line(account, _RELEASE, Kind.VOID, old.amount_minor, posted, between, "", old.memo),
+            Line(account, _HOLD, Kind.HOLD, new.amount_minor, posted, held, "", new.memo),
         ]
         pending.sequences_of[HOLDS + account].append(new.sequence)
         pending.sequence_by_key[hold_key(old.account_id, old.hold_id)] = new.sequence
@@ -282,7 +280,7 @@ class Transactions:
         self, event: HoldEvent, status: HoldStatus, kind: Kind, sequence: int, context: Context
     ) -> None:
         hold = replace(self.holds.pop(event.account_id, event.hold_id), status=status)
-        lines = self._post_held(event, sequence, kind, hold.reference)
+        lines = self._post_held(event, sequence, kind, hold.memo)
         self._add(PostingsRow(sequence, context.at_ms, "", lines, hold), context)
 
     def _hold_result(
@@ -317,14 +315,14 @@ class Transactions:
         return held
 
     def _post_held(
-        self, event: TransactionEvent | HoldEvent, sequence: int, kind: Kind, reference: str = ""
+        self, event: TransactionEvent | HoldEvent, sequence: int, kind: Kind, memo: str = ""
     ) -> Sequence[Line]:
         """Post an event that moves no money, and return its lines."""
         accounts, lines = self._accounts, []
         for account, held_minor in self._post(event, sequence).items():
             direction = _HOLD if held_minor > 0 else _RELEASE
             after = (accounts.posted_minor[account], accounts.held_minor[account])
-            lines.append(Line(account, direction, kind, abs(held_minor), *after, "", reference))
+            lines.append(Line(account, direction, kind, abs(held_minor), *after, "", memo))
         return lines
 
     def _post_entries(
@@ -354,7 +352,7 @@ class Transactions:
                     balances[account],
                     accounts.held_minor[account],
                     entry.counterparty_id,
-                    entry.reference,
+                    entry.memo,
                 )
             )
         for account in balances:
@@ -393,7 +391,7 @@ def _reservation_kind(event: TransactionBegun | ShareReserved | ShareReleased) -
 
 
 def _requested(event: HoldPlaced | HoldRejected, sequence: int, at_ms: int) -> Hold:
-    content = (event.amount_minor, event.expires_at_ms, event.reference)
+    content = (event.amount_minor, event.expires_at_ms, event.memo)
     return Hold(event.account_id, event.hold_id, sequence, at_ms, *content)
 
 

@@ -75,12 +75,12 @@ def publisher_of(
         assert transaction is not None, "only a begun transaction is aborted"
         return transaction
 
-    def reference_of(account_id: str, hold_id: str) -> str:
+    def memo_of(account_id: str, hold_id: str) -> str:
         found = holds.respond(HoldQuery(account_id, hold_id))
         assert isinstance(found, HoldResponse), "only a placed hold is released"
-        return found.reference
+        return found.memo
 
-    return Publisher(drives, currency_of, transfer_of, transaction_of, reference_of)
+    return Publisher(drives, currency_of, transfer_of, transaction_of, memo_of)
 
 
 def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:

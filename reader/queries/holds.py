@@ -86,7 +86,7 @@ class HoldQueryHandler:
             amount_minor=hold.amount_minor,
             currency=currency,
             expires_at_ms=hold.expires_at_ms or None,
-            reference=hold.reference,
+            memo=hold.memo,
             status=hold.status,
             rejection=hold.rejection,
             captured_minor=hold.captured_minor,

@@ -20,7 +20,7 @@ def transaction_response(
             each.to_account_id,
             each.amount_minor,
             each.currency,
-            each.reference,
+            each.memo,
         )
         for each in state.transfers
     ]
@@ -36,7 +36,7 @@ def transaction_response(
         coordination=state.coordination,
         is_finished=outcome is not None,
         steps=[],
-        reference=first.reference,
+        memo=first.memo,
         from_account_id=first.from_account_id,
         transaction_id=state.transaction_id,
         sequences=state.sequences,
@@ -57,5 +57,5 @@ def unfinished_transaction(state: TransactionState) -> UnfinishedTransfer:
         started_sequence=state.started_sequence,
         started_at_ms=state.started_at_ms,
         last_step=state.last_step,
-        reference=first.reference,
+        memo=first.memo,
     )

@@ -277,7 +277,7 @@ def _step_response(
         coordination=Coordination(row.coordination),
         is_finished=row.is_outcome,
         steps=[_step_record(step, partition) for step in steps],
-        reference=row.reference,
+        memo=row.memo,
         from_account_id=accounts.account_ids[row.account],
         transaction_id=row.transaction_id,
     )
@@ -304,7 +304,7 @@ def _unfinished_transfer(start: StepRow, newest: StepRow, accounts: Accounts) ->
         started_sequence=start.sequence,
         started_at_ms=start.at_ms,
         last_step=Step(newest.step) if newest.step else None,
-        reference=start.reference,
+        memo=start.memo,
     )
 
 
@@ -319,7 +319,7 @@ def _unsettled_transfer(debit: TransferRow, accounts: Accounts) -> UnfinishedTra
         started_sequence=debit.sequence,
         started_at_ms=debit.at_ms,
         last_step=None,
-        reference=debit.reference,
+        memo=debit.memo,
     )
 
 
@@ -337,7 +337,7 @@ def _sent(debit: TransferRow, partition: int, accounts: Accounts) -> TransferRes
         coordination=Coordination.CHOREOGRAPHY,
         is_finished=False,
         steps=[StepRecord(None, partition, debit.sequence, debit.at_ms, None)],
-        reference=debit.reference,
+        memo=debit.memo,
         from_account_id=accounts.account_ids[debit.payer],
         transaction_id=debit.transaction_id,
         debit=Rank(debit.at_ms, partition, debit.sequence),
@@ -357,7 +357,7 @@ def _completed(row: TransferRow, partition: int, accounts: Accounts) -> Transfer
         coordination=Coordination.NONE,
         is_finished=True,
         steps=[],
-        reference=row.reference,
+        memo=row.memo,
         from_account_id=accounts.account_ids[row.payer],
         transaction_id=row.transaction_id,
     )
@@ -376,7 +376,7 @@ def _rejected(row: RejectionRow, partition: int) -> TransferResponse:
         coordination=Coordination.NONE,
         is_finished=True,
         steps=[],
-        reference=row.reference,
+        memo=row.memo,
         from_account_id=row.payer_id,
         transaction_id=row.transaction_id,
     )

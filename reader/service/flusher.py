@@ -33,7 +33,7 @@ _BATCH_TRANSFERS_PER_EVENT: Final = 4
 accumulate for longer, which makes compactions less frequent.
 """
 _EVENT_BYTES: Final = 192
-"""Journal bytes that count as one event. Most events are smaller, unless a reference is long."""
+"""Journal bytes that count as one event. Most events are smaller, unless a memo is long."""
 
 
 def opened(folder: Path, partition: int) -> tuple[PartitionStore, State]:

@@ -229,9 +229,9 @@ class Branches:
     def _post(
         self, transfer: Transfer, account_id: str, effect: Effect, position: Position
     ) -> None:
-        payer_id, payee_id, _, _, transaction_id, reference = transfer.content
+        payer_id, payee_id, _, _, transaction_id, memo = transfer.content
         counterparty_id = payee_id if account_id == payer_id else payer_id
-        line = Line(position.sequence, position.at_ms, transaction_id, counterparty_id, reference)
+        line = Line(position.sequence, position.at_ms, transaction_id, counterparty_id, memo)
         self._books.move(account_id, effect, transfer, line)
         if line.amount_minor:
             check(position.at_ms >= transfer.posted_at_ms, "an effect is dated before its cause")
@@ -259,5 +259,5 @@ def content_of(of: Any) -> Content:
         of.amount_minor,
         of.currency,
         of.transaction_id,
-        of.reference,
+        of.memo,
     )

@@ -47,7 +47,7 @@ class Coordinations:
             event.amount_minor,
             event.currency,
             event.transaction_id,
-            event.reference,
+            event.memo,
         )
         check(transfer.content == content, "the content differs from the started transfer")
         check(transfer.coordination is event.coordination, "the protocol changed after the start")

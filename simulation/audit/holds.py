@@ -42,25 +42,25 @@ class Holds:
         account = self._books.accounts.get(account_id)
         if account is None or command.currency not in {None, account.opened.currency}:
             reason = Rejection.ACCOUNT_NOT_OWNED if account is None else Rejection.CURRENCY_MISMATCH
-            compare(event, HoldRejected(*key, *terms, reason, command.reference))
+            compare(event, HoldRejected(*key, *terms, reason, command.memo))
             return
         if known is not None:
             first = known.command
-            if (*terms, command.reference) == (
+            if (*terms, command.memo) == (
                 first.amount_minor,
                 first.expires_at_ms,
-                first.reference,
+                first.memo,
             ):
                 compare(event, HoldDeduplicated(*key, known.sequence, known.reason))
                 self._cases[HOLD_REPEATED] += known.closed_sequence is not None
             else:
                 conflict = Rejection.IDEMPOTENCY_CONFLICT
-                compare(event, HoldRejected(*key, *terms, conflict, command.reference))
+                compare(event, HoldRejected(*key, *terms, conflict, command.memo))
             return
         hold = self._books.holds[key] = Hold(command, position.sequence, position.at_ms)
         reasons = self._reasons(command, position)
         if isinstance(event, HoldRejected):
-            compare(event, HoldRejected(*key, *terms, event.reason, command.reference))
+            compare(event, HoldRejected(*key, *terms, event.reason, command.memo))
             check(event.reason in reasons, f"the books justify only {reasons}")
             hold.status, hold.reason = HoldStatus.REJECTED, event.reason
             if event.reason is Rejection.INSUFFICIENT_FUNDS:
@@ -70,7 +70,7 @@ class Holds:
         check(not reasons, f"expected a rejection for {reasons}")
         self._books.check_no_debit_vote(account_id)
         currency = account.opened.currency
-        compare(event, HoldPlaced(*key, terms[0], currency, terms[1], command.reference))
+        compare(event, HoldPlaced(*key, terms[0], currency, terms[1], command.memo))
         self._books.set_aside(account_id, position.sequence, held_minor=command.amount_minor)
 
     def _is_forbidden(self, command: PlaceHold | VoidHold, retried: Hold | None) -> bool:

@@ -14,7 +14,7 @@ from contracts.rejections import Rejection
 from simulation.audit.lifecycles import ENDED, MONEY_HAS_LEFT
 
 Content = tuple[str, str, int, str, str, str]
-"""Payer, payee, amount in minor units, currency, transaction id, reference."""
+"""Payer, payee, amount in minor units, currency, transaction id, memo."""
 
 
 @dataclass
@@ -25,7 +25,7 @@ class Line:
     at_ms: int
     transaction_id: str
     counterparty_id: str
-    reference: str
+    memo: str
     amount_minor: int = 0
     balance_minor: int = 0
     kind: Kind = Kind.TRANSFER

@@ -337,7 +337,7 @@ class Transactions:
                     position.at_ms,
                     command.transaction_id,
                     other_id,
-                    transfer.reference,
+                    transfer.memo,
                     sign * transfer.amount_minor,
                     kind=Kind.CAPTURE if is_capture else kind,
                 )

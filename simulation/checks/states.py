@@ -39,7 +39,7 @@ _NOT_DERIVED_FROM_EVENTS: Final = frozenset(
         "of_key",  # hashers and caches derived from the fingerprint key
         "_keys",
         "_contents",
-        "_reference",
+        "_memo",
         "recent",  # keys not yet flushed; `check_history` covers them
         "memtable",
         "flushing",

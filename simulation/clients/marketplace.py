@@ -84,7 +84,7 @@ class Marketplace:
             return replace(first, hold_id="unknown")
         if isinstance(first, PlaceHold):
             void = VoidHold(first.account_id, first.hold_id)
-            return rng.choice((replace(first, amount_minor=3), replace(first, reference="!"), void))
+            return rng.choice((replace(first, amount_minor=3), replace(first, memo="!"), void))
         transfers, one = first.transfers, rng.choice(first.transfers)
         reordered = replace(first, transfers=tuple(rng.sample(transfers, len(transfers))))
         plain = Transfer(
@@ -93,7 +93,7 @@ class Marketplace:
             one.amount_minor,
             one.currency,
             first.transaction_id,
-            reference=one.reference,
+            memo=one.memo,
         )
         other_hold = replace(first, hold_id="" if first.hold_id else "unknown")
         return rng.choice((reordered, reordered, plain, plain, other_hold))

@@ -160,7 +160,7 @@ class Workload:
                 first, coordination=protocol, amount_minor=first.amount_minor % 1_000 + 1
             )
         if kind < 0.7:
-            return replace(first, coordination=protocol, reference=first.reference + "!")
+            return replace(first, coordination=protocol, memo=first.memo + "!")
         return replace(first, coordination=protocol)
 
     def _transfer(self) -> Transfer:

@@ -70,9 +70,7 @@ def test_a_decided_batch_is_equivalent_to_a_frame_with_one_event_per_transfer() 
     outcomes = Outcomes(
         bytes((COMPLETED, Rejection.INSUFFICIENT_FUNDS, DUPLICATE)), numbers("<i8", 3)
     )
-    decided = DecidedBatch(
-        2, 5, tip.hash, 9, 1_001, replace(BATCH, references=("x", "", "")), outcomes
-    )
+    decided = DecidedBatch(2, 5, tip.hash, 9, 1_001, replace(BATCH, memos=("x", "", "")), outcomes)
     data = DECIDED_BATCH.encode(decided)
     link = verify_frame(tip, data)
     assert isinstance(link, Chained)
@@ -102,7 +100,7 @@ def test_a_decided_batch_is_equivalent_to_a_frame_with_one_event_per_transfer() 
         {"id_ends": numbers("<u4", 2, 2, 10)},
         {"id_ends": numbers("<u4", 9, 2, 10)},
         {"transaction_ids": "x" * 67, "id_ends": numbers("<u4", 1, 2, 67)},
-        {"references": ("one",)},
+        {"memos": ("one",)},
         {"account_ids": "ann ben"},
         {"account_ids": "ann ben  cat"},
         {"account_ids": "ann ben ca\0"},

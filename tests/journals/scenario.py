@@ -138,11 +138,11 @@ def _pay_with_authentication(world: World, ids: dict[str, str]) -> None:
     """Let an owner, a stranger and a caller for every account debit one, with references."""
     own = world.account("own", 0)
     world.command(OpenAccount(own, "USD", 500, ANN.name, BANK))
-    near = transfer(own, ids["carol"], 50, "near", reference="Miete für Mai")
+    near = transfer(own, ids["carol"], 50, "near", memo="Miete für Mai")
     world.command(*(replace(near, caller=caller) for caller in (BEN, ANN, BANK)))
     for protocol in PROTOCOLS:
         far = transfer(
-            own, ids["bob"], 50 + protocol, f"far-{protocol}", protocol, reference="rent for May"
+            own, ids["bob"], 50 + protocol, f"far-{protocol}", protocol, memo="rent for May"
         )
         world.command(replace(far, caller=ANN))
         world.deliver_all()
@@ -163,7 +163,7 @@ def _change_accounts(world: World, ids: dict[str, str]) -> None:
 def _pay_batches(world: World, ids: dict[str, str]) -> None:
     """Send batches with a completed, a rejected and a duplicate transfer."""
     alice, carol = ids["alice"], ids["carol"]
-    paid = transfer(alice, carol, 3, "listed", reference="May")
+    paid = transfer(alice, carol, 3, "listed", memo="May")
     world.transfer_batch(paid, transfer(alice, carol, 90_000, "too-much"), paid)
     own = transfer(world.account("own", 0), carol, 4, "own-list")
     world.transfer_batch(replace(own, caller=ANN))
@@ -173,7 +173,7 @@ def _pay_a_batch_across_partitions(world: World, ids: dict[str, str]) -> None:
     """Send a range of credits as columns, with two returns, a local and deferred transfers."""
     payees = [ids["bob"], ids["dave"]] * 8 + [world.account("nobody", 1), ids["euro"], ids["carol"]]
     wages = [
-        transfer(ids["frank"], payee_id, 1 + number, f"wage-{number}", reference="June")
+        transfer(ids["frank"], payee_id, 1 + number, f"wage-{number}", memo="June")
         for number, payee_id in enumerate(payees)
     ]
     world.transfer_batch(*wages, wages[0])
@@ -233,10 +233,10 @@ def _place_holds(world: World, ids: dict[str, str]) -> None:
     """End holds in each of the three ways, and try each of them again."""
     alice, carol, bob = ids["alice"], ids["carol"], ids["bob"]
     for hold_id in ("near", "far", "void"):
-        world.command(PlaceHold(alice, hold_id, 30, reference="deposit"))
+        world.command(PlaceHold(alice, hold_id, 30, memo="deposit"))
     _run(
         world,
-        PlaceHold(alice, "near", 30, reference="deposit"),
+        PlaceHold(alice, "near", 30, memo="deposit"),
         PlaceHold(alice, "brief", 9, world.now_ms + 10),
         PlaceHold(alice, "past", 9, 1),
         _transaction("over", (alice, carol, 31), hold_id="near"),

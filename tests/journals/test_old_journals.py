@@ -41,6 +41,8 @@ from tests.writer.world import World
 RECORDINGS = {path.stem: read(path) for path in sorted(FOLDER.glob("format-*.jsonl"))}
 _NEVER_STORED = (Rejection.CANCELLED, Coordination.NONE, Coordination.CHOREOGRAPHY)
 """A choreography has events of its own, which name no protocol."""
+_RENAMED = {"reference": "memo", "references": "memos"}
+"""Today's names of fields that recordings describe by an earlier one. Journals store no names."""
 _FirstEvent = TransferCompleted | TransferRejected | TransferSent | TransferStarted
 of_every_format = pytest.mark.parametrize("recording", RECORDINGS.values(), ids=RECORDINGS)
 
@@ -168,7 +170,7 @@ def _retry(world: World, of: _FirstEvent) -> int:
     """Retry a transfer, and return the sequence of its original outcome."""
     payer, payee = of.from_account_id, of.to_account_id
     again = Transfer(payer, payee, of.amount_minor, of.currency, of.transaction_id)
-    (event,) = world.command(replace(again, reference=of.reference))
+    (event,) = world.command(replace(again, memo=of.memo))
     assert isinstance(event, TransferDeduplicated)
     return event.first_sequence
 
@@ -176,7 +178,10 @@ def _retry(world: World, of: _FirstEvent) -> int:
 def _without_new_fields(now: Any, then: Any) -> Any:
     """Leave out the fields that were appended since."""
     if isinstance(then, dict):
-        return {name: _without_new_fields(now[name], value) for name, value in then.items()}
+        return {
+            name: _without_new_fields(now[name if name in now else _RENAMED[name]], value)
+            for name, value in then.items()
+        }
     if isinstance(then, list) and isinstance(now, str):  # the account ids of a batch
         return now.split()
     if isinstance(then, list):

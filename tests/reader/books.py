@@ -100,7 +100,7 @@ class Change:
     held: int
     counterparty_id: str
     transaction_id: str
-    reference: str
+    memo: str
     kind: Kind = Kind.TRANSFER
     hold_id: str = ""
 
@@ -150,7 +150,7 @@ class Books:
                     held,
                     counterparty_id,
                     name[1],
-                    self._reference(event),
+                    self._memo(event),
                     Kind.RETURN if posted > 0 and account_id == name[0] else Kind.TRANSFER,
                 )
                 self._note(change)
@@ -299,13 +299,13 @@ class Books:
             case _:
                 pass
 
-    def _reference(self, event: Event) -> str:
+    def _memo(self, event: Event) -> str:
         if isinstance(event, TransferFinished):
             started = self.start(event.from_account_id, event.transaction_id)
             assert started is not None
             event = started[1]
-        reference: str = event.reference  # type: ignore[union-attr]  # all others have one
-        return reference
+        memo: str = event.memo  # type: ignore[union-attr]  # all others have one
+        return memo
 
     def _end(self, event: TransferFinished) -> tuple[str, int, int, str]:
         started = self.start(event.from_account_id, event.transaction_id)
@@ -408,7 +408,7 @@ class Books:
                         counterparty_id=change.counterparty_id,
                         amount_minor=change.posted,
                         balance_minor=balance,
-                        reference=change.reference,
+                        memo=change.memo,
                         kind=change.kind,
                     )
                 )
@@ -462,7 +462,7 @@ class Books:
             coordination=started[1].coordination if started else Coordination.NONE,
             is_finished=outcome is not None,
             steps=[self._step_record(step) for step in steps],
-            reference=content.reference,
+            memo=content.memo,
             from_account_id=payer_id,
             transaction_id=transaction_id,
         )
@@ -493,7 +493,7 @@ class Books:
             coordination=Coordination.CHOREOGRAPHY,
             is_finished=outcome is not None,
             steps=steps,
-            reference=sent.reference,
+            memo=sent.memo,
             from_account_id=sent.from_account_id,
             transaction_id=sent.transaction_id,
             debit=Rank(debit.at_ms, self.partition, debit.sequence),
@@ -582,7 +582,7 @@ class Books:
             start.sequence,
             start.at_ms,
             self._step_record(newest).step,
-            event.reference,
+            event.memo,
         )
 
     def _step_record(self, fact: Fact) -> StepRecord:

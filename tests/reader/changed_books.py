@@ -56,7 +56,7 @@ def all_changes(books: Books, tip: int) -> list[Change]:
                 each.transaction_id,
                 abs(each.posted or each.held),
                 direction,
-                each.reference,
+                each.memo,
                 each.counterparty_id,
                 each.kind,
                 each.hold_id,

@@ -95,7 +95,7 @@ class Incoming(NamedTuple):
     transaction_id: str
     coordination: Coordination
     choice: int
-    reference: str = ""
+    memo: str = ""
 
 
 class Settle(NamedTuple):
@@ -335,7 +335,7 @@ class Writer:
         ][: cause.most]
         events: list[Event] = [
             TransferReturned(
-                *_content(sent), sent.receiver, sent.offset, sequence, _FULL, sent.reference
+                *_content(sent), sent.receiver, sent.offset, sequence, _FULL, sent.memo
             )
             for index, (sequence, sent) in enumerate(unsettled)
             if cause.returned >> index & 1
@@ -441,9 +441,9 @@ class Writer:
 
     def _decide_transfer(self, command: Transfer) -> Event:
         content = _content(command)
-        reference, tip = command.reference, len(self.facts)
+        memo, tip = command.memo, len(self.facts)
         if command.caller and not self.books.shows(content[0], command.caller.name, tip):
-            return TransferRejected(*content, Rejection.ACCOUNT_NOT_OWNED, reference)
+            return TransferRejected(*content, Rejection.ACCOUNT_NOT_OWNED, memo)
         name = (command.from_account_id, command.transaction_id)
         first, start = self.books.outcome(*name), self.books.start(*name) or self.books.sent(*name)
         event = start[1] if start else first and first.event
@@ -451,9 +451,9 @@ class Writer:
             assert isinstance(
                 event, TransferCompleted | TransferRejected | TransferStarted | TransferSent
             )
-            known = (event.to_account_id, event.amount_minor, event.currency, event.reference)
-            if known != (*content[1:4], reference):
-                return TransferRejected(*content, Rejection.IDEMPOTENCY_CONFLICT, reference)
+            known = (event.to_account_id, event.amount_minor, event.currency, event.memo)
+            if known != (*content[1:4], memo):
+                return TransferRejected(*content, Rejection.IDEMPOTENCY_CONFLICT, memo)
             waits = (
                 TransferDeferred() if isinstance(event, TransferSent) else TransferAwaited(*name)
             )
@@ -461,29 +461,29 @@ class Writer:
         return self._decide_new_transfer(command)
 
     def _decide_new_transfer(self, command: Transfer) -> Event:
-        content, reference = _content(command), command.reference
+        content, memo = _content(command), command.memo
         reason = self._why_rejected(command)
         if reason is not None:
-            return TransferRejected(*content, reason, reference)
+            return TransferRejected(*content, reason, memo)
         if command.to_account_id in FAR_IDS:
-            return TransferStarted(*content, command.coordination, reference)
+            return TransferStarted(*content, command.coordination, memo)
         if receiver := RECEIVERS.get(command.to_account_id):
             offset = sum(
                 getattr(fact.event, "receiver", 0) == receiver
                 for fact in self.facts
                 if isinstance(fact.event, TransferSent)
             )
-            return TransferSent(*content, receiver, offset, reference)
-        return TransferCompleted(*content, reference)
+            return TransferSent(*content, receiver, offset, memo)
+        return TransferCompleted(*content, memo)
 
     def _receive(self, transfer: Transfer) -> Event:
         sender = RECEIVERS[transfer.from_account_id]
         offset = sum(getattr(fact.event, "sender", 0) == sender for fact in self.facts)
-        payee, reference = self.books.opened(transfer.to_account_id), transfer.reference
+        payee, memo = self.books.opened(transfer.to_account_id), transfer.memo
         if payee is not None and payee.currency == transfer.currency:
-            return CreditApplied(*_content(transfer), sender, offset, reference)
+            return CreditApplied(*_content(transfer), sender, offset, memo)
         reason = Rejection.CURRENCY_MISMATCH if payee else Rejection.TO_ACCOUNT_NOT_FOUND
-        return CreditRejected(*_content(transfer), sender, offset, reason, reference)
+        return CreditRejected(*_content(transfer), sender, offset, reason, memo)
 
     def _why_rejected(self, command: Transfer) -> Rejection | None:
         if command.from_account_id == command.to_account_id:
@@ -541,7 +541,7 @@ class Writer:
             start.amount_minor,
             start.currency,
             start.transaction_id,
-            start.reference,
+            start.memo,
         )
 
     def _credit(self, cause: Incoming) -> Event | None:
@@ -559,8 +559,8 @@ class Writer:
         self.incoming[name] = (first, transition)
         content = (transition.step, *first[:3], "USD", first.transaction_id)
         if transition.reason is None:
-            return StepTaken(*content, first.reference)
-        return StepRejected(*content, transition.reason, first.reference)
+            return StepTaken(*content, first.memo)
+        return StepRejected(*content, transition.reason, first.memo)
 
 
 def _content(of: Transfer | TransferSent) -> tuple[str, str, int, str, str]:

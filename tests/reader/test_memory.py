@@ -21,19 +21,19 @@ from tests.reader.histories import issuer_and_anna, opened_writer
 LONGEST = "😀" * REFERENCE_LENGTH_MAX
 
 
-@pytest.mark.parametrize("reference", ["", LONGEST], ids=["no reference", "longest reference"])
+@pytest.mark.parametrize("memo", ["", LONGEST], ids=["no memo", "longest reference"])
 def test_an_open_hold_takes_little_more_than_its_size_in_snapshots_and_restarts(
-    tmp_path: Path, reference: str
+    tmp_path: Path, memo: str
 ) -> None:
     count, desk, writer = 5_000, Desk(tmp_path), issuer_and_anna()
-    holds = [HoldPlaced("issuer", f"{n:036}", 1, "USD", 0, reference) for n in range(count)]
+    holds = [HoldPlaced("issuer", f"{n:036}", 1, "USD", 0, memo) for n in range(count)]
     desk.take_all(writer.frames)
     for at in range(0, count, 1_000):
         tip, sources = desk.projection.cursor.tip, [Source("p1", at, writer.at_ms, 1_000)]
         frame = EventFrame(1, tip.sequence + 1, tip.hash, 0, sources, [*holds[at : at + 1_000]])
         desk.take(EVENT_FRAME.encode(frame))
     desk.store_pending()
-    size = count * (len("issuer") + 36 + 32 + len(reference.encode()))
+    size = count * (len("issuer") + 36 + 32 + len(memo.encode()))
 
     tracemalloc.start()
     try:
@@ -47,7 +47,7 @@ def test_an_open_hold_takes_little_more_than_its_size_in_snapshots_and_restarts(
     assert size // 2 < written < kept < 2 * size
     assert max(peak, snapshot_peak) - kept < size
     sequence = writer.tip.sequence + count
-    last = Hold("issuer", holds[-1].hold_id, sequence, writer.at_ms, 1, 0, reference)
+    last = Hold("issuer", holds[-1].hold_id, sequence, writer.at_ms, 1, 0, memo)
     assert restarted.transactions.holds.get("issuer", last.hold_id) == last
     assert len(restarted.transactions.holds) == count
 
@@ -75,7 +75,7 @@ _IDS = [f"t{number}" for number in range(20)]
     [
         ([Transfer("issuer", "anna", 1, "USD", each * 12) for each in _IDS], False),
         ([Transaction(each, _LEGS[:2]) for each in _IDS], False),
-        ([Transfer("issuer", "anna", 1, "USD", each, reference=LONGEST) for each in _IDS], True),
+        ([Transfer("issuer", "anna", 1, "USD", each, memo=LONGEST) for each in _IDS], True),
         ([PlaceHold("issuer", each, 1, 0, LONGEST) for each in _IDS], True),
         ([Transaction(each, _LEGS) for each in _IDS], True),
     ],

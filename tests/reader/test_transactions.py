@@ -41,7 +41,7 @@ def transaction(name: str, *transfers: tuple[str, str, int], hold_id: str = "") 
 
 
 def largest_transactions(writer: Writer, count: int) -> bytes:
-    """Write a transfer, then transactions with the most transfers and the longest references."""
+    """Write a transfer, then transactions with the most transfers and the longest memos."""
     transfers = (
         LinkedTransfer("issuer", "anna", 1, "USD", "🍎" * 140),
     ) * TRANSACTION_TRANSFERS_MAX

@@ -79,10 +79,8 @@ class TransactionBooks(Books):
                 held = event.amount_minor if kind is Kind.HOLD else -event.amount_minor
                 placed = self._placing(event.account_id, event.hold_id)
                 assert placed is not None
-                reference = placed[1].reference
-                yield Change(
-                    fact, event.account_id, 0, held, "", "", reference, kind, event.hold_id
-                )
+                memo = placed[1].memo
+                yield Change(fact, event.account_id, 0, held, "", "", memo, kind, event.hold_id)
             case _:
                 pass
 
@@ -101,7 +99,7 @@ class TransactionBooks(Books):
                     kind, hold_id = Kind.CAPTURE, event.capture.hold_id
                 if own in self._openings:
                     amounts = (sign * each.amount_minor, -held.pop(own, 0))
-                    texts = (other, event.transaction_id, each.reference)
+                    texts = (other, event.transaction_id, each.memo)
                     yield Change(fact, own, *amounts, *texts, kind, hold_id)
 
     # --- transactions ---
@@ -168,7 +166,7 @@ class TransactionBooks(Books):
             Coordination.NONE if is_local else Coordination.TCC,
             outcome is not None,
             [],
-            first.reference,
+            first.memo,
             payer_id,
             transaction_id,
             sequences=result.sequences,
@@ -190,10 +188,10 @@ class TransactionBooks(Books):
                 step = (
                     Step.CONFIRM_DEBIT if isinstance(fact.event, SharePosted) else Step.CANCEL_DEBIT
                 )
-        payer_id, payee_id, amount_minor, currency, reference = astuple(begun.transfers[0])
+        payer_id, payee_id, amount_minor, currency, memo = astuple(begun.transfers[0])
         content = (payer_id, payee_id, amount_minor, currency, begun.transaction_id)
         return UnfinishedTransfer(
-            *content, Coordination.TCC, facts[0].sequence, facts[0].at_ms, step, reference
+            *content, Coordination.TCC, facts[0].sequence, facts[0].at_ms, step, memo
         )
 
     # --- holds ---
@@ -217,7 +215,7 @@ class TransactionBooks(Books):
             return None
         fact, event = placing
         reason = getattr(event, "reason", None)
-        terms = (event.amount_minor, "USD", event.expires_at_ms or None, event.reference)
+        terms = (event.amount_minor, "USD", event.expires_at_ms or None, event.memo)
         status = HoldStatus.REJECTED if reason else HoldStatus.OPEN
         hold = HoldResponse(
             self.partition, fact.sequence, fact.at_ms, account_id, hold_id, *terms, status, reason

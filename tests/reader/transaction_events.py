@@ -150,8 +150,8 @@ def _place(books: TransactionBooks, command: PlaceHold) -> Event:
         return HoldDeduplicated(*key, hold.sequence, hold.rejection)
     if hold or amount_minor == TOO_MUCH:
         reason = Rejection.IDEMPOTENCY_CONFLICT if hold else _SHORT
-        return HoldRejected(*key, amount_minor, command.expires_at_ms, reason, command.reference)
-    return HoldPlaced(*key, amount_minor, "USD", command.expires_at_ms, command.reference)
+        return HoldRejected(*key, amount_minor, command.expires_at_ms, reason, command.memo)
+    return HoldPlaced(*key, amount_minor, "USD", command.expires_at_ms, command.memo)
 
 
 def _void(books: TransactionBooks, command: VoidHold) -> Event | None:

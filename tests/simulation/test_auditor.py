@@ -122,7 +122,7 @@ def hold_placed_again(event: Event, _partition: int) -> Event | None:
 def hold_rejected_despite_funds(event: Event, _partition: int) -> Event | None:
     if isinstance(event, HoldPlaced):
         terms = event.amount_minor, event.expires_at_ms
-        return HoldRejected(event.account_id, event.hold_id, *terms, SHORT, event.reference)
+        return HoldRejected(event.account_id, event.hold_id, *terms, SHORT, event.memo)
     return None
 
 

@@ -104,7 +104,7 @@ def _transfers(written: list[tuple[int, bytes]]) -> list[Transfer]:
                     event.currency,
                     event.transaction_id,
                     protocol,
-                    event.reference,
+                    event.memo,
                 )
     return list(found.values())
 

@@ -3,7 +3,7 @@
     open alice USD 100 [owner]                       the overdraft limit is 100
     change alice@1 owner 100 frozen                  alice's latest settings date from event 1
     change alice@1 * * frozen                        her owner and her limit stay as they are
-    move t1 alice bob 10 USD [reference]
+    move t1 alice bob 10 USD [memo]
 
 Before a command, `ann:` names the caller. The caller `bank:` may debit every account. Without a
 name, authentication is off.
@@ -78,9 +78,9 @@ def command(words: list[str]) -> ClientCommand:
                 None if limit == "*" else int(limit),
                 AccountStatus[status.upper()],
             )
-        case ["move", transaction_id, payer, payee, amount, currency, *reference]:
+        case ["move", transaction_id, payer, payee, amount, currency, *memo]:
             transfer = Transfer(payer, payee, int(amount), currency, transaction_id)
-            return replace(transfer, reference="".join(reference))
+            return replace(transfer, memo="".join(memo))
         case _:
             raise AssertionError(words)
 

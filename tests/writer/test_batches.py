@@ -131,7 +131,7 @@ async def test_a_strangers_batch_stores_no_content_and_does_not_hold_up_others(
             1,
             "USD",
             f"secret{n}",
-            reference="🙂" * 140,
+            memo="🙂" * 140,
             caller=Caller("eve", may_debit_any=False),
         )
         for n in range(1_100)

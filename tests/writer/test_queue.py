@@ -32,7 +32,7 @@ def test_messages_that_are_not_frames_are_dropped() -> None:
 
 def test_no_byte_of_a_frame_can_stop_a_writer() -> None:
     """An attacker with a proxy's password may send anything."""
-    transfers = [Transfer("a", "b", 1, "USD", "t1", reference="é")]
+    transfers = [Transfer("a", "b", 1, "USD", "t1", memo="é")]
     frames = (
         COMMAND_FRAME.encode(CommandFrame("proxy", 1, [*transfers])),
         TRANSFER_BATCH.encode(batch_frame_of(transfers)),

@@ -299,10 +299,10 @@ def transfer(
     transaction_id: str = "t1",
     protocol: Coordination = Coordination.CHOREOGRAPHY,
     *,
-    reference: str = "",
+    memo: str = "",
 ) -> Transfer:
     """A transfer of USD."""
-    return Transfer(payer, payee, amount, "USD", transaction_id, protocol, reference)
+    return Transfer(payer, payee, amount, "USD", transaction_id, protocol, memo)
 
 
 def changed(

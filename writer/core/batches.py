@@ -187,16 +187,16 @@ def decide(
         first_offsets=np.fromiter(offsets, "<i8").tobytes(),
         stored=bitmap,
     )
-    transfers = _without_unused_references(batch.transfers, codes)
+    transfers = _without_unused_memos(batch.transfers, codes)
     return transfers, outcomes, _record(partition, batch, codes, outcomes)
 
 
-def _without_unused_references(transfers: TransferBatch, codes: Codes) -> TransferBatch:
-    """Drop the references of duplicates and deferred transfers, whose events have none."""
-    if not transfers.references or not (is_unused := np.isin(codes, [DUPLICATE, DEFERRED])).any():
+def _without_unused_memos(transfers: TransferBatch, codes: Codes) -> TransferBatch:
+    """Drop the memos of duplicates and deferred transfers, whose events have none."""
+    if not transfers.memos or not (is_unused := np.isin(codes, [DUPLICATE, DEFERRED])).any():
         return transfers
-    references = np.where(is_unused, "", np.array(transfers.references, object)).tolist()
-    return replace(transfers, references=tuple(references) if any(references) else ())
+    memos = np.where(is_unused, "", np.array(transfers.memos, object)).tolist()
+    return replace(transfers, memos=tuple(memos) if any(memos) else ())
 
 
 def _lists_twice(numbers: Numbers) -> bool:

@@ -57,7 +57,7 @@ class Transfers:
                 command.amount_minor,
                 command.currency,
                 command.transaction_id,
-                command.reference,
+                command.memo,
             )
         if command.coordination is _CHOREOGRAPHY:
             return self._outboxes.decide_send(command, receiver)
@@ -65,4 +65,4 @@ class Transfers:
 
 
 def _rejected(command: Transfer, reason: Rejection) -> TransferRejected:
-    return TransferRejected(*content_of(command), reason, command.reference)
+    return TransferRejected(*content_of(command), reason, command.memo)

@@ -116,7 +116,7 @@ def test_batches_with_rejections_duplicates_and_refunds_are_verified(seed: int, 
                     rng.choice(payees),
                     rng.randint(1, 30) * scale,
                     f"t{rng.randrange(400)}",
-                    reference=rng.choice(["", "", "invoice"]),
+                    memo=rng.choice(["", "", "invoice"]),
                 )
                 for _ in range(rng.choice([3, 120]))
             )

@@ -79,7 +79,7 @@ def _make_more(world: History, rng: Random, ids: list[str], number: int) -> None
     if kind == "batch":
         if not any(each.layer.reservations.locks for each in world.partitions()):
             ids_ = (f"b{number}-{n}" for n in count())
-            batch = [transfer(payer, each, 3, next(ids_), reference=each) for each in payees * 5]
+            batch = [transfer(payer, each, 3, next(ids_), memo=each) for each in payees * 5]
             world.transfer_batch(*batch, batch[0])
         return
     hold_id = f"h{number}" if kind == "hold" else ""

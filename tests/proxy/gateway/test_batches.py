@@ -104,7 +104,7 @@ def test_no_batch_frame_is_too_large(length: int, reference: str) -> None:
         Transfer(f"a{at:0{length - 1}}", f"b{at:0{length - 1}}", 1, "USD", f"{at:0{length}}")
         for at in range(number)
     ]
-    listed = columns([replace(each, reference=reference) for each in transfers])
+    listed = columns([replace(each, memo=reference) for each in transfers])
     parts, batches = zip(*batch_frames_of(listed, np.arange(number), "p" * 64), strict=True)
     assert np.concatenate(parts).tolist() == list(range(number))
     assert max(map(len, parts)) <= BATCH_FRAME_TRANSFERS_MAX

@@ -68,14 +68,12 @@ async def test_transfers_are_listed_newest_first(tmp_path: Path) -> None:
     async with wallet(tmp_path) as gateway:
         for number, payer_id in enumerate(ACCOUNT_IDS[1:]):
             amount = 9_999 if number == 4 else 1
-            command = Transfer(
-                payer_id, "a0", amount, "USD", f"t{number}", reference=f"no {number}"
-            )
+            command = Transfer(payer_id, "a0", amount, "USD", f"t{number}", memo=f"no {number}")
             await gateway.submit(command, wait_ms=WAIT_MS)
         found = await listed_transfers(gateway)
         ranks = [each.rank for each in found]
         assert ranks == sorted(ranks, reverse=True)
-        references = {transfer.transaction_id: transfer.reference for transfer in found}
+        references = {transfer.transaction_id: transfer.memo for transfer in found}
         assert references == {f"t{number}": f"no {number}" for number in range(11)}
         rejected = {each.transaction_id: each.rejection for each in found if each.rejection}
         assert rejected == {"t4": Rejection.INSUFFICIENT_FUNDS}

@@ -90,7 +90,7 @@ def test_strings_may_have_any_common_encoding(table: pa.Table) -> None:
 
 
 def test_references_may_be_left_out_and_a_stream_may_be_empty() -> None:
-    assert commands(read(stream(PLAIN.drop_columns("reference"))))[0].reference == ""
+    assert commands(read(stream(PLAIN.drop_columns("reference"))))[0].memo == ""
     assert commands(read(stream(PLAIN[:0]))) == []
 
 
@@ -100,7 +100,7 @@ def test_a_transfer_without_a_reference_may_have_null() -> None:
     for each in (table, encoded):
         found = read(stream(each))
         assert found.is_valid.tolist() == [True, True, False]
-        assert [command.reference for command in commands(found)] == ["Salary May", ""]
+        assert [command.memo for command in commands(found)] == ["Salary May", ""]
 
 
 texts = st.sampled_from(
@@ -174,7 +174,7 @@ def test_values_that_no_row_uses_are_ignored() -> None:
         pa.array([7, None], pa.int32()), [f"{number}" for number in range(ARROW_TRANSFERS_MAX + 1)]
     )
     found = read(stream(ENCODED.set_column(5, "reference", many)))
-    assert [command.reference for command in commands(found)] == ["7", ""]
+    assert [command.memo for command in commands(found)] == ["7", ""]
 
 
 def test_each_batch_is_read_with_its_own_dictionary() -> None:
@@ -183,7 +183,7 @@ def test_each_batch_is_read_with_its_own_dictionary() -> None:
         for texts in (["a", "b"], ["a", "b"], ["c", "a"], ["d", "d"])
     ]
     found = read(stream(pa.concat_tables(tables)))
-    assert "".join(command.reference for command in commands(found)) == "ababcadd"
+    assert "".join(command.memo for command in commands(found)) == "ababcadd"
 
 
 def test_the_metadata_of_pandas_and_the_framing_of_old_writers_are_accepted() -> None:

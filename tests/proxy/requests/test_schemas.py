@@ -246,7 +246,7 @@ REFERENCES = [
 def test_a_reference_is_accepted_as_it_is(reference: str, escaped: bool) -> None:  # noqa: FBT001 # drawn
     data = json.dumps(VALID | {"reference": reference}, ensure_ascii=escaped).encode()
     assert len(data) < BODY_BYTES_MAX
-    assert parse(data) == Transfer("ann", "bob", 1050, "USD", "t-1", reference=reference)
+    assert parse(data) == Transfer("ann", "bob", 1050, "USD", "t-1", memo=reference)
 
 
 @pytest.mark.parametrize("reference", [r"a\u003ab", r"a\u003a:b", "a:b", "ab"])

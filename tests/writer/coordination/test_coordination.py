@@ -45,12 +45,10 @@ def test_the_journals_of_both_branches_record_the_reference(
 ) -> None:
     world = World(2)
     ids = opened(world, alice=0, bob=1) | {"nobody": world.account("nobody", 1)}
-    world.command(
-        transfer(ids["alice"], ids[payee], 30, protocol=protocol, reference="rent for May")
-    )
+    world.command(transfer(ids["alice"], ids[payee], 30, protocol=protocol, memo="rent for May"))
     world.settle()
     for partition in (0, 1):
-        named = [getattr(event, "reference", None) for event in world.events(partition)]
+        named = [getattr(event, "memo", None) for event in world.events(partition)]
         assert {each for each in named if each} == {"rent for May"}
 
 

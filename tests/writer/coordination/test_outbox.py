@@ -105,7 +105,7 @@ def test_deferred_transfers_are_not_stored_and_duplicates_have_no_reference() ->
     world = World(2)
     ids = opened(world, alice=0, bob=1, carol=0, dave=0)
     far, large, small, own = (
-        transfer(ids[payer], ids[payee], amount, reference, reference=reference)
+        transfer(ids[payer], ids[payee], amount, reference, memo=reference)
         for payer, payee, amount, reference in [
             ("alice", "bob", 100, "far"),
             ("alice", "dave", 100, "large"),
@@ -113,13 +113,13 @@ def test_deferred_transfers_are_not_stored_and_duplicates_have_no_reference() ->
             ("carol", "bob", 1, "own"),
         ]
     )
-    poor = transfer(ids["carol"], ids["bob"], 999, "poor", reference="poor")
+    poor = transfer(ids["carol"], ids["bob"], 999, "poor", memo="poor")
     send(world, [far])
     first = world.machines[0].tip.sequence + 1
     assert send(world, [far, large, own, small, poor, poor])[:2] == ["deferred"] * 2
     send(world, [far, large, small])
     stored = [DECIDED_BATCH.decode(data).transfers for data in world.journals[0][-2:]]
-    assert [(each.count, each.references) for each in stored] == [
+    assert [(each.count, each.memos) for each in stored] == [
         (3, ("own", "poor", "")),
         (1, ()),
     ]
@@ -159,9 +159,7 @@ def test_a_whole_batch_of_rejected_credits_with_long_references_is_returned() ->
     world, count = World(2), BATCH_FRAME_TRANSFERS_MAX
     alice, nobody = world.account("a" * 60, 0), world.account("n" * 60, 1)
     world.command(OpenAccount(alice, "USD", count))
-    world.transfer_batch(
-        *(transfer(alice, nobody, 1, f"{n}", reference="r" * 25) for n in range(count))
-    )
+    world.transfer_batch(*(transfer(alice, nobody, 1, f"{n}", memo="r" * 25) for n in range(count)))
     world.deliver_all()
     assert world.is_settled()
     assert world.columns(alice) == (0, 0, 0)
@@ -186,7 +184,7 @@ def test_an_outbox_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("writer.core.outbox.outbox.OUTBOX_BYTES_MAX", 200)
     world = World(2)
     ids = opened(world, alice=0, bob=1)
-    assert send(world, [transfer(ids["alice"], ids["bob"], 1, reference="r" * 140)]) == ["sent"]
+    assert send(world, [transfer(ids["alice"], ids["bob"], 1, memo="r" * 140)]) == ["sent"]
     assert send(world, payments(ids["alice"], ids["bob"], 2, "u")) == ["deferred"] * 2
 
 
@@ -359,7 +357,7 @@ def test_batches_have_their_serial_outcomes_under_loss_duplication_reordering_an
                 rng.choice(payees),
                 rng.choice([1, 2, 25]),
                 f"t{number}-{rng.randrange(200)}",
-                reference=rng.choice(["", "é"]),
+                memo=rng.choice(["", "é"]),
             )
             for _ in range(rng.choice([1, 8, 90]))
         ]

@@ -32,8 +32,7 @@ IDS = st.text(ascii_letters + "-", min_size=1, max_size=ID_LENGTH_MAX)
             st.integers(1, AMOUNT_MINOR_MAX),
             st.just("USD"),
             IDS,
-            reference=st.sampled_from(["", "rent", "x" * 16, "ü" * 16, "\0"])
-            | st.text(max_size=140),
+            memo=st.sampled_from(["", "rent", "x" * 16, "ü" * 16, "\0"]) | st.text(max_size=140),
         ),
         min_size=1,
         max_size=5,
@@ -48,6 +47,6 @@ def test_batch_fingerprints_equal_those_of_single_transfers(transfers: list[Tran
         fingerprints.of_key(each.from_account_id, each.transaction_id) for each in transfers
     ]
     assert [number.tobytes()[:CONTENT_BYTES] for number in contents] == [
-        fingerprints.content(each.to_account_id, each.amount_minor, each.currency, each.reference)
+        fingerprints.content(each.to_account_id, each.amount_minor, each.currency, each.memo)
         for each in transfers
     ]

@@ -314,7 +314,7 @@ def test_the_largest_commit_group_fits_into_a_message() -> None:
             AMOUNT_MINOR_MAX,
             "USD",
             str(number).ljust(ID_LENGTH_MAX, "-"),
-            reference="\N{GRINNING FACE}" * REFERENCE_LENGTH_MAX,
+            memo="\N{GRINNING FACE}" * REFERENCE_LENGTH_MAX,
             caller=Caller(str(number).ljust(CALLER_LENGTH_MAX, "-"), may_debit_any=True),
         )
         for number in range(COMMAND_FRAME_COMMANDS_MAX)

@@ -53,7 +53,7 @@ def busy_world(seed: int, rounds: int) -> World:
         payer, payee = rng.sample(ids, 2)
         amount = rng.choice([1, 7, 60, 101])
         protocol, reference = rng.choice(PROTOCOLS), rng.choice(["", "rent"])
-        world.command(transfer(payer, payee, amount, f"t{number}", protocol, reference=reference))
+        world.command(transfer(payer, payee, amount, f"t{number}", protocol, memo=reference))
         if rng.random() < 0.2:
             status = rng.choice([AccountStatus.OPEN, AccountStatus.OPEN, AccountStatus.FROZEN])
             world.command(changed(world, payee, status, 101, rng.choice(["", "ann"])))

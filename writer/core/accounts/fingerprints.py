@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from contracts import legacy_formats
 from contracts.limits import ID_LENGTH_MAX
-from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch, references_of
+from contracts.messages.batches import Columns, Numbers, Texts, TransferBatch, memos_of
 
 _KEY_BYTES: Final = 16
 FINGERPRINT_KEY_BYTES: Final = 2 * _KEY_BYTES
@@ -31,7 +31,7 @@ CONTENT_BYTES: Final = 6
 _IDEMPOTENCY_KEY: Final = struct.Struct(f"{ID_LENGTH_MAX}s{ID_LENGTH_MAX}s")
 """MAC input for an idempotency key. Fixed-width fields keep the encoding unambiguous."""
 _CONTENT: Final = struct.Struct(f"<{ID_LENGTH_MAX}s8sq{_FINGERPRINT_BYTES}s")
-"""MAC input for a transfer's content. A reference can be long, so its fingerprint stands in.
+"""MAC input for a transfer's content. A memo can be long, so its fingerprint stands in.
 The currency is cut to 8 bytes, which hold the whole code of any asset.
 """
 _CACHE_SIZE: Final = 2_048
@@ -107,13 +107,13 @@ class TransferFingerprints:
         self._contents = Fingerprints(key[_KEY_BYTES:])
         self.of_key = lru_cache(_CACHE_SIZE)(self._of_key)
         """Returns the fingerprint of a payer's account id and a transaction id."""
-        self._reference = lru_cache(_CACHE_SIZE)(self._reference_of)
+        self._memo = lru_cache(_CACHE_SIZE)(self._memo_of)
 
     def content(
-        self, to_account_id: str, amount_minor: int, currency: str, reference: str = ""
+        self, to_account_id: str, amount_minor: int, currency: str, memo: str = ""
     ) -> bytes:
         """Return the content fingerprint, which a duplicate must match."""
-        short = self._reference(reference) if reference else b""
+        short = self._memo(memo) if memo else b""
         text = _CONTENT.pack(to_account_id.encode(), currency.encode(), amount_minor, short)
         return self._contents.of(text)[:CONTENT_BYTES]
 
@@ -149,9 +149,7 @@ class TransferFingerprints:
         amounts = np.empty((2, len(columns.payees), 2), np.uint64)
         amounts[0, :, 0] = int.from_bytes(transfers.currency.encode()[:8], "little")
         amounts[0, :, 1] = columns.amounts_minor
-        amounts[1] = (
-            self._contents.of_texts(*references_of(transfers)) if transfers.references else 0
-        )
+        amounts[1] = self._contents.of_texts(*memos_of(transfers)) if transfers.memos else 0
         return (
             accounts,
             self._keys.of_all(accounts, columns.payers, _words(columns.transaction_ids)),
@@ -163,8 +161,8 @@ class TransferFingerprints:
             _IDEMPOTENCY_KEY.pack(from_account_id.encode(), transaction_id.encode())
         )
 
-    def _reference_of(self, reference: str) -> bytes:
-        return self._contents.of(reference.encode())
+    def _memo_of(self, memo: str) -> bytes:
+        return self._contents.of(memo.encode())
 
 
 def _doubled(block: bytes) -> bytes:

@@ -85,7 +85,7 @@ class HasContent(HasKey, Protocol):
     @property
     def currency(self) -> str: ...  # noqa: D102  # plain field
     @property
-    def reference(self) -> str: ...  # noqa: D102  # plain field
+    def memo(self) -> str: ...  # noqa: D102  # plain field
 
 
 class IdempotencyStore:
@@ -126,7 +126,7 @@ class IdempotencyStore:
     def content(self, transfer: HasContent) -> bytes:
         """Return the content fingerprint, which a duplicate must match."""
         return self._fingerprints().content(
-            transfer.to_account_id, transfer.amount_minor, transfer.currency, transfer.reference
+            transfer.to_account_id, transfer.amount_minor, transfer.currency, transfer.memo
         )
 
     def insert(self, transfer: HasContent, sequence: int, reason: Rejection | None) -> None:

@@ -56,7 +56,7 @@ class Branch(Struct, array_like=True):
     amount_minor: int
     currency: str
     transaction_id: str
-    reference: str
+    memo: str
     state: BranchState
 
 
@@ -124,9 +124,7 @@ class Branches:
         # The funds check runs although the start moves no money. Otherwise a client could probe
         # with amounts it does not have, and infer the payee's balance from the rejections.
         verdict = self._layer.checks.debit(debit_of(command), None, waits_for=())
-        return verdict or TransferStarted(
-            *content_of(command), command.coordination, command.reference
-        )
+        return verdict or TransferStarted(*content_of(command), command.coordination, command.memo)
 
     def decide(self, request: TakeStep) -> Event | Blocked | Awaits | None:
         """Return the event that a step causes, or None if it was already taken or rejected."""
@@ -139,14 +137,14 @@ class Branches:
             return reason
         if request.step in CREDIT_STEPS:
             if reason is not None:
-                return StepRejected(request.step, *content_of(request), reason, request.reference)
+                return StepRejected(request.step, *content_of(request), reason, request.memo)
         elif reason is not None:
             return TransferFinished(*key_of(request), request.step, reason)
         elif move.to in FINAL:
             aborts = move.to is BranchState.UNDONE
             assert aborts == (request.reason is not None), "an abort has a reason"
             return TransferFinished(*key_of(request), request.step, request.reason)
-        return StepTaken(request.step, *content_of(request), request.reference)
+        return StepTaken(request.step, *content_of(request), request.memo)
 
     def _check(self, request: TakeStep, move: Move) -> Verdict:
         """Check a branch's first step. Later ones take nothing that a 2PC vote could rely on."""
@@ -207,10 +205,10 @@ class Branches:
             step = PROTOCOLS[branch.coordination].requests.get(branch.state)
             if step is not None:
                 reply_to = self._layer.owners.partition
-                request = TakeStep(step, *content_of(branch), reply_to, reference=branch.reference)
+                request = TakeStep(step, *content_of(branch), reply_to, memo=branch.memo)
                 requests.append(Outgoing(self._slots.partition_of(branch.to_account_id), request))
             elif branch.state is BranchState.STARTED:
-                message = Coordinate(*content_of(branch), branch.coordination, branch.reference)
+                message = Coordinate(*content_of(branch), branch.coordination, branch.memo)
                 requests.append(Outgoing(COORDINATOR, message))
         return requests
 
@@ -219,9 +217,7 @@ class Branches:
     def start(self, event: TransferStarted, at_ms: int) -> None:
         """Begin the payer's branch."""
         state = self._post(event, None)
-        self._add(
-            PayerBranch(*content_of(event), event.reference, state, event.coordination, at_ms)
-        )
+        self._add(PayerBranch(*content_of(event), event.memo, state, event.coordination, at_ms))
 
     def apply_step(self, event: StepTaken, sequence: int, at_ms: int) -> None:
         """Apply a step to either branch. The payee's branch may begin or end with it."""
@@ -235,7 +231,7 @@ class Branches:
             self._outcomes.insert(event, sequence, Rejection.CANCELLED if aborted else None)
             return
         if branch is None:
-            branch = self.payees[key] = Branch(*content_of(event), event.reference, state)
+            branch = self.payees[key] = Branch(*content_of(event), event.memo, state)
         elif isinstance(branch, PayerBranch):
             branch.ticks = 0
         branch.state = state

@@ -71,7 +71,7 @@ class CoordinatedTransfer(Struct, array_like=True):
     amount_minor: int
     currency: str
     transaction_id: str
-    reference: str
+    memo: str
     coordination: Coordination
     begun_at_ms: int
     phase: Phase
@@ -123,9 +123,7 @@ class Coordinator:
                     return None
                 if self._counts[self._payee(message)] >= DESTINATION_TRANSFERS_MAX:
                     return None  # the payer's partition will resend it
-                return CoordinationBegun(
-                    *content_of(message), message.coordination, message.reference
-                )
+                return CoordinationBegun(*content_of(message), message.coordination, message.memo)
             case StepResponse():
                 return self._decide_response(message)
             case (
@@ -192,7 +190,7 @@ class Coordinator:
             event.from_account_id, event.to_account_id
         )
         running = CoordinatedTransfer(
-            *content_of(event), event.reference, event.coordination, at_ms, phase
+            *content_of(event), event.memo, event.coordination, at_ms, phase
         )
         self.running[key_of(event)] = running
         self._counts[self._payee(event)] += 1
@@ -259,9 +257,7 @@ class Coordinator:
         ]
 
     def _request(self, running: CoordinatedTransfer, step: Step) -> Outgoing:
-        request = TakeStep(
-            step, *content_of(running), COORDINATOR, running.reason, running.reference
-        )
+        request = TakeStep(step, *content_of(running), COORDINATOR, running.reason, running.memo)
         return Outgoing(self._slots.partition_of(account_of(request)), request)
 
 

@@ -52,8 +52,8 @@ class Inboxes:
             return None
         checks, position = self._layer.checks, (credit.sender, credit.offset)
         if reason := checks.credit(credit.to_account_id, credit.currency, credit.amount_minor):
-            return CreditRejected(*content_of(credit), *position, reason, credit.reference)
-        return CreditApplied(*content_of(credit), *position, credit.reference)
+            return CreditRejected(*content_of(credit), *position, reason, credit.memo)
+        return CreditApplied(*content_of(credit), *position, credit.memo)
 
     def apply(self, event: CreditApplied) -> None:
         """Post a credit."""

@@ -38,7 +38,7 @@ from writer.core.rules import Awaits, AwaitsCapacity, AwaitsOutcome, Blocked, Ou
 _COLUMNS_MIN: Final = 16
 """Smaller ranges are sent as single credits, which share a journal frame with other messages."""
 _ROW_BYTES: Final = 128
-"""What a single transfer counts towards OUTBOX_BYTES_MAX, besides its reference."""
+"""What a single transfer counts towards OUTBOX_BYTES_MAX, besides its memo."""
 
 
 class _Row(Struct, frozen=True, array_like=True, gc=False, tag=0):
@@ -67,7 +67,7 @@ class _Row(Struct, frozen=True, array_like=True, gc=False, tag=0):
 
     @property
     def size(self) -> int:
-        return _ROW_BYTES + len(self.event.reference)
+        return _ROW_BYTES + len(self.event.memo)
 
     def in_flight(self, _fingerprint: bytes) -> InFlight:
         return InFlight(self.content, self.receiver)
@@ -236,7 +236,7 @@ class Outboxes:
         if self.capacity(receiver) <= 0:
             return AwaitsCapacity(receiver)
         return self._layer.checks.debit(debit_of(command), Kind.POSTED_DEBIT) or TransferSent(
-            *content_of(command), receiver, self.next_offset(receiver), command.reference
+            *content_of(command), receiver, self.next_offset(receiver), command.memo
         )
 
     def decide_settlement(self, ack: Acknowledgement) -> list[Event]:
@@ -247,7 +247,7 @@ class Outboxes:
         reasons = {offset: reason for offset, reason in ack.rejected if offset >= outbox.settled}
         events: list[Event] = [
             TransferReturned(
-                *content_of(sent), ack.receiver, offset, sequence, reasons[offset], sent.reference
+                *content_of(sent), ack.receiver, offset, sequence, reasons[offset], sent.memo
             )
             for offset, sequence, sent in _transfers_at(outbox, deque(reasons))
         ]
@@ -340,13 +340,13 @@ class Outboxes:
         """Return the messages that carry transfers to their receiver, from an offset on."""
         sender, receiver = self._number, entry.receiver
         if isinstance(entry, TransferSent):
-            credit = Credit(*content_of(entry), sender, entry.offset, entry.reference)
+            credit = Credit(*content_of(entry), sender, entry.offset, entry.memo)
             return [Outgoing(receiver, credit)]
         if entry.transfers.count >= _COLUMNS_MIN:  # the receiver applies all of it or none
             return [Outgoing(receiver, CreditRange(sender, entry.first_offset, entry.transfers))]
         offsets = [*range(max(first_offset, entry.first_offset), entry.end_offset)]
         return [
-            Outgoing(receiver, Credit(*content_of(sent), sender, offset, sent.reference))
+            Outgoing(receiver, Credit(*content_of(sent), sender, offset, sent.memo))
             for offset, sent in zip(offsets, entry.select(offsets), strict=True)
         ]
 

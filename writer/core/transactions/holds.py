@@ -139,7 +139,7 @@ class Holds:
             command.amount_minor,
             currency,
             command.expires_at_ms,
-            command.reference,
+            command.memo,
             None if old is None else Replaced(old.hold_id, old.amount_minor),
         )
 
@@ -174,7 +174,7 @@ class Holds:
         else:
             replaces = hold.replaces
         return self._outcomes.content_of(
-            hold.amount_minor, hold.expires_at_ms, hold.reference, *filter(None, [replaces])
+            hold.amount_minor, hold.expires_at_ms, hold.memo, *filter(None, [replaces])
         )
 
     # --- evolve ---
@@ -212,6 +212,6 @@ def _rejected(command: PlaceHold, reason: Rejection) -> HoldRejected:
         command.amount_minor,
         command.expires_at_ms,
         reason,
-        command.reference,
+        command.memo,
         command.replaces,
     )
