@@ -27,11 +27,14 @@ from contracts.messages.queries import (
     TransferResponse,
 )
 from contracts.slot_map import SlotMap
-from proxy.problems import BY_MISSING, UNAVAILABLE, Problem
+from proxy.problems import UNAVAILABLE, Problem
 
 _PAUSE_S_MIN: Final = 0.005
 _PAUSE_S_MAX: Final = 0.25
 """The polls for a pending original back off exponentially between these two pauses."""
+
+_REFUNDED_WAIT_S: Final = 1.0
+"""How long a payment's record waits for its refunded amounts. It allows for one hedged query."""
 
 _NOT_SENT: Final = " This request was not sent to the ledger. Retry it in a few seconds."
 _ORIGINAL_PENDING: Final = "The original payment has no outcome yet." + _NOT_SENT
@@ -99,10 +102,11 @@ class Refunds:
 
     async def refunded(
         self, original: TransferResponse, consistency: Consistency
-    ) -> dict[Pair, int]:
-        """Return what is refunded for each pair of a payment's accounts. Raise Problem.
+    ) -> dict[Pair, int] | None:
+        """Return what is refunded for each pair of a payment's accounts.
 
-        Only the partitions that the record doesn't already cover are queried.
+        Only the partitions that the record doesn't already cover are queried. Return None if one of
+        them doesn't respond promptly: its outage must neither hide nor delay the payment's outcome.
         """
         totals = dict(original.refunded)
         by_partition = defaultdict[int, list[Pair]](list)
@@ -110,10 +114,13 @@ class Refunds:
             if pair not in totals:
                 by_partition[self._slots.partition_of(pair[1])].append(pair)
         key = (original.from_account_id, original.transaction_id)
-        for partition, pairs in by_partition.items():
-            response = await self._query(partition, RefundedQuery(*key, pairs, consistency))
-            if isinstance(response, NotFound):
-                raise Problem(BY_MISSING[response.missing])
-            assert isinstance(response, RefundedResponse)
-            totals.update(response.refunded)
+        try:
+            async with asyncio.timeout(_REFUNDED_WAIT_S):
+                for partition, pairs in by_partition.items():
+                    response = await self._query(partition, RefundedQuery(*key, pairs, consistency))
+                    if not isinstance(response, RefundedResponse):
+                        return None
+                    totals.update(response.refunded)
+        except (Problem, TimeoutError):
+            return None
         return totals

@@ -1,7 +1,6 @@
 """Endpoints that create and retrieve transfers and transactions."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from aiohttp import web
@@ -161,8 +160,7 @@ async def recorded_transfer(app: App, request: Request) -> WholeResponse:
         raise
     refunded = None
     if response.is_refundable:
-        with suppress(Problem):  # an outage of a payee's partition must not hide the outcome
-            refunded = await app.gateway.refunds.refunded(response, query.consistency)
+        refunded = await app.gateway.refunds.refunded(response, query.consistency)
     if response.transaction is not None and len(response.transaction.transfers) > 1:
         return json_response(200, transaction_record(response, refunded))
     steps: Sequence[StepRecord] = ()

@@ -18,7 +18,7 @@ from contracts.messages.commands import (
     Transfer,
 )
 from contracts.messages.queries import RefundedQuery, RefundedResponse
-from contracts.subjects import query_subject
+from contracts.subjects import query_all_subject, query_subject
 from proxy.problems import UNAVAILABLE, Problem
 from reader.core.projection import COLUMNS_MIN
 from tests.proxy.conftest import Wallet, run_wallet
@@ -181,7 +181,7 @@ async def test_a_202_repeats_the_terms() -> None:
             assert (sent.status, sent.body) == (202, {"status": "pending", **plain, **shown})
 
 
-async def test_a_record_lacks_only_its_refunds_while_the_payees_partition_is_unreadable(
+async def test_a_record_soon_comes_without_its_refunds_if_the_payees_partition_is_unreadable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with run_wallet(4) as wallet:
@@ -189,17 +189,18 @@ async def test_a_record_lacks_only_its_refunds_while_the_payees_partition_is_unr
         await pay(wallet, "order", leg(ANN, SHOP, "12.00"))
         whole = await record(wallet, ANN, "order")
         assert whole.pop("refunded") == "0.00"
-        broker, lost = wallet.world.proxy_connection, query_subject(SLOTS.partition_of(SHOP))
-        publish = broker.publish
+        broker, partition = wallet.world.proxy_connection, SLOTS.partition_of(SHOP)
+        publish, lost = broker.publish, []
 
         async def lossy(subject: str, data: bytes) -> None:
-            if subject == lost:
-                wallet.gateway.stop_waiting()  # instead of waiting for the timeout
+            if subject in {query_subject(partition), query_all_subject(partition)}:
+                lost.append(subject)
             else:
                 await publish(subject, data)
 
         monkeypatch.setattr(broker, "publish", lossy)
         assert await record(wallet, ANN, "order") == whole
+        assert len(lost) <= 2, "the query is hedged once, not resent until it times out"
 
 
 def refund(transaction_id: str, amount_minor: int, caller: Caller | None = None) -> Transaction:
