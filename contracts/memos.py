@@ -12,22 +12,22 @@ from typing import Final
 
 Metadata = Mapping[str, str]
 
-_PAIR_SEPARATOR: Final = "\x1e"
+PAIR_SEPARATOR: Final = "\x1e"
 _VALUE_SEPARATOR: Final = "\x1f"
 
 
 def memo_of(reference: str, metadata: Metadata) -> str:
     """Encode a valid reference and valid metadata. The order of the pairs makes no difference."""
     pairs = (key + _VALUE_SEPARATOR + metadata[key] for key in sorted(metadata))
-    return _PAIR_SEPARATOR.join((reference, *pairs))
+    return PAIR_SEPARATOR.join((reference, *pairs))
 
 
 def reference_of(memo: str) -> str:
     """Return a memo's reference, which may be empty."""
-    return memo.partition(_PAIR_SEPARATOR)[0]
+    return memo.partition(PAIR_SEPARATOR)[0]
 
 
 def metadata_of(memo: str) -> dict[str, str]:
     """Return a memo's metadata, ordered by key."""
-    pairs = (pair.partition(_VALUE_SEPARATOR) for pair in memo.split(_PAIR_SEPARATOR)[1:])
+    pairs = (pair.partition(_VALUE_SEPARATOR) for pair in memo.split(PAIR_SEPARATOR)[1:])
     return {key: value for key, _, value in pairs}

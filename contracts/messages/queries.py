@@ -187,6 +187,23 @@ class TransfersQuery(Struct, frozen=True, array_like=True, tag=8):
     before: Rank | None = None
     """Begin before this rank; None begins with the newest transfer."""
     consistency: Consistency = "linearizable"
+    from_ms: int | None = None
+    """Exclude those whose rank is before this time, Unix ms."""
+    until_ms: int | None = None
+    """Exclude those whose rank is after this time, Unix ms."""
+    transaction_id: str = ""
+    """List only those with this id; empty for any."""
+    memo: str = ""
+    """List only those with all of this memo's pairs, and with its reference if it has one. In a
+    transaction, any transfer may have the reference.
+    """
+    is_rejected: bool | None = None
+    """List only the rejected, or only the completed; None lists both."""
+
+    @property
+    def is_search(self) -> bool:
+        """Whether it selects transfers by their content, and may therefore stop early."""
+        return bool(self.transaction_id or self.memo) or self.is_rejected is not None
 
 
 class OutcomesQuery(Struct, frozen=True, array_like=True, tag=9):
@@ -538,8 +555,10 @@ class TransfersResponse(Struct, frozen=True, array_like=True, tag=10):
 
     transfers: list[TransferResponse]
     """Fewer than the query's limit if these are the last. Keys without an outcome are omitted."""
-    is_truncated: bool = False
-    """Whether there are fewer only because large transactions filled the response."""
+    stopped_at: Rank | None = None
+    """The `before` with which to continue, if there are fewer only because the response is full or
+    a search has used up its budget. Every transfer from this rank on is included.
+    """
 
 
 class ClockResponse(Struct, frozen=True, array_like=True, tag=20):

@@ -1,7 +1,7 @@
 """Segments: immutable files that permanently store the rows of consecutive events.
 
 A row can be looked up by sequence, by timestamp, or through a secondary index of integer keys such
-as its account numbers. A segment holds:
+as its account numbers and search terms. A segment holds:
 
     header    magic, level, and the sizes of the other parts
     rows      in sequence order, in granules (`infra.storage.rows`)
@@ -27,7 +27,7 @@ from contracts.messages.batches import Numbers
 from infra.storage.checked_file import CONTENT_BYTES, CheckedFile, CorruptFileError, write_file
 from infra.storage.rows import RowGranules, Rows, StoredRow, first_row, row_after, row_until
 
-KEYS_MAX: Final = 1 << 30
+KEYS_MAX: Final = 1 << 31
 """Exclusive upper limit of keys."""
 
 _MAGIC: Final = b"rows\0\0\0\3"

@@ -36,6 +36,7 @@ from contracts.messages.queries import (
     NotFound,
     OutcomesQuery,
     Query,
+    Rank,
     Response,
     StatementQuery,
     TotalsQuery,
@@ -307,21 +308,28 @@ class Gateway:
             for partition, sequence in enumerate(cut.sequences)
         ]
 
-    async def transfers(self, query: TransfersQuery) -> list[TransferResponse]:
-        """Return a page of transfers from all partitions, newest first.
+    async def transfers(self, query: TransfersQuery) -> tuple[list[TransferResponse], Rank | None]:
+        """Return a page of transfers from all partitions, newest first, and the next `before`.
 
-        The next page begins before the `rank` of the last transfer, and the last page is shorter
-        than the query's limit. Raise Problem if a query fails.
+        That is None on the last page. Only a search may have other short pages: it ends where the
+        first partition stopped early, because older matches may be missing from there on. Raise
+        Problem if a query fails.
         """
         found: list[TransferResponse] = []
+        stops: list[Rank] = []
         for partition in range(self.slots.partition_count):
             page, rest = await self._query_for(partition, query, TransfersResponse), query
             found += page.transfers
-            while page.is_truncated:
-                rest = replace(rest, limit=rest.limit - len(page.transfers), before=found[-1].rank)
+            while page.stopped_at and not query.is_search:
+                rest = replace(rest, limit=rest.limit - len(page.transfers), before=page.stopped_at)
                 page = await self._query_for(partition, rest, TransfersResponse)
                 found += page.transfers
-        return sorted(found, key=attrgetter("rank"), reverse=True)[: query.limit]
+            if page.stopped_at:
+                stops.append(page.stopped_at)
+        if stop := max(stops, default=None):
+            found = [each for each in found if each.rank >= stop]
+        found = sorted(found, key=attrgetter("rank"), reverse=True)[: query.limit]
+        return found, found[-1].rank if len(found) == query.limit else stop
 
     async def query_all_partitions(self, query: Query, kind: type[_T]) -> list[_T]:
         """Query a reader of every partition. Raise Problem if a query fails.

@@ -130,7 +130,7 @@ class Routes:
         segments = url.raw_path.split("/")
         for template in self._templates.get(len(segments), ()):
             if template.literals_of(segments) == template.literals:
-                pairs = [(name, unquote(segments[at])) for at, name in template.parameters]
+                pairs: Pairs = [(name, unquote(segments[at])) for at, name in template.parameters]
                 query = url.raw_query_string
                 return template.methods, pairs + split_query(query) if query else pairs
         raise Problem(NOT_FOUND)

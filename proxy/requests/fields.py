@@ -27,7 +27,7 @@ from contracts.limits import (
 from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.queries import Consistency, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
-from contracts.references import REFERENCE_PATTERN, reference_problem
+from contracts.references import REFERENCE_PATTERN, UNSAFE_CHARACTERS, reference_problem
 from proxy.problems import FieldProblem
 from proxy.requests.feed_cursor import NOW, parse_feed_cursor
 from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
@@ -227,6 +227,33 @@ def _reference(text: str) -> str | InvalidValue:
     return text if problem is None else InvalidValue("invalid_reference", problem)
 
 
+def _searched_text(text: str) -> str | InvalidValue:
+    return _reference(text) if text else InvalidValue("invalid_reference", "must not be empty")
+
+
+def _is_rejected(text: str) -> bool | InvalidValue:
+    if text in {"completed", "rejected"}:
+        return text == "rejected"
+    return InvalidValue("unknown_status", "must be completed or rejected")
+
+
+_UNSAFE: Final = re.compile(f"[{UNSAFE_CHARACTERS}]")
+
+
+def _searched_metadata(pairs: object) -> dict[str, str] | InvalidValue:
+    """Check the `metadata.<key>` parameters, which `split_query` has gathered."""
+    if not isinstance(pairs, list):
+        return InvalidValue("invalid_type", "must name a key, as in metadata.type=payout")
+    metadata: dict[str, str] = dict(pairs)
+    if len(metadata) < len(pairs):
+        return InvalidValue("duplicate_field", "must not have a key more than once")
+    if not all(map(is_identifier, metadata)):
+        return InvalidValue("invalid_identifier", f"keys {FIELD_ERRORS['invalid_identifier']}")
+    if not all(value and _UNSAFE.search(value) is None for value in metadata.values()):
+        return InvalidValue("invalid_type", "values must not be empty or have control characters")
+    return metadata
+
+
 OWNER: Final = re.compile(_OWNER_PATTERN)
 """Matches an owner: a caller's name, or the empty string."""
 
@@ -367,6 +394,8 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "after_account_id": _account_token,
     "after_hold_id": _text(is_identifier, "invalid_page_token"),
     "before": _rank_token,
+    "searched_reference": _searched_text,
+    "is_rejected": _is_rejected,
     "cursor": _feed_cursor,
     "key": _validated_later,
 }
@@ -378,6 +407,7 @@ JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
     "force": _boolean,
     "up_to": _boolean,
     "decimals": _decimals,
+    "searched_metadata": _searched_metadata,
     "max_balance": _text_or_null,
     "spending_limit": _validated_later,
 }

@@ -4,14 +4,15 @@ Fields are named as in the reader's query, and `field(name=…)` gives the name 
 """
 
 from collections.abc import Collection, Iterable
-from typing import Annotated
-from urllib.parse import unquote
+from typing import Annotated, Final, Literal
+from urllib.parse import unquote, unquote_plus
 
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.limits import PAGE_ENTRIES_DEFAULT
-from contracts.messages.queries import AccountsQuery, Consistency, EntriesQuery
+from contracts.limits import PAGE_ENTRIES_DEFAULT, REFERENCE_LENGTH_MAX
+from contracts.memos import memo_of
+from contracts.messages.queries import AccountsQuery, Consistency, EntriesQuery, TransfersQuery
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     COORDINATION_HEADER,
@@ -29,8 +30,10 @@ from proxy.requests.fields import (
 )
 from proxy.requests.validation import Values
 
-Pairs = list[tuple[str, str]]
+Pairs = list[tuple[str, object]]
 """Parameter names and values in request order. A name may occur more than once."""
+
+_METADATA_PREFIX: Final = "metadata."
 
 _Account = Annotated[Identifier, Meta(examples=["alice"])]
 _MinSequence = Annotated[
@@ -189,8 +192,47 @@ class TotalsParameters(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
-    """Parameters for listing transfers."""
+    """Parameters for listing and searching transfers."""
 
+    transaction_id: (
+        Annotated[Identifier, Meta(description="List only payments with this id.")] | UnsetType
+    ) = UNSET
+    searched_reference: (
+        Annotated[
+            str,
+            Meta(
+                description="List only payments in which a transfer has exactly this reference.",
+                extra_json_schema={"minLength": 1, "maxLength": REFERENCE_LENGTH_MAX},
+            ),
+        ]
+        | UnsetType
+    ) = field(default=UNSET, name="reference")
+    searched_metadata: (
+        Annotated[
+            dict[str, str],
+            Meta(
+                description=(
+                    "List only payments with all of these pairs. Each is a parameter of its own,"
+                    " named `metadata.<key>`, as in `metadata.type=payout`."
+                ),
+                extra_json_schema={"propertyNames": {"pattern": r"^metadata\."}},
+            ),
+        ]
+        | UnsetType
+    ) = field(default=UNSET, name="metadata")
+    is_rejected: (
+        Annotated[
+            Literal["completed", "rejected"],
+            Meta(description="List only payments with this outcome."),
+        ]
+        | UnsetType
+    ) = field(default=UNSET, name="status")
+    from_ms: (
+        Annotated[DateOrTimestamp, Meta(description="The first day (UTC) or instant.")] | UnsetType
+    ) = field(default=UNSET, name="from")
+    until_ms: (
+        Annotated[DateOrTimestamp, Meta(description="The last day (UTC) or instant.")] | UnsetType
+    ) = field(default=UNSET, name="until")
     limit: Annotated[PageLimit, Meta(description="Transfers per page.")] = PAGE_ENTRIES_DEFAULT
     before: _PageToken | UnsetType = field(default=UNSET, name="page_token")
     consistency: _Consistency = "linearizable"
@@ -273,11 +315,27 @@ def choose_coordination(values: Iterable[str], choices: Collection[Coordination]
 def split_query(query: str) -> Pairs:
     """Return the percent-decoded names and values of a raw query string.
 
-    `+` is not decoded as a space (RFC 3986), so a timestamp's UTC offset needs no escaping. Invalid
-    UTF-8 becomes U+FFFD, which no rule accepts.
+    `+` is not decoded as a space (RFC 3986), so a timestamp's UTC offset needs no escaping, except
+    in free text, where HTTP clients write a space that way. Invalid UTF-8 becomes U+FFFD. All
+    `metadata.<key>` become one value named `metadata`: a list of their keys and values.
     """
-    pairs = (part.partition("=") for part in query.split("&") if part)
-    return [(unquote(name), unquote(value)) for name, _, value in pairs]
+    pairs: Pairs = []
+    metadata = []
+    for part in filter(None, query.split("&")):
+        name, _, value = part.partition("=")
+        if (name := unquote(name)).startswith(_METADATA_PREFIX):
+            metadata.append((name.removeprefix(_METADATA_PREFIX), unquote_plus(value)))
+        else:
+            pairs.append((name, unquote_plus(value) if name == "reference" else unquote(value)))
+    return [*pairs, ("metadata", metadata)] if metadata else pairs
+
+
+def transfers_query(values: Values) -> TransfersQuery:
+    """Return the query for a page of transfers."""
+    fields = dict(values)
+    fields["transaction_id"] = fields["transaction_id"] or ""
+    memo = memo_of(fields.pop("searched_reference") or "", fields.pop("searched_metadata") or {})
+    return TransfersQuery(**fields, memo=memo)
 
 
 def entries_query(values: Values, owner: str | None) -> EntriesQuery:

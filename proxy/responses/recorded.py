@@ -14,6 +14,7 @@ from msgspec import Meta
 from contracts.coordination import COORDINATION_NAMES, Coordination, Step
 from contracts.messages.queries import (
     Pair,
+    Rank,
     StepRecord,
     TransferResponse,
     UnfinishedResponse,
@@ -273,12 +274,9 @@ def _unfinished(transfer: UnfinishedTransfer, partition: int, now_ms: int) -> Un
     }
 
 
-def transfer_list(found: Sequence[TransferResponse], limit: int) -> TransferPage:
-    """Describe a page of transfers."""
-    token = None
-    if len(found) == limit:
-        rank = found[-1].rank
-        token = f"{rank.at_ms}-{rank.partition}-{rank.sequence}"
+def transfer_list(found: Sequence[TransferResponse], before: Rank | None) -> TransferPage:
+    """Describe a page of transfers. The next one, if there is one, begins before a rank."""
+    token = None if before is None else f"{before.at_ms}-{before.partition}-{before.sequence}"
     return {"transfers": [_summary(each) for each in found], "next_page_token": token}
 
 

@@ -31,7 +31,7 @@ from contracts.postings import PostingColumn, batch_postings, net_changes, outbo
 from contracts.rejections import KEY_NOT_CONSUMED
 from infra.storage.checked_file import check_may_block
 from infra.storage.rows import Rows, Table
-from infra.storage.segments import index_range, sequences_in, sorted_index
+from infra.storage.segments import NO_KEYS, index_range, sequences_in, sorted_index
 from reader.core.fingerprints import (
     NO_RECORDS,
     KeyFingerprints,
@@ -40,7 +40,8 @@ from reader.core.fingerprints import (
     fingerprints_of,
     records_of,
 )
-from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, RejectionRow, TransferRow
+from reader.core.rows import HOLDS, NO_ACCOUNT, OUTCOMES, TERMS, RejectionRow, TransferRow
+from reader.core.terms import id_terms, memo_terms
 
 _HAS_ROW: Final = ~np.isin(np.arange(256), [DUPLICATE, DEFERRED, *KEY_NOT_CONSUMED])
 """Outcome code → whether that outcome produces a row."""
@@ -93,10 +94,11 @@ class ColumnarRows(ABC):
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
-        if key >= HOLDS and key != OUTCOMES:
+        if HOLDS <= key < TERMS and key != OUTCOMES:
             return []
         low, high = index_range(key, self.first_sequence, after, before)
-        return sequences_in(self._index, low, high, count, self.first_sequence)
+        entries = self._index if key < TERMS else self._term_index
+        return sequences_in(entries, low, high, count, self.first_sequence)
 
     @abstractmethod
     def find_keys(self, wanted: Mapping[bytes, IdempotencyKey]) -> dict[IdempotencyKey, int]:
@@ -107,6 +109,11 @@ class ColumnarRows(ABC):
         """The index entries as a segment has them, built by the first lookup."""
         check_may_block()
         return sorted_index(self.index(), self.first_sequence).data
+
+    @cached_property
+    def _term_index(self) -> memoryview:
+        """The same for the search terms, built by the first search."""
+        return sorted_index(self.terms(), self.first_sequence).data
 
     # --- flushing ---
 
@@ -132,6 +139,10 @@ class ColumnarRows(ABC):
     @abstractmethod
     def index(self) -> Numbers:
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
+
+    @abstractmethod
+    def terms(self) -> Numbers:
+        """Return the index entries of the search terms, in the same shape."""
 
     # --- rows ---
 
@@ -260,6 +271,16 @@ class DecidedRows(ColumnarRows):
         keys = np.concatenate([payers, payees, np.full(len(outcomes), OUTCOMES)])
         return np.stack([keys, self.first_sequence + np.concatenate([debited, credited, outcomes])])
 
+    def terms(self) -> Numbers:
+        """Return the index entries of the search terms, in the same shape."""
+        outcomes = np.flatnonzero(self._has_row)
+        sequences = self.first_sequence + outcomes
+        by_id = id_terms(self._fingerprints, self._transaction_ids.take(outcomes), sequences)
+        if self._memos is None:
+            return by_id
+        memos = self._memos.take(outcomes).tolist()
+        return np.concatenate([by_id, memo_terms(self._fingerprints, memos, sequences)], axis=1)
+
     # --- rows ---
 
     def _row(self, index: int) -> TransferRow | RejectionRow:
@@ -361,6 +382,10 @@ class ReceivedRows(ColumnarRows):
         """Return the index entries, shape (2, entries): row keys, then their sequences."""
         applied = np.flatnonzero(self._is_posted)
         return np.stack([self._payees.take(applied), self.first_sequence + applied])
+
+    def terms(self) -> Numbers:
+        """Return no entries: only the payer's partition lists a payment."""
+        return NO_KEYS
 
     def _columns(self) -> Sequence[NDArray[Any]]:
         batches, count = self._batches, len(self._payees)

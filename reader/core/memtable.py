@@ -10,15 +10,18 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
+from typing import cast
 
 import numpy as np
 
 from contracts.identifiers import IdempotencyKey
 from contracts.messages.batches import Numbers
 from infra.storage.rows import Rows
+from infra.storage.segments import index_range, sequences_in, sorted_index
 from reader.core.batch_rows import ColumnarRows
 from reader.core.fingerprints import KeyFingerprints, Records, records_of
-from reader.core.rows import AnyRow
+from reader.core.rows import OUTCOMES, TERMS, AnyRow, OutcomeRow
+from reader.core.terms import row_terms
 
 _sequence = attrgetter("sequence")
 _time = attrgetter("at_ms")
@@ -27,13 +30,15 @@ _time = attrgetter("at_ms")
 class EventRows:
     """Rows of single events, with the lookup interface of `infra.storage.segments.Segment`."""
 
-    __slots__ = ("_fingerprints", "_sequences", "rows", "sequence_by_key", "sequences_of")
+    __slots__ = ("_fingerprints", "_sequences", "_terms", "rows", "sequence_by_key", "sequences_of")
 
     def __init__(self, fingerprints: KeyFingerprints) -> None:
         self._fingerprints = fingerprints
         self.rows: list[AnyRow] = []
         self._sequences = array("q")
         """The rows' sequences, extended by `rows_at`. They are faster to search than the rows."""
+        self._terms = 0, np.empty(0, np.int64)
+        """How many outcomes a search has indexed so far, and their sorted index entries."""
         self.sequences_of: defaultdict[int, list[int]] = defaultdict(list)
         """Row key → sequences of its rows, ascending."""
         self.sequence_by_key: dict[IdempotencyKey, int] = {}
@@ -69,6 +74,9 @@ class EventRows:
 
     def sequences(self, key: int, after: int, before: int, count: int) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
+        if key >= TERMS:
+            low, high = index_range(key, self.first_sequence, after, before)
+            return sequences_in(self._term_index(), low, high, count, self.first_sequence)
         if not (found := self.sequences_of.get(key)):
             return []
         end = bisect_left(found, before)
@@ -79,6 +87,18 @@ class EventRows:
         return {
             key: self.sequence_by_key[key] for key in wanted.values() if key in self.sequence_by_key
         }
+
+    def _term_index(self) -> memoryview:
+        """Index the outcomes since the last search, so that projecting them need not."""
+        count, entries = self._terms
+        if added := self.sequences_of.get(OUTCOMES, [])[count:]:
+            new = sorted_index(self._terms_of(added), self.first_sequence)
+            entries = np.sort(np.concatenate([entries, new]), kind="stable")  # merges two runs
+            self._terms = count + len(added), entries
+        return entries.data
+
+    def _terms_of(self, outcomes: Sequence[int]) -> Numbers:
+        return row_terms(self._fingerprints, cast("list[OutcomeRow]", self.rows_at(outcomes)))
 
     # --- flushing ---
 
@@ -98,6 +118,10 @@ class EventRows:
         keys = np.fromiter(found, np.int64, len(found)).repeat(counts)
         every = chain.from_iterable(found.values())
         return np.stack([keys, np.fromiter(every, np.int64, len(keys))])
+
+    def terms(self) -> Numbers:
+        """Return the index entries of the search terms, in the same shape."""
+        return self._terms_of(self.sequences_of.get(OUTCOMES, []))
 
 
 AnyRows = EventRows | ColumnarRows

@@ -142,6 +142,10 @@ class Outboxes:
         """Return the sequences of all unsettled debits, in no particular order."""
         return np.frombuffer(b"".join(each.debits for each in self._outboxes.values()), np.int64)
 
+    def first_unsettled(self) -> dict[int, int]:
+        """Return the sequence of the oldest debit in each outbox that has one, by receiver."""
+        return {number: each.debits[0] for number, each in self._outboxes.items() if each.debits}
+
     def oldest_unsettled(self, limit: int) -> Iterator[int]:
         """Yield the sequences of at most `limit` unsettled debits, oldest first."""
         return islice(merge(*(outbox.debits for outbox in self._outboxes.values())), limit)

@@ -38,6 +38,8 @@ SETTLEMENTS: Final = OUTCOMES + 1
 """Plus a partition's number: the settlements of the outbox for it."""
 TOTALS: Final = OUTCOMES + (1 << 16)
 """Plus a currency's number: the timestamp rows that record its totals."""
+TERMS: Final = 1 << 30
+"""Plus a fingerprint: the rows under OUTCOMES that have a search term (`reader.core.terms`)."""
 
 NO_ACCOUNT: Final = -1
 """Number of an account that is in another partition, or was never opened."""
@@ -335,11 +337,11 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=11):
+class State(Struct, frozen=True, array_like=True, tag=12):
     """A projection's state, excluding its history.
 
-    Increase the tag when a field, a row or the encoding of rows changes, so that the stores of
-    other versions are rebuilt.
+    Increase the tag when a field, a row, its keys or the encoding of rows changes, so that the
+    stores of other versions are rebuilt.
     """
 
     cursor: Cursor

@@ -54,7 +54,7 @@ _FIRST_STRIDE: Final = 256
 """Events after a debit among which its settlement is looked for first."""
 
 
-_Part = AnyRows | Segment
+Part = AnyRows | Segment
 """Rows of consecutive events, in memory or in a file."""
 
 _R = TypeVar("_R", bound=Row)
@@ -78,6 +78,11 @@ class History:
             rows += len(self._files.segments)
         return rows
 
+    def parts(self) -> Iterator[Part]:
+        """Yield the parts, newest first. Rows that are flushed meanwhile may come twice."""
+        yield from self._memtable.parts
+        yield from reversed(self._files.segments)
+
     # --- entries ---
 
     def entries_before(self, account: int, sequence: int, limit: int) -> Iterator[EntryRow]:
@@ -86,7 +91,7 @@ class History:
         Rows are only read when they are needed, so a caller may stop early.
         """
         found = self._search(account, sequence, limit)
-        return chain.from_iterable(_rows_in(*each, entry_row_of) for each in found)
+        return chain.from_iterable(rows_in(*each, entry_row_of) for each in found)
 
     def entries_after(self, account: int, after: int, until: int, limit: int) -> Iterator[EntryRow]:
         """Yield the first `limit` of those rows in (after, until], oldest first.
@@ -201,9 +206,11 @@ class History:
         found = self._find_keys([credit_key(*key, step) for step in CREDIT_STEPS])
         return [self._step(sequence) for sequence in sorted(found.values())]
 
-    def outcomes_before(self, sequence: int, limit: int, skipped: Numbers) -> list[OutcomeRow]:
-        """Return the newest outcomes before a sequence, newest first, except for `skipped`."""
-        found = np.array(self._sequences(OUTCOMES, sequence, limit + len(skipped)), np.int64)
+    def outcomes_between(
+        self, after: int, before: int, limit: int, skipped: Numbers
+    ) -> list[OutcomeRow]:
+        """Return the newest outcomes in (after, before), newest first, except for `skipped`."""
+        found = np.array(self._sequences(OUTCOMES, before, limit + len(skipped), after), np.int64)
         wanted = found[~np.isin(found, skipped)][:limit].tolist()
         return cast("list[OutcomeRow]", [*self._rows(wanted[::-1], row_of)][::-1])
 
@@ -241,7 +248,7 @@ class History:
     def sequence_at(self, at_ms: int, tip: int) -> int:
         """Return the last sequence at or before a time, 0 if there is none."""
         later = tip + 1
-        for part in self._parts():
+        for part in self.parts():
             first = part.first_after(at_ms)
             if first is not None:
                 later = min(first, later)
@@ -266,7 +273,7 @@ class History:
     def _timestamp_row(self, sequence: int) -> TimestampRow:
         """Return the row that precedes the first event of a timestamp, given that event."""
         before_ms = self.time_of(sequence) - 1
-        for part in self._parts():
+        for part in self.parts():
             if part.first_sequence <= sequence and isinstance(part, EventRows | Segment):
                 found = part.row_after(before_ms)
                 row = found if found is None or isinstance(found, Row) else row_of(found)
@@ -274,19 +281,15 @@ class History:
                     return row
         raise CorruptFileError(f"the timestamp row of sequence {sequence} is missing")
 
-    def _parts(self) -> Iterator[_Part]:
-        yield from self._memtable.parts
-        yield from reversed(self._files.segments)
-
     def _sequences(self, key: int, before: int, count: int, after: int = 0) -> list[int]:
         """Return up to `count` sequences under `key` in (after, before), newest first."""
         return [each for _, found in self._search(key, before, count, after) for each in found]
 
     def _search(
         self, key: int, before: int, count: int, after: int = 0
-    ) -> Iterator[tuple[_Part, list[int]]]:
+    ) -> Iterator[tuple[Part, list[int]]]:
         """Yield the same as `_sequences` part by part, each part with its sequences."""
-        for part in self._parts():
+        for part in self.parts():
             first = part.first_sequence
             if first >= before:
                 continue
@@ -300,13 +303,13 @@ class History:
     def _rows(self, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterator[_R]:
         """Yield the rows with these ascending sequences, which come from an index."""
         found: list[Iterable[_R]] = []
-        parts = self._parts()
+        parts = self.parts()
         while sequences:
             if (part := next(parts, None)) is None:
                 raise CorruptFileError(f"no row with the sequence {sequences[-1]} is known")
             at = bisect_left(sequences, part.first_sequence)
             if at < len(sequences):
-                found.append(_rows_in(part, sequences[at:], decode))
+                found.append(rows_in(part, sequences[at:], decode))
                 sequences = sequences[:at]
         return chain.from_iterable(reversed(found))
 
@@ -351,7 +354,7 @@ class History:
         return dict(zip(fingerprints_of(sums), keys, strict=True))
 
 
-def _rows_in(part: _Part, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterable[_R]:
+def rows_in(part: Part, sequences: list[int], decode: Callable[[StoredRow], _R]) -> Iterable[_R]:
     """Return a part's rows with these sorted sequences. `decode` must know their kinds."""
     if isinstance(part, Segment):
         return map(decode, part.rows_at(sequences))
@@ -361,6 +364,7 @@ def _rows_in(part: _Part, sequences: list[int], decode: Callable[[StoredRow], _R
 def store(files: PartitionStore, parts: Sequence[AnyRows], chunks: Iterable[bytes]) -> None:
     """Flush memtable parts along with a snapshot. Raises the same as `PartitionStore.store`."""
     rows = [each for part in parts for each in part.stored_rows()]
-    index = np.concatenate([NO_KEYS, *(part.index() for part in parts)], axis=1)
+    entries = (each for part in parts for each in (part.index(), part.terms()))
+    index = np.concatenate([NO_KEYS, *entries], axis=1)
     records = np.concatenate([NO_RECORDS, *(part.records() for part in parts)])
     files.store(records, chunks, rows, index)

@@ -1,10 +1,11 @@
-"""Serves transfer queries: by idempotency key, the newest, the unfinished, and their steps.
+"""Serves transfer queries: by idempotency key, listings and searches, and the unfinished.
 
-The newest transfers are read in a lookup. A single transfer is read on the event loop, because its
+Listings and searches run as lookups. A single transfer is read on the event loop, because its
 response combines the history with the projection.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from functools import partial
 from itertools import accumulate, islice
 from operator import attrgetter
 
@@ -45,7 +46,26 @@ from reader.core.rows import (
 )
 from reader.queries.history import History
 from reader.queries.lookups import Lookup
+from reader.queries.search import SEARCH_ROWS_MAX, Search
 from reader.queries.transactions import transaction_response, unfinished_transaction
+
+
+class _Settlements:
+    """Finds the settlements of debits. Neighbours often share one, so it keeps the latest."""
+
+    def __init__(self, history: History, tip: int) -> None:
+        self.searches = 0
+        self._history = history
+        self._tip = tip
+        self._by_receiver: dict[int, SettlementRow] = {}
+
+    def of(self, debit: TransferRow) -> SettlementRow:
+        known = self._by_receiver.get(debit.receiver)
+        if known is None or not known.first_debit <= debit.sequence <= known.last_debit:
+            known = self._history.settlement_of(debit, self._tip)
+            self._by_receiver[debit.receiver] = known
+            self.searches += 1
+        return known
 
 
 class TransferQueryHandler:
@@ -148,17 +168,13 @@ class TransferQueryHandler:
 
     def _finished(self, rows: Iterable[OutcomeRow], tip: int) -> TransfersResponse:
         """Return the response for transfers that are finished at `tip`, without their steps."""
-        found: list[TransferResponse] = []
-        settlements: dict[int, SettlementRow] = {}  # by receiver: neighbours often share one
-        for row in rows:
-            if not (isinstance(row, TransferRow) and row.is_sent):
-                found.append(_outcome_response(row, self._partition, self._accounts))
-                continue
-            known = settlements.get(row.receiver)
-            if known is None or not known.first_debit <= row.sequence <= known.last_debit:
-                known = settlements[row.receiver] = self._history.settlement_of(row, tip)
-            found.append(replace(self._settled(row, known), steps=[]))
-        return TransfersResponse(found)
+        settlements = _Settlements(self._history, tip)
+        return TransfersResponse([self._listed(row, settlements) for row in rows])
+
+    def _listed(self, row: OutcomeRow, settlements: _Settlements) -> TransferResponse:
+        if isinstance(row, TransferRow) and row.is_sent:
+            return replace(self._settled(row, settlements.of(row)), steps=[])
+        return _outcome_response(row, self._partition, self._accounts)
 
     def _no_transfer(self, query: TransferQuery, missing: Missing) -> NotFound:
         is_early = query.at_ms is not None and query.at_ms >= self._projection.at_ms
@@ -192,15 +208,57 @@ class TransferQueryHandler:
         """Return the lookup of the newest transfers that have an outcome."""
         tip, at_ms = self._projection.cursor.tip.sequence, self._projection.at_ms
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+        if query.is_search:
+            first_unsettled = self._projection.outboxes.first_unsettled()
+            search = partial(self._search, replace(query, limit=limit), tip, at_ms, first_unsettled)
+            # At this cost it runs in a thread, where it may also index the memtable.
+            return Lookup(search, SEARCH_ROWS_MAX + self._history.search_rows)
         unsettled = self._projection.outboxes.unsettled()
 
         def lookup() -> Response:
-            before = tip + 1 if query.before is None else self._until(query.before, tip, at_ms)
-            rows = self._history.outcomes_before(before, limit, unsettled)
+            rows = self._history.outcomes_between(*self._range(query, tip, at_ms), limit, unsettled)
             count = sum(size <= PAGE_ENTRIES_MAX for size in accumulate(map(_size, rows)))
-            return replace(self._finished(rows[:count], tip), is_truncated=count < len(rows))
+            page = self._finished(rows[:count], tip)
+            return replace(page, stopped_at=page.transfers[-1].rank) if count < len(rows) else page
 
         return Lookup(lookup, limit + self._history.search_rows)
+
+    def _search(
+        self, query: TransfersQuery, tip: int, tip_ms: int, first_unsettled: Mapping[int, int]
+    ) -> TransfersResponse:
+        history, fingerprints = self._history, self._projection.memtable.fingerprints
+        search = Search(query, fingerprints, *self._range(query, tip, tip_ms))
+        settlements, search_rows = _Settlements(history, tip), history.search_rows
+        found, size = list[TransferResponse](), 0
+        for row in search.rows(history):
+            receiver = row.receiver if isinstance(row, TransferRow) and row.is_sent else -1
+            if row.sequence >= first_unsettled.get(receiver, tip + 1):
+                continue
+            searches = settlements.searches
+            transfer = self._listed(row, settlements)
+            search.rows_left -= (settlements.searches - searches) * search_rows
+            if query.is_rejected not in {None, transfer.rejection is not None}:
+                continue
+            if (size := size + _size(row)) > PAGE_ENTRIES_MAX:
+                return TransfersResponse(found, found[-1].rank)
+            found.append(transfer)
+            if len(found) == query.limit:
+                return TransfersResponse(found)
+        if search.is_complete:
+            return TransfersResponse(found)
+        stopped_at = Rank(history.time_of(search.before), self._partition, search.before)
+        return TransfersResponse(found, stopped_at)
+
+    def _range(self, query: TransfersQuery, tip: int, tip_ms: int) -> tuple[int, int]:
+        """Return the sequences between which a query's transfers are. Both are excluded."""
+        after, before = 0, tip + 1
+        if query.before is not None:
+            before = self._until(query.before, tip, tip_ms)
+        if query.until_ms is not None:
+            before = min(before, self._history.sequence_at(query.until_ms, tip) + 1)
+        if query.from_ms is not None:
+            after = self._history.sequence_at(query.from_ms - 1, tip)
+        return after, before
 
     def _until(self, rank: Rank, tip: int, tip_ms: int) -> int:
         """Return the first sequence of this partition that does not come before a rank."""

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
+from contracts.memos import metadata_of, reference_of
 from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus
 from contracts.messages.events import (
@@ -533,6 +534,7 @@ class Books:
         listed = [self._listed(*name, fact) for name, fact in found if fact is not None]
         if query.before is not None:
             listed = [each for each in listed if each.rank < query.before]
+        listed = [each for each in listed if is_selected(each, query)]
         listed.sort(key=lambda transfer: transfer.rank, reverse=True)
         return TransfersResponse(listed[: query.limit])
 
@@ -594,3 +596,18 @@ class Books:
             at_ms=fact.at_ms,
             reason=getattr(event, "reason", None),
         )
+
+
+def is_selected(transfer: TransferResponse, query: TransfersQuery) -> bool:
+    """Return whether a transfer passes the filters of a listing."""
+    legs = transfer.transaction.transfers if transfer.transaction else [transfer]
+    references = {reference_of(each.memo) for each in legs}
+    metadata = metadata_of(transfer.memo)
+    return (
+        query.transaction_id in {"", transfer.transaction_id}
+        and reference_of(query.memo) in {"", *references}
+        and all(metadata.get(key) == value for key, value in metadata_of(query.memo).items())
+        and query.is_rejected in {None, transfer.rejection is not None}
+        and (query.from_ms is None or query.from_ms <= transfer.rank.at_ms)
+        and (query.until_ms is None or transfer.rank.at_ms <= query.until_ms)
+    )

@@ -166,7 +166,7 @@ async def test_large_transactions_are_split_between_responses_only_as_a_whole(
         page = await reader.query(StatementQuery("anna", 0, writer.tip.sequence))
         gateway = Gateway(reader.client, "proxy", SlotMap(1))
         async with running(gateway.run()), asyncio.timeout(60):
-            listed = await gateway.transfers(TransfersQuery(count - 1))
+            listed, _ = await gateway.transfers(TransfersQuery(count - 1))
     assert isinstance(page, EntriesResponse)
     assert len(page.entries) == PAGE_ENTRIES_MAX - PAGE_ENTRIES_MAX % TRANSACTION_TRANSFERS_MAX
     assert listed == writer.books.transfers(TransfersQuery(count - 1)).transfers

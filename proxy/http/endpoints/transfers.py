@@ -13,7 +13,6 @@ from contracts.messages.queries import (
     StepRecord,
     TransferQuery,
     TransferResponse,
-    TransfersQuery,
 )
 from proxy import problems
 from proxy.access.authorization import check_payment, check_reads_all
@@ -38,6 +37,7 @@ from proxy.requests.parameters import (
     TransferParameters,
     TransfersParameters,
     choose_coordination,
+    transfers_query,
 )
 from proxy.requests.schemas import TransferRequest
 from proxy.requests.transactions import (
@@ -132,14 +132,17 @@ async def transfer_batch(app: App, request: Request) -> WholeResponse:
 
 
 async def transfers(app: App, request: Request) -> WholeResponse:
-    """List the transfers of all accounts, newest first.
+    """List or search the transfers of all accounts, newest first.
 
     Returns completed and rejected transfers. With choreography, a transfer appears once it has its
     outcome, at the position of its debit. Requires the `every-account` scope.
+
+    A payment must pass all filters, and each is an exact match. The work for a search is bounded,
+    so a page may be short or empty: continue until `next_page_token` is null.
     """
     check_reads_all(request.identity)
-    query = TransfersQuery(**request.values)
-    return json_response(200, transfer_list(await app.gateway.transfers(query), query.limit))
+    query = transfers_query(request.values)
+    return json_response(200, transfer_list(*await app.gateway.transfers(query)))
 
 
 async def recorded_transfer(app: App, request: Request) -> WholeResponse:

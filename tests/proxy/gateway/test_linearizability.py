@@ -60,7 +60,8 @@ async def statement(gateway: Gateway, consistency: Consistency) -> int:
 
 
 async def transfer_listing(gateway: Gateway, consistency: Consistency) -> int:
-    return len(await gateway.transfers(TransfersQuery(TRANSFERS, consistency=consistency)))
+    found, _ = await gateway.transfers(TransfersQuery(TRANSFERS, consistency=consistency))
+    return len(found)
 
 
 async def transfer_records(gateway: Gateway, consistency: Consistency) -> int:

@@ -46,11 +46,9 @@ async def listed_accounts(gateway: Gateway, owner: str | None = None) -> dict[st
 
 
 async def listed_transfers(gateway: Gateway) -> list[TransferResponse]:
-    found: list[TransferResponse] = []
-    while len(found) % PAGE == 0:
-        page = await gateway.transfers(TransfersQuery(PAGE, found[-1].rank if found else None))
-        if not page:
-            break
+    found, before = await gateway.transfers(TransfersQuery(PAGE))
+    while before:
+        page, before = await gateway.transfers(TransfersQuery(PAGE, before))
         found += page
     return found
 

@@ -176,6 +176,41 @@ async def test_transfers_of_all_partitions_are_listed_newest_first(open_wallet: 
         assert (newest.pop("code"), newest.pop("transfers")) == (None, None)
         assert newest == {name: recorded["body"][name] for name in newest}
         assert newest["reference"] == "Order: 4"
+        for search in ("reference=Order:+4", "transaction_id=t4&status=completed"):
+            (page,) = await pages(wallet, f"/wallet/transfers?{search}", "transfers")
+            assert [each["transaction_id"] for each in page] == ["t4"]
+
+
+async def test_a_search_misses_nothing_when_partitions_stop_early_at_different_points(
+    open_wallet: Any,
+) -> None:
+    async with open_wallet(partition_count=3) as wallet:
+        by_partition = {wallet.gateway.slots.partition_of(f"a{n}"): f"a{n}" for n in range(12)}
+        payers, rejected = [*by_partition.values()], []
+        for name in (*payers, "shop"):
+            await wallet.open(name, overdraft="1000")
+        for number in range(4):  # the first two payers have more than one request may examine
+            lines = [
+                {
+                    "from_account_id": payer,
+                    "to_account_id": "shop",
+                    "amount": "0.01" if line % 500 else "9999",
+                    "currency": "USD",
+                    "transaction_id": f"{payer}-{number}-{line}",
+                }
+                for payer, count in zip(payers, (2_500, 1_200, 10), strict=True)
+                for line in range(count)
+            ]
+            rejected += [each["transaction_id"] for each in lines if each["amount"] == "9999"]
+            wallet.time.passed_ms += 1_000
+            async with wallet.client.post("/wallet/transfers", json=lines) as response:
+                assert response.status == 200
+        found = await pages(wallet, "/wallet/transfers?status=rejected&limit=500", "transfers")
+    listed = [each for page in found for each in page]
+    assert len(found) > 2
+    assert sorted(each["transaction_id"] for each in listed) == sorted(rejected)
+    ranks = [(each["at"], each["partition"], each["sequence"]) for each in listed]
+    assert ranks == sorted(ranks, reverse=True)
 
 
 async def test_a_statement_between_two_times_has_only_their_entries(wallet: Wallet) -> None:

@@ -2,41 +2,45 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 from msgspec import Struct
 
+from contracts.memos import memo_of
 from contracts.messages.queries import (
     AccountQuery,
     AccountsQuery,
     EntriesQuery,
     Rank,
     TransferQuery,
+    TransfersQuery,
 )
 from proxy.requests.parameters import (
     AccountParameters,
     AccountsParameters,
     EntriesParameters,
     NoParameters,
-    Pairs,
     TransferParameters,
     TransfersParameters,
     UnfinishedParameters,
     accounts_query,
     entries_query,
     split_query,
+    transfers_query,
 )
 from proxy.requests.validation import Values, validate
 
 ANN = [("account_id", "ann")]
 
 
-def valid(schema: type[Struct], pairs: Pairs) -> Values:
+def valid(schema: type[Struct], pairs: Sequence[tuple[str, object]]) -> Values:
     values, errors = validate(schema, pairs)
     assert errors == []
     return values
 
 
-def errors_of(schema: type[Struct], pairs: Pairs) -> list[tuple[str, str]]:
+def errors_of(schema: type[Struct], pairs: Sequence[tuple[str, object]]) -> list[tuple[str, str]]:
     return [(error["field"], error["code"]) for error in validate(schema, pairs)[1]]
 
 
@@ -155,11 +159,37 @@ def test_accounts_are_paginated(query: str, owner: str | None, expected: Account
 
 def test_transfers_are_paginated() -> None:
     query = split_query("limit=1&page_token=1700000000-3-77")
-    assert valid(TransfersParameters, query) == {
-        "limit": 1,
-        "before": Rank(1_700_000_000, 3, 77),
-        "consistency": "linearizable",
-    }
+    expected = TransfersQuery(1, Rank(1_700_000_000, 3, 77))
+    assert transfers_query(valid(TransfersParameters, query)) == expected
+
+
+def test_transfers_are_searched() -> None:
+    query = split_query(
+        "limit=1&metadata.b=1%2B1+%C3%A9&reference=Order+7&metadata%2Ea=x%3Dy&transaction_id=t"
+        "&status=completed&from=1970-01-01T01:00:01+01:00&until=1970-01-01"
+    )
+    memo = memo_of("Order 7", {"a": "x=y", "b": "1+1 é"})
+    assert transfers_query(valid(TransfersParameters, query)) == TransfersQuery(
+        1, from_ms=1_000, until_ms=86_399_999, transaction_id="t", memo=memo, is_rejected=False
+    )
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "reference=",
+        "reference=a%1Eb",
+        "status=pending",
+        "metadata=a",
+        "metadata.=a",
+        "metadata.a=",
+        "metadata.a=b%1Ec",
+        "metadata.a=1&metadata.a=2",
+    ],
+)
+def test_a_bad_filter_of_transfers_is_rejected(query: str) -> None:
+    ((field, _),) = errors_of(TransfersParameters, split_query(query))
+    assert query.startswith(field)
 
 
 @pytest.mark.parametrize("token", ["", "1", "1-2", "1-2-3-4", "1-2-x", "1--3", f"1-2-{2**63}"])

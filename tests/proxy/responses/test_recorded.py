@@ -75,7 +75,7 @@ def test_a_completed_transfer_says_since_when_the_payee_has_the_amount(step: Ste
 
 def test_a_transfer_through_an_outbox_is_listed_at_its_debit() -> None:
     response = replace(respond([]), debit=Rank(1_000, 2, 9), to_sequence=71)
-    shown, page = transfer_record(response, (), 1), transfer_list([response], limit=1)
+    shown, page = transfer_record(response, (), 1), transfer_list([response], response.rank)
     assert shown["status"] == "completed"
     assert (shown["to_sequence"], shown["completed_at"][-7:]) == (71, "04.000Z")
     assert (page["transfers"][0]["at"][-7:], page["next_page_token"]) == ("01.000Z", "1000-2-9")

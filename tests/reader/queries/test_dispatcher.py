@@ -60,6 +60,7 @@ from tests.reader.histories import (
     HOLD_IDS,
     LINKED_IDS,
     OWNERS,
+    REFERENCES,
     TRANSACTION_IDS,
     busy_writer,
     issuer_and_anna,
@@ -264,9 +265,15 @@ def _everything(writer: Writer) -> list[Query]:
     for at_ms in {fact.at_ms for fact in writer.facts}:
         batches += [TransfersQuery(500, Rank(at_ms, partition, 0)) for partition in (-1, 1)]
         batches += [
+            TransfersQuery(500, from_ms=at_ms, until_ms=at_ms + 1),
+            TransfersQuery(3, until_ms=at_ms, memo=REFERENCES[-1]),
+            TransfersQuery(500, from_ms=at_ms, is_rejected=at_ms % 2 == 0),
+        ]
+        batches += [
             EntriesQuery("anna", 500, from_ms=at_ms),
             EntriesQuery("anna", 500, at_ms=at_ms),
         ]
+    batches += [TransfersQuery(9, transaction_id=each) for each in (*TRANSACTION_IDS, *LINKED_IDS)]
     linked = [(payer, each) for payer in (*ACCOUNT_IDS, *FAR_IDS) for each in LINKED_IDS]
     batches.append(OutcomesQuery(linked))
     for owner in (None, *OWNERS):
