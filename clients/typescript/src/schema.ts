@@ -200,9 +200,12 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * List the transfers of all accounts, newest first
+         * List or search the transfers of all accounts, newest first
          * @description Returns completed and rejected transfers. With choreography, a transfer appears once it has its
          *     outcome, at the position of its debit. Requires the `every-account` scope.
+         *
+         *     A payment must pass all filters, and each is an exact match. The work for a search is bounded,
+         *     so a page may be short or empty: continue until `next_page_token` is null.
          */
         get: operations["list_transfers"];
         put?: never;
@@ -3292,6 +3295,20 @@ export interface operations {
     list_transfers: {
         parameters: {
             query?: {
+                /** @description List only payments with this id. */
+                transaction_id?: string;
+                /** @description List only payments in which a transfer has exactly this reference. */
+                reference?: string;
+                /** @description List only payments with all of these pairs. Each is a parameter of its own, named `metadata.<key>`, as in `metadata.type=payout`. */
+                metadata?: {
+                    [key: string]: string;
+                };
+                /** @description List only payments with this outcome. */
+                status?: "completed" | "rejected";
+                /** @description The first day (UTC) or instant. */
+                from?: string | unknown | unknown;
+                /** @description The last day (UTC) or instant. */
+                until?: string | unknown | unknown;
                 /** @description Transfers per page. */
                 limit?: number;
                 /** @description `next_page_token` of the previous page. */
