@@ -1,6 +1,6 @@
 """Nightly payout: pay out whatever a seller has available, once for each day.
 
-Start a wallet (`make up`), then run this file. EWALLET_URL names a wallet elsewhere.
+Start a wallet (`make up`), then run this file. For another one, set EWALLET_URL and EWALLET_KEY.
 """
 
 import os
@@ -38,5 +38,6 @@ def main(wallet: WalletClient) -> None:
 
 
 if __name__ == "__main__":
-    with WalletClient(os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")) as client:
+    url = os.environ.get("EWALLET_URL", "http://127.0.0.1:8080")
+    with WalletClient(url, key=os.environ.get("EWALLET_KEY")) as client:
         main(client)

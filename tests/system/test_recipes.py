@@ -59,6 +59,11 @@ def test_a_recipe_moves_the_money_that_it_promises_once(
         assert capsys.readouterr().out.splitlines() == OUTPUTS[name]
 
 
+@pytest.mark.parametrize("name", OUTPUTS)
+def test_a_recipe_sends_the_key_from_the_environment(name: str) -> None:
+    assert 'key=os.environ.get("EWALLET_KEY")' in (RECIPES / f"{name}.py").read_text()
+
+
 def test_the_guide_quotes_every_recipe_verbatim() -> None:
     guide = (ROOT / "docs" / "guide" / "recipes.md").read_text()
     quotes = dict(re.findall(r"(?s)recipes/(\w+)\.py\)\n\n```python\n(.*?)```", guide))
