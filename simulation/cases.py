@@ -1,14 +1,11 @@
 """Coverage targets: hard cases that a long series, or even every run, must reach."""
 
-from collections import Counter
 from typing import Final
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
+from contracts.messages.commands import Period
 from contracts.protocols import PROTOCOLS
 from contracts.rejections import Rejection
-from simulation.processes import WriterProcess
-from writer.core.accounts.idempotency import IdempotencyStore
-from writer.core.coordination.coordinator import Coordinator
 
 EMPTY_CANCEL: Final = "empty cancel"
 SUSPENDED_TRY: Final = "suspended try"
@@ -51,12 +48,33 @@ HOLD_REPEATED: Final = "closed hold placed again"
 PAGE_WITHIN_EVENT: Final = "page of a statement ends within an event"
 RESUMED_WITHIN_EVENT: Final = "watcher left within an event"
 
+REFUND_RELEASED: Final = "reserved refund released"
+REFUND_OF_SEVERAL_PAYERS: Final = "refund with several payers completed"
+REFUNDED_ABOVE_MAXIMUM: Final = "refund above a maximum balance"
+RETURNED_ABOVE_MAXIMUM: Final = "failed payment returned above a maximum balance"
+RETURNED_TO_OLD_WINDOW: Final = "allowance returned to an earlier window"
+LIMITED_WHILE_IN_TRANSIT: Final = "payer limited while allowance could come back"
+LIMITS_CHANGED_IN_FLIGHT: Final = "limits changed with a debit in flight"
+FORCED_BELOW_LIMIT: Final = "debit forced below the overdraft limit"
+FORCED_WHILE_FROZEN: Final = "debit forced from a frozen account"
+UP_TO_FUNDS: Final = "up-to transfer reduced to the funds"
+UP_TO_LIMIT: Final = "up-to transfer reduced to the allowance"
+UP_TO_RETRIED: Final = "reduced up-to transfer retried"
+HOLD_REPLACED: Final = "hold placed with the funds of the one that it replaces"
+
+LIMITS: Final = (Rejection.SPENDING_LIMIT_EXCEEDED, Rejection.MAX_BALANCE_EXCEEDED)
+OF_REFUNDS: Final = (Rejection.ORIGINAL_NOT_FOUND, Rejection.REFUND_EXCEEDED)
 HOLD_CLOSED: Final = (Rejection.HOLD_CAPTURED, Rejection.HOLD_VOIDED, Rejection.HOLD_EXPIRED)
 
 
-def lost_race(loser: str, reason: Rejection) -> str:
-    """Return the name of the case in which a "capture" or a "void" comes too late for a hold."""
-    return f"{loser} rejected: {reason.name.lower()}"
+def rejected(request: str, reason: Rejection) -> str:
+    """Return the name of the case in which a kind of request, such as a "void", is rejected."""
+    return f"{request} rejected: {reason.name.lower()}"
+
+
+def in_flight_across(period: Period) -> str:
+    """Return the name of the case in which a limited debit outlasts its window."""
+    return f"payment or hold open at the end of a {period.name.lower()}"
 
 
 def death(protocol: Coordination, stage: str) -> str:
@@ -122,32 +140,32 @@ REQUIRED: Final = (
     HOLD_REPEATED,
     PAGE_WITHIN_EVENT,
     RESUMED_WITHIN_EVENT,
+    REFUND_RELEASED,
+    REFUND_OF_SEVERAL_PAYERS,
+    REFUNDED_ABOVE_MAXIMUM,
+    RETURNED_ABOVE_MAXIMUM,
+    RETURNED_TO_OLD_WINDOW,
+    LIMITED_WHILE_IN_TRANSIT,
+    LIMITS_CHANGED_IN_FLIGHT,
+    FORCED_BELOW_LIMIT,
+    FORCED_WHILE_FROZEN,
+    UP_TO_FUNDS,
+    UP_TO_LIMIT,
+    UP_TO_RETRIED,
+    HOLD_REPLACED,
+    *map(in_flight_across, Period),
+    *(rejected("transfer", reason) for reason in LIMITS),
+    *(rejected("transaction", reason) for reason in (*LIMITS, *OF_REFUNDS)),
+    rejected("hold", Rejection.SPENDING_LIMIT_EXCEEDED),
+    rejected("replacement", Rejection.HOLD_VOIDED),
     *(
         frame_fault(kind, fault)
         for kind in ("query", "response")
         for fault in ("lost", "duplicated", "late")
     ),
-    *(lost_race("capture", reason) for reason in HOLD_CLOSED),
-    lost_race("void", Rejection.HOLD_CAPTURED),
-    lost_race("void", Rejection.HOLD_EXPIRED),
+    *(rejected("capture", reason) for reason in HOLD_CLOSED),
+    rejected("void", Rejection.HOLD_CAPTURED),
+    rejected("void", Rejection.HOLD_EXPIRED),
     *(death(protocol, stage) for protocol, table in PROTOCOLS.items() for stage in table.stages),
 )
 """Cases that a long series of runs must reach."""
-
-
-def note_death(writer: WriterProcess, cases: Counter[str]) -> None:
-    """Count the stages in which a coordinator dies, and how each partition had recovered."""
-    for led in writer.led:
-        cases[RECOVERED] += led.snapshots.restored_sequence > 0
-        cases[WHOLE_JOURNAL] += led.snapshots.restored_sequence == 0 and writer.starts > 1
-    for leader in writer.leaders:
-        if isinstance(leader.machine.rules, Coordinator):
-            running = leader.machine.rules.running.values()
-            cases.update({death(each.coordination, each.phase.stage) for each in running})
-
-
-def note_old_ids(outcomes: IdempotencyStore, cases: Counter[str]) -> None:
-    """Count the last lookup if it found an idempotency key that is no longer in a memtable."""
-    found = [name for name, record in outcomes.known.items() if record]
-    new = outcomes.memtable.find(found) | outcomes.flushing.find(found)
-    cases[OLD_ID] += len(new) < len(found)

@@ -112,6 +112,7 @@ class _Run:
         logging.getLogger().addHandler(self._handler)
         world.listeners.insert(0, self._guarded(self._auditor.take))
         world.on_violation = self._violate
+        self._clients.on_request = self._responses.expect
         self._clients.on_response = self._guarded(self._responses.take)
         loop.set_exception_handler(self._note_unhandled)
 

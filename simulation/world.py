@@ -28,7 +28,7 @@ from infra.runtime.process import FatalError, TransientError, causes
 from simulation.audit.books import InvariantError
 from simulation.broker.broker import MemoryServer
 from simulation.broker.jetstream import Stream
-from simulation.cases import ARCHIVE_READ, REQUIRED_PER_RUN, note_death, note_old_ids
+from simulation.cases import ARCHIVE_READ, OLD_ID, RECOVERED, REQUIRED_PER_RUN, WHOLE_JOURNAL, death
 from simulation.checks.history import damage
 from simulation.loop import VirtualLoop
 from simulation.network_model import SeededNetworkModel
@@ -41,8 +41,13 @@ from simulation.processes import (
 )
 from simulation.threads import Threads
 from simulation.trace import Trace
+from writer.core.accounts.idempotency import IdempotencyStore
+from writer.core.coordination.coordinator import Coordinator
 
-_START_MS: Final = 1_700_000_000_000
+_MIDDAY_MS: Final = 1_699_963_200_000
+_MIDNIGHTS_MS: Final = (1_700_006_400_000, 1_704_067_200_000, 1_709_251_200_000)
+"""The ends of 14 November 2023, 31 December 2023 and 29 February 2024, in UTC."""
+_MIDNIGHTS_SHARE: Final = 0.7
 _LAYOUTS: Final = (
     ((0, 1, 2, 3, COORDINATOR),),
     ((0, 1), (2, 3, COORDINATOR)),
@@ -98,6 +103,11 @@ class World:
         """Hard cases that were reached."""
         self.trace = Trace(loop.time)
         loop.do = Threads(self.crash, self.cases, Random(f"{seed} deaths")).do
+        calendar = Random(f"{seed} calendar")
+        self.crosses_midnight = calendar.random() < _MIDNIGHTS_SHARE
+        """Whether the run starts at most half a minute before the end of a UTC day."""
+        before_midnight_ms = calendar.choice(_MIDNIGHTS_MS) - calendar.randint(5_000, 30_000)
+        self._start_ms = before_midnight_ms if self.crosses_midnight else _MIDDAY_MS
         self.clock_skew_s = 0.0
         self.jumped_forward_s = 0.0
         """The sum of the wall clock's forward jumps."""
@@ -192,7 +202,7 @@ class World:
             self.faults[f"{process.role} crashed"] += 1
             self.trace.record(f"crash of {process.name}")
             if isinstance(process, WriterProcess):
-                note_death(process, self.cases)
+                _note_death(process, self.cases)
             process.crash()
             self._start_later(process)
 
@@ -370,7 +380,7 @@ class World:
         return self._now_ns() + skew_ms * 1_000_000
 
     def _now_ns(self) -> int:
-        return _START_MS * 1_000_000 + int((self.now_s() + self.clock_skew_s) * 1e9)
+        return self._start_ms * 1_000_000 + int((self.now_s() + self.clock_skew_s) * 1e9)
 
     def _note_stored(self, stream: Stream, message: StoredMessage) -> None:
         if not stream.subjects:
@@ -379,6 +389,24 @@ class World:
         for writer in self.writers:
             for leader in writer.leaders:
                 if journal_stream(leader.partition) == stream.name:
-                    note_old_ids(leader.machine.rules.outcomes, self.cases)
+                    _note_old_ids(leader.machine.rules.outcomes, self.cases)
         for listener in self.listeners:
             listener(appended)
+
+
+def _note_death(writer: WriterProcess, cases: Counter[str]) -> None:
+    """Count the stages in which a coordinator dies, and how each partition had recovered."""
+    for led in writer.led:
+        cases[RECOVERED] += led.snapshots.restored_sequence > 0
+        cases[WHOLE_JOURNAL] += led.snapshots.restored_sequence == 0 and writer.starts > 1
+    for leader in writer.leaders:
+        if isinstance(leader.machine.rules, Coordinator):
+            running = leader.machine.rules.running.values()
+            cases.update({death(each.coordination, each.phase.stage) for each in running})
+
+
+def _note_old_ids(outcomes: IdempotencyStore, cases: Counter[str]) -> None:
+    """Count the last lookup if it found an idempotency key that is no longer in a memtable."""
+    found = [name for name, record in outcomes.known.items() if record]
+    new = outcomes.memtable.find(found) | outcomes.flushing.find(found)
+    cases[OLD_ID] += len(new) < len(found)

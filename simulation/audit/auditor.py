@@ -83,8 +83,8 @@ from simulation.audit.holds import Holds
 from simulation.audit.journals import Journal, Position
 from simulation.audit.lifecycles import CONFIRMS
 from simulation.audit.outboxes import Outboxes
-from simulation.audit.phantoms import Phantoms, hold_name
-from simulation.audit.records import Account, AccountSettings, Content
+from simulation.audit.phantoms import Phantoms
+from simulation.audit.records import Account, AccountSettings, Content, hold_name
 from simulation.audit.transactions import Transactions
 from simulation.cases import (
     COLUMNS_RECEIVED,
@@ -92,6 +92,7 @@ from simulation.cases import (
     FORBIDDEN,
     FORMER_OWNER,
     KEY_OF_TRANSACTION,
+    LIMITS_CHANGED_IN_FLIGHT,
     ROW_DEFERRED,
     SETTINGS_CHANGED,
     STALE_FRAME,
@@ -113,7 +114,7 @@ class Auditor:
     """Consumes every stored message. Raises InvariantError on a violation."""
 
     def __init__(self, slots: SlotMap, cases: Counter[str], outbox_capacity: int) -> None:
-        self.books = Books()
+        self.books = Books(cases)
         self.cases = cases
         self.journals = {
             partition: Journal(partition) for partition in all_partitions(slots.partition_count)
@@ -127,7 +128,7 @@ class Auditor:
         self.phantoms = Phantoms(self.books, cases)
         self._slots = slots
         coordinations = Coordinations(self.books, cases)
-        self._branches = Branches(self.books, coordinations, slots, cases)
+        self._branches = Branches(self.books, coordinations, self.phantoms, slots, cases)
         self._outboxes = Outboxes(self.books, self._branches, self.journals, slots, cases)
         self._outboxes.capacity = outbox_capacity
         self._commands: dict[tuple[str, int], Command] = {}
@@ -290,11 +291,13 @@ class Auditor:
     def _opening(self, command: OpenAccount, event: Event, position: Position) -> None:
         known = self.books.accounts.get(command.account_id)
         limit_minor, owner = command.overdraft_limit_minor, command.owner
-        opened = AccountOpened(command.account_id, command.currency, limit_minor, owner)
+        opened = AccountOpened(
+            command.account_id, command.currency, limit_minor, owner, command.limits
+        )
         expected: Event
         if known is None:
             expected = opened
-            settings = AccountSettings(position.sequence, owner, limit_minor)
+            settings = AccountSettings(position.sequence, owner, limit_minor, limits=command.limits)
             self.books.accounts[command.account_id] = Account(opened, position.at_ms, [settings])
             self.books.accounts[command.account_id].note_funds(position.sequence)
         elif known.opened == opened:
@@ -304,7 +307,7 @@ class Auditor:
         compare(event, expected)
 
     def _change(self, command: ChangeAccount, event: Event, position: Position) -> None:
-        reason = self.books.rejection_to_change(command)
+        reason = self.books.rejection_to_change(command, position.at_ms)
         if reason is not Rejection.ACCOUNT_NOT_OWNED:  # non-owners are rejected without the lock
             self._check_unlocked(command.account_id)
         if reason is not None:
@@ -315,15 +318,20 @@ class Auditor:
         owner, limit_minor, status = command.applied_to(
             known.owner, known.limit_minor, known.status
         )
-        compare(event, AccountChanged(command.account_id, owner, limit_minor, status))
-        account.history.append(AccountSettings(position.sequence, owner, limit_minor, status))
+        limits = known.limits if command.limits is None else command.limits
+        compare(event, AccountChanged(command.account_id, owner, limit_minor, status, limits))
+        account.history.append(
+            AccountSettings(position.sequence, owner, limit_minor, status, limits)
+        )
         account.note_funds(position.sequence)
         self.cases[SETTINGS_CHANGED] += 1
+        self.cases[LIMITS_CHANGED_IN_FLIGHT] += limits != known.limits and bool(account.undecided)
 
     def _transfer(self, command: TransferCommand, event: Event, position: Position) -> None:
         if isinstance(event, TransferDeferred):
             return
-        expected, content = self._expected(command), content_of(command)
+        given = event.reason if isinstance(event, TransferRejected) else None
+        expected, content = self._expected(command, position.at_ms, given), content_of(command)
         compare(event, expected)
         if isinstance(expected, TransferCompleted):
             self._branches.complete(content, position)
@@ -334,7 +342,7 @@ class Auditor:
         elif isinstance(expected, TransferRejected) and expected.reason not in KEY_NOT_CONSUMED:
             self._branches.reject(content, expected.reason, position)
 
-    def _expected(self, command: TransferCommand) -> Event:
+    def _expected(self, command: TransferCommand, at_ms: int, given: Rejection | None) -> Event:
         """Return the event that a transfer must cause, according to the books."""
         content = content_of(command)
         key = content[0], content[4]
@@ -354,12 +362,14 @@ class Auditor:
             return TransferAwaited(content[0], content[4])
         if self._is_here(content):
             self._check_unlocked(content[0], content[1])
-            reason = self.books.rejection(content, payer=True, payee=True)
+            reason = self.books.rejection(content, at_ms, given, payer=True, payee=True)
             return _rejected(content, reason) if reason else TransferCompleted(*content)
-        return self._expected_start(content, command.coordination)
+        reason = self.books.rejection(content, at_ms, given, payer=True, payee=False)
+        return self._expected_start(content, command.coordination, reason)
 
-    def _expected_start(self, content: Content, protocol: Coordination) -> Event:
-        reason = self.books.rejection(content, payer=True, payee=False)
+    def _expected_start(
+        self, content: Content, protocol: Coordination, reason: Rejection | None
+    ) -> Event:
         if protocol is Coordination.CHOREOGRAPHY:
             self._check_unlocked(content[0])
         if reason is not None:

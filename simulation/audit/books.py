@@ -14,16 +14,22 @@ from contracts.messages.commands import AccountStatus, Caller, ChangeAccount
 from contracts.messages.events import Event
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
-from simulation.audit.lifecycles import MAY_COME_BACK, Effect
+from simulation.audit.lifecycles import MAY_COME_BACK, PROMISED, SPENT, Effect
 from simulation.audit.records import (
+    SHORTFALLS,
     Account,
     Claim,
     Content,
     Hold,
     Line,
+    Need,
+    Spending,
     Transaction,
     Transfer,
+    hold_name,
+    window_of,
 )
+from simulation.cases import RETURNED_ABOVE_MAXIMUM, RETURNED_TO_OLD_WINDOW, in_flight_across
 
 
 class InvariantError(Exception):
@@ -54,7 +60,8 @@ _WHY_CLOSED: Final = {
 class Books:
     """All accounts, transfers, transactions and holds."""
 
-    def __init__(self) -> None:
+    def __init__(self, cases: Counter[str]) -> None:
+        self._cases = cases
         self.accounts: dict[str, Account] = {}
         self.transfers: dict[IdempotencyKey, Transfer] = {}
         self.transactions: dict[IdempotencyKey, Transaction] = {}
@@ -63,6 +70,8 @@ class Books:
         """By the key of every payer. No key is also that of a transfer."""
         self.holds: dict[tuple[str, str], Hold] = {}
         """By account and hold id."""
+        self.refunds = defaultdict[IdempotencyKey, list[Transaction]](list)
+        """By the key of the original, whatever their outcome."""
         self.assets: dict[str, Asset] = {}
         self.posted_minor: defaultdict[str, int] = defaultdict(int)
         self.in_transit_minor: defaultdict[str, int] = defaultdict(int)
@@ -88,8 +97,31 @@ class Books:
             account.undecided[transfer.key] = transfer
         else:
             account.undecided.pop(transfer.key, None)
+        if account_id != transfer.content[0]:
+            account.reserved_credits.pop(transfer.key, None)
+            if effect.to in PROMISED:
+                account.reserved_credits[transfer.key] = amount
+        elif effect.to in SPENT and line.transaction_id not in account.spendings:
+            account.spendings[line.transaction_id] = Spending(line.sequence, line.at_ms, amount)
+        elif effect.to in {"paid", "kept"}:
+            kept_minor = amount if effect.to == "paid" else None
+            self.end_spending(account, line.transaction_id, line.sequence, line.at_ms, kept_minor)
+            self._cases[RETURNED_ABOVE_MAXIMUM] += effect.posted > 0 and account.is_above_maximum
         account.note_funds(line.sequence)
-        self.check_limits(account)
+        self.check_limits(account, line.sequence)
+
+    def end_spending(
+        self, account: Account, name: str, sequence: int, at_ms: int, kept_minor: int | None
+    ) -> None:
+        """End a payment or hold, of which `kept_minor` stays spent; None if a payment failed."""
+        spending, limit = account.spendings.get(name), account.settings.limits.spending
+        if spending is None:
+            return
+        spending.returned_sequence, spending.kept_minor = sequence, kept_minor or 0
+        spending.has_failed = kept_minor is None
+        if limit and window_of(limit.per, spending.at_ms) != window_of(limit.per, at_ms):
+            self._cases[in_flight_across(limit.per)] += 1
+            self._cases[RETURNED_TO_OLD_WINDOW] += spending.kept_minor < spending.amount_minor
 
     def post(self, account_id: str, line: Line) -> None:
         """Post one of a transaction's transfers to an account, against the money in transit."""
@@ -99,7 +131,7 @@ class Books:
         self.in_transit_minor[account.opened.currency] -= line.amount_minor
         line.balance_minor = account.posted_minor
         account.lines.append(line)
-        self.check_limits(account)
+        self.check_limits(account, line.sequence)
 
     def set_aside(
         self, account_id: str, sequence: int, held_minor: int, incoming_minor: int = 0
@@ -110,18 +142,28 @@ class Books:
         account.incoming_minor += incoming_minor
         account.holdings.append((sequence, account.held_minor))
         account.note_funds(sequence)
-        self.check_limits(account)
+        self.check_limits(account, sequence)
 
     def close_hold(self, hold: Hold, status: HoldStatus, sequence: int, at_ms: int) -> None:
         """Release a hold's whole amount, which must happen only once."""
         check(hold.status is HoldStatus.OPEN, f"the hold is {hold.status.name.lower()}")
         hold.status, hold.closed_sequence, hold.closed_at_ms = status, sequence, at_ms
-        self.set_aside(hold.command.account_id, sequence, -hold.command.amount_minor)
+        account, name = self.accounts[hold.command.account_id], hold_name(hold.command.hold_id)
+        self.end_spending(account, name, sequence, at_ms, hold.captured_minor)
+        self.set_aside(account.account_id, sequence, -hold.command.amount_minor)
         self.outcomes[f"hold: {status.name.lower()}"] += 1
 
     def why_closed(self, key: tuple[str, str]) -> Rejection | None:
         """Return why a hold can't be captured or voided, or None if it is open."""
         return _WHY_CLOSED[self.holds[key].status if key in self.holds else HoldStatus.REJECTED]
+
+    def overdue(self, account_id: str, at_ms: int) -> list[Hold]:
+        """Return an account's holds that are still open although their time has come."""
+        return [
+            hold
+            for (holder_id, _), hold in self.holds.items()
+            if holder_id == account_id and hold.status is HoldStatus.OPEN and hold.is_due(at_ms)
+        ]
 
     def lock(self, account_id: str, transfer: Transfer) -> None:
         """Lock an account for a transfer."""
@@ -135,14 +177,19 @@ class Books:
         check(account.locked_by == transfer.key, f"{account_id}: {transfer.key} had no lock")
         account.locked_by = None
 
-    def check_limits(self, account: Account) -> None:
-        """Check that an account stays within its limits however its pending transfers end."""
+    def check_limits(self, account: Account, sequence: int) -> None:
+        """Check that an account stays within its limits however its pending transfers end.
+
+        Only a forced debit takes it below its overdraft limit, or further below it.
+        """
         check(account.held_minor >= 0, f"{account.account_id}: held {account.held_minor}")
         check(account.incoming_minor >= 0, f"{account.account_id}: incoming below 0")
-        check(
-            account.available_minor >= 0,
-            f"{account.account_id} is {-account.available_minor} beyond its limit",
-        )
+        if account.available_minor < 0 and account.forced_sequence != sequence:
+            before = next(funds for funds in reversed(account.funds) if funds.sequence < sequence)
+            check(
+                account.available_minor >= before.available_minor,
+                f"{account.account_id} is {-account.available_minor} beyond its limit",
+            )
         check(account.headroom_minor >= 0, f"{account.account_id} exceeds the largest balance")
         is_closed = account.settings.status is AccountStatus.CLOSED
         check(not is_closed or not account.posted_minor, f"{account.account_id} is closed")
@@ -194,7 +241,7 @@ class Books:
             return None
         return account.settings_at(max(sequence, account.history[0].sequence)).owner
 
-    def rejection_to_change(self, command: ChangeAccount) -> Rejection | None:
+    def rejection_to_change(self, command: ChangeAccount, at_ms: int) -> Rejection | None:
         """Return the reason to reject a change of settings, or None if it is allowed."""
         if not self.may_debit(command.caller, command.account_id):
             return Rejection.ACCOUNT_NOT_OWNED
@@ -204,17 +251,29 @@ class Books:
         settings = account.settings
         present = (settings.owner, settings.limit_minor, settings.status)
         _, limit_minor, status = wanted = command.applied_to(*present)
-        if settings.sequence != command.known_sequence and wanted != present:
+        is_change = wanted != present or command.limits not in {None, settings.limits}
+        if settings.sequence != command.known_sequence and is_change:
             return Rejection.ACCOUNT_CHANGED
-        amounts = (account.posted_minor, account.held_minor, account.incoming_minor)
-        used_minor = account.held_minor - account.posted_minor
-        closes_too_early = status is AccountStatus.CLOSED and any(amounts)
-        if closes_too_early or used_minor > limit_minor:
-            return Rejection.ACCOUNT_IN_USE
-        return None
 
-    def rejection(self, content: Content, *, payer: bool, payee: bool) -> Rejection | None:
-        """Return the reason to reject a transfer, checking only the selected branches, or None."""
+        def is_in_use(held_minor: int) -> bool:
+            amounts = (account.posted_minor, held_minor, account.incoming_minor)
+            if status is AccountStatus.CLOSED and any(amounts):
+                return True
+            return limit_minor < min(settings.limit_minor, held_minor - account.posted_minor)
+
+        if not is_in_use(account.held_minor):
+            return None
+        overdue = (hold.command.amount_minor for hold in self.overdue(command.account_id, at_ms))
+        check(is_in_use(account.held_minor - sum(overdue)), "only an overdue hold is in the way")
+        return Rejection.ACCOUNT_IN_USE
+
+    def rejection(
+        self, content: Content, at_ms: int, given: Rejection | None, *, payer: bool, payee: bool
+    ) -> Rejection | None:
+        """Return the reason to reject a transfer, checking only the selected branches, or None.
+
+        Where the rules leave a choice, return the one that the writer has `given`.
+        """
         from_id, to_id, amount, currency, *_ = content
         reasons = {
             Rejection.SAME_ACCOUNT: payer and payee and from_id == to_id,
@@ -224,11 +283,18 @@ class Books:
         if payer and (account := self.accounts.get(from_id)) is not None:
             reasons[Rejection.FROM_ACCOUNT_NOT_OPEN] = account.settings.status != AccountStatus.OPEN
             reasons[Rejection.CURRENCY_MISMATCH] = account.opened.currency != currency
-            reasons[Rejection.INSUFFICIENT_FUNDS] = amount > account.available_minor
+            shortfalls = account.shortfalls(Need(amount, amount), at_ms)
+            if given is None and account.locked_by and account.locked_by[0] == from_id:
+                # The vote may abort. Only a start gets past the lock, and is checked again later.
+                shortfalls.discard(Rejection.SPENDING_LIMIT_EXCEEDED)
+            if given in SHORTFALLS and shortfalls == SHORTFALLS:
+                shortfalls = {given}
+            reasons |= dict.fromkeys(shortfalls, True)
         if payee and (account := self.accounts.get(to_id)) is not None:
             reasons[Rejection.TO_ACCOUNT_CLOSED] = account.settings.status == AccountStatus.CLOSED
             mismatch = reasons.get(Rejection.CURRENCY_MISMATCH, False)
             reasons[Rejection.CURRENCY_MISMATCH] = mismatch or account.opened.currency != currency
+            reasons[Rejection.MAX_BALANCE_EXCEEDED] = account.exceeds_maximum(amount)
             reasons[Rejection.BALANCE_LIMIT_EXCEEDED] = amount > self.unpromised_headroom(account)
         return min((reason for reason, holds in reasons.items() if holds), default=None)
 

@@ -25,8 +25,9 @@ from simulation.audit.lifecycles import (
     PROTOCOLS_OF_STEP,
     Effect,
 )
-from simulation.audit.records import AuditedStep, Content, Ending, Line, Transfer
-from simulation.cases import EMPTY_CANCEL, HOLD_EXPIRED
+from simulation.audit.phantoms import Phantoms
+from simulation.audit.records import SHORTFALLS, AuditedStep, Content, Ending, Line, Need, Transfer
+from simulation.cases import EMPTY_CANCEL, HOLD_EXPIRED, LIMITS, rejected
 
 _PAID = Effect("paid", posted=-1)
 _CREDITED = Effect("credited", posted=1)
@@ -36,10 +37,16 @@ class Branches:
     """Tracks both branches of every transfer."""
 
     def __init__(
-        self, books: Books, coordinations: Coordinations, slots: SlotMap, cases: Counter[str]
+        self,
+        books: Books,
+        coordinations: Coordinations,
+        phantoms: Phantoms,
+        slots: SlotMap,
+        cases: Counter[str],
     ) -> None:
         self._books = books
         self._coordinations = coordinations
+        self._phantoms = phantoms
         self._slots = slots
         self._cases = cases
 
@@ -74,6 +81,11 @@ class Branches:
 
     def _end(self, transfer: Transfer, reason: Rejection | None, position: Position) -> None:
         check(transfer.ending is None, f"{transfer.key} has a second outcome")
+        if reason in SHORTFALLS:
+            need = Need(transfer.amount_minor, transfer.amount_minor)
+            self._phantoms.lacked(*transfer.key, need, position.at_ms)
+        if reason in LIMITS:
+            self._cases[rejected("transfer", reason)] += 1
         balance = self._books.balance_minor(transfer.content[0])
         transfer.ending = Ending(
             position.sequence,
@@ -125,7 +137,7 @@ class Branches:
         owner = self._slots.partition_of(transfer.content[0])
         check(owner == position.partition, "it ended outside the payer's partition")
         if event.step in FIRST_STEPS:
-            self._check_rejection(transfer, event.step, event.reason)
+            self._check_rejection(transfer, event.step, event.reason, position)
             check(transfer.payer == "started", f"rejected in state {transfer.payer}")
             transfer.payer = "kept"
         else:
@@ -140,7 +152,7 @@ class Branches:
         """Record a step that doesn't end the payer's branch."""
         transfer = self._stepped(event, position)
         if event.step in FIRST_STEPS or event.step is Step.CREDIT:
-            self._check_rejection(transfer, event.step, None)
+            self._check_rejection(transfer, event.step, None, position)
         if event.step in CREDIT_STEPS:
             self._move_payee(transfer, event.step, position)
             _note_taken(transfer.payee_steps, event.step, position, None)
@@ -154,7 +166,7 @@ class Branches:
         """Record that the payee's branch rejected its first step."""
         transfer = self._stepped(event, position)
         check(event.step in CREDIT_STEPS, "only the payee's branch rejects with this event")
-        self._check_rejection(transfer, event.step, event.reason)
+        self._check_rejection(transfer, event.step, event.reason, position)
         check(transfer.payee == "absent", f"rejected in state {transfer.payee}")
         transfer.payee = "rejected"
         transfer.payee_reason = event.reason
@@ -178,13 +190,17 @@ class Branches:
         check(transfer.coordination in PROTOCOLS_OF_STEP[step], "a step of another protocol")
         return transfer
 
-    def _check_rejection(self, transfer: Transfer, step: Step, reason: Rejection | None) -> None:
+    def _check_rejection(
+        self, transfer: Transfer, step: Step, reason: Rejection | None, position: Position
+    ) -> None:
         """Check that a first step's rejection reason is exactly what the books predict."""
         is_credit = step in CREDIT_STEPS
         payer_id, payee_id = transfer.content[:2]
         if not is_credit or step is Step.PREPARE_CREDIT:  # other credits don't wait for a lock
             self._books.check_unlocked(payee_id if is_credit else payer_id, "a first step")
-        expected = self._books.rejection(transfer.content, payer=not is_credit, payee=is_credit)
+        expected = self._books.rejection(
+            transfer.content, position.at_ms, reason, payer=not is_credit, payee=is_credit
+        )
         check(reason is expected, f"expected {expected!r}")
 
     # --- moves ---

@@ -10,7 +10,8 @@ from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import AccountStatus, LinkedTransfer
 from contracts.rejections import Rejection
 from simulation.audit.books import Books
-from simulation.audit.records import Transaction
+from simulation.audit.records import Account, Transaction
+from simulation.audit.refunds import refund_faults
 
 Fault = tuple[Rejection, int]
 """A reason, and the index of a transfer."""
@@ -24,7 +25,7 @@ def payer_faults(
         (reason, index)
         for index, transfer in enumerate(transaction.command.transfers)
         if transfer.from_account_id in account_ids
-        for reason in _of_payer(books, transaction, transfer, at_ms)
+        for reason in _of_payer(books, transaction, index, at_ms)
     }
 
 
@@ -39,8 +40,9 @@ def payee_faults(books: Books, transaction: Transaction, account_ids: set[str]) 
 
 
 def _of_payer(
-    books: Books, transaction: Transaction, transfer: LinkedTransfer, at_ms: int
+    books: Books, transaction: Transaction, index: int, at_ms: int
 ) -> Iterator[Rejection]:
+    transfer = transaction.command.transfers[index]
     command, account_id = transaction.command, transfer.from_account_id
     is_first = account_id == command.from_account_id
     if not books.may_debit(command.caller, account_id):
@@ -50,21 +52,30 @@ def _of_payer(
         yield Rejection.IDEMPOTENCY_CONFLICT
     if account_id == transfer.to_account_id:
         yield Rejection.SAME_ACCOUNT
+    yield from refund_faults(books, transaction, index)
     debit_minor = transaction.net_debit_minor(account_id)
     if is_first and command.hold_id:
         yield from _of_hold(books, (account_id, command.hold_id), debit_minor, at_ms)
-        debit_minor = 0
-    account = books.accounts.get(account_id)
-    if account is None:
+    if (account := books.accounts.get(account_id)) is None:
         yield Rejection.FROM_ACCOUNT_NOT_FOUND
-        return
-    if account.settings.status != AccountStatus.OPEN:
+    else:
+        yield from _of_account(account, transaction, transfer, at_ms)
+
+
+def _of_account(
+    account: Account, transaction: Transaction, transfer: LinkedTransfer, at_ms: int
+) -> Iterator[Rejection]:
+    status = account.settings.status
+    if status == AccountStatus.CLOSED or (
+        status == AccountStatus.FROZEN and not transaction.is_forced
+    ):
         yield Rejection.FROM_ACCOUNT_NOT_OPEN
     if account.opened.currency != transfer.currency:
         yield Rejection.CURRENCY_MISMATCH
-    if debit_minor > account.available_minor:
-        yield Rejection.INSUFFICIENT_FUNDS
-    if debit_minor + account.held_minor > AMOUNT_MINOR_MAX:
+    yield from account.shortfalls(transaction.need(account.account_id), at_ms)
+    held_minor = account.held_minor + transaction.reserved_debit_minor(account.account_id)
+    is_too_low = transaction.is_forced and account.posted_minor - held_minor < -AMOUNT_MINOR_MAX
+    if held_minor > AMOUNT_MINOR_MAX or is_too_low:
         yield Rejection.BALANCE_LIMIT_EXCEEDED
 
 
@@ -92,5 +103,8 @@ def _of_payee(
         yield Rejection.TO_ACCOUNT_CLOSED
     if account.opened.currency != transfer.currency:
         yield Rejection.CURRENCY_MISMATCH
+    gain_minor = transaction.gain_minor(account.account_id)
+    if not transaction.original and account.exceeds_maximum(gain_minor):
+        yield Rejection.MAX_BALANCE_EXCEEDED
     if transaction.credits_minor(account.account_id) > books.unpromised_headroom(account):
         yield Rejection.BALANCE_LIMIT_EXCEEDED

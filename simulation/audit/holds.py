@@ -1,4 +1,4 @@
-"""Audits clients' holds: each id reserves once, and one capture, void or expiry closes the hold."""
+"""Audits clients' holds: each id reserves once, and it is closed at most once."""
 
 from collections import Counter
 
@@ -12,15 +12,16 @@ from contracts.messages.events import (
     HoldRejected,
     HoldVoided,
     HoldVoidRejected,
+    Replaced,
     TransferForbidden,
 )
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
 from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.journals import Position
-from simulation.audit.phantoms import Phantoms, hold_name
-from simulation.audit.records import Hold
-from simulation.cases import HOLD_REPEATED, lost_race
+from simulation.audit.phantoms import Phantoms
+from simulation.audit.records import SHORTFALLS, Hold, Need, Spending, hold_name
+from simulation.cases import HOLD_CLOSED, HOLD_REPEATED, HOLD_REPLACED, LIMITS, rejected
 
 
 class Holds:
@@ -33,45 +34,59 @@ class Holds:
 
     def place(self, command: PlaceHold, event: Event, position: Position) -> None:
         """Check the event that a request to place a hold caused, and record it."""
-        key = account_id, hold_id = command.account_id, command.hold_id
+        key = command.account_id, command.hold_id
         known = self._books.holds.get(key)
-        terms = command.amount_minor, command.expires_at_ms
+        account = self._books.accounts.get(command.account_id)
         if self._is_forbidden(command, known):
             compare(event, TransferForbidden())
-            return
-        account = self._books.accounts.get(account_id)
-        if account is None or command.currency not in {None, account.opened.currency}:
-            reason = Rejection.ACCOUNT_NOT_OWNED if account is None else Rejection.CURRENCY_MISMATCH
-            compare(event, HoldRejected(*key, *terms, reason, command.memo))
-            return
-        if known is not None:
-            first = known.command
-            if (*terms, command.memo) == (
-                first.amount_minor,
-                first.expires_at_ms,
-                first.memo,
-            ):
-                compare(event, HoldDeduplicated(*key, known.sequence, known.reason))
-                self._cases[HOLD_REPEATED] += known.closed_sequence is not None
-            else:
-                conflict = Rejection.IDEMPOTENCY_CONFLICT
-                compare(event, HoldRejected(*key, *terms, conflict, command.memo))
-            return
-        hold = self._books.holds[key] = Hold(command, position.sequence, position.at_ms)
+        elif account is None:
+            compare(event, _rejected(command, Rejection.ACCOUNT_NOT_OWNED))
+        elif command.currency not in {None, account.opened.currency}:
+            compare(event, _rejected(command, Rejection.CURRENCY_MISMATCH))
+        elif known is not None and _content(command) != _content(known.command):
+            compare(event, _rejected(command, Rejection.IDEMPOTENCY_CONFLICT))
+        elif known is not None:
+            compare(event, HoldDeduplicated(*key, known.sequence, known.reason))
+            self._cases[HOLD_REPEATED] += known.closed_sequence is not None
+        elif isinstance(event, HoldRejected):
+            self._reject(command, event, position)
+        else:
+            self._open(command, event, position)
+
+    def _reject(self, command: PlaceHold, event: HoldRejected, position: Position) -> None:
+        reason, reasons = event.reason, self._reasons(command, position)
+        compare(event, _rejected(command, reason))
+        check(reason in reasons, f"the books justify only {reasons}")
+        if reason in SHORTFALLS:
+            name, need = hold_name(command.hold_id), self._need(command, position)
+            self._phantoms.lacked(command.account_id, name, need, position.at_ms)
+        if reason in LIMITS:
+            self._cases[rejected("hold", reason)] += 1
+        if reason in HOLD_CLOSED:
+            self._cases[rejected("replacement", reason)] += 1
+        elif reason is not Rejection.HOLD_NOT_FOUND:  # these four reasons leave the id free
+            hold = Hold(command, position.sequence, position.at_ms, HoldStatus.REJECTED, reason)
+            self._books.holds[command.account_id, command.hold_id] = hold
+        self._books.outcomes[f"hold: {reason.name.lower()}"] += 1
+
+    def _open(self, command: PlaceHold, event: Event, position: Position) -> None:
+        key = account_id, hold_id = command.account_id, command.hold_id
+        sequence, at_ms, amount_minor = position.sequence, position.at_ms, command.amount_minor
         reasons = self._reasons(command, position)
-        if isinstance(event, HoldRejected):
-            compare(event, HoldRejected(*key, *terms, event.reason, command.memo))
-            check(event.reason in reasons, f"the books justify only {reasons}")
-            hold.status, hold.reason = HoldStatus.REJECTED, event.reason
-            if event.reason is Rejection.INSUFFICIENT_FUNDS:
-                self._phantoms.rejected(account_id, hold_name(hold_id), command.amount_minor)
-            self._books.outcomes[f"hold: {event.reason.name.lower()}"] += 1
-            return
         check(not reasons, f"expected a rejection for {reasons}")
         self._books.check_no_debit_vote(account_id)
-        currency = account.opened.currency
-        compare(event, HoldPlaced(*key, terms[0], currency, terms[1], command.memo))
-        self._books.set_aside(account_id, position.sequence, held_minor=command.amount_minor)
+        account, replaced = self._books.accounts[account_id], None
+        if (old := self._replaced(command)) is not None:
+            check(old.claimant is None, "a hold was replaced while its capture was undecided")
+            replaced = Replaced(command.replaces, old.command.amount_minor)
+            old.replaced_by = hold_id
+            self._cases[HOLD_REPLACED] += amount_minor > account.available_minor
+            self._books.close_hold(old, HoldStatus.VOIDED, sequence, at_ms)
+        terms = amount_minor, account.opened.currency, command.expires_at_ms, command.memo
+        compare(event, HoldPlaced(*key, *terms, replaced))
+        self._books.holds[key] = Hold(command, sequence, at_ms)
+        account.spendings[hold_name(hold_id)] = Spending(sequence, at_ms, amount_minor)
+        self._books.set_aside(account_id, sequence, held_minor=amount_minor)
 
     def _is_forbidden(self, command: PlaceHold | VoidHold, retried: Hold | None) -> bool:
         """Return whether the caller neither owns the account, nor did when it placed this hold."""
@@ -82,14 +97,35 @@ class Holds:
 
     def _reasons(self, command: PlaceHold, position: Position) -> set[Rejection]:
         """Return every reason to reject a new hold."""
-        account, amount_minor = self._books.accounts[command.account_id], command.amount_minor
+        account, need = self._books.accounts[command.account_id], self._need(command, position)
+        old = self._replaced(command)
         reasons = {
             Rejection.EXPIRY_IN_PAST: 0 < command.expires_at_ms <= position.at_ms,
             Rejection.FROM_ACCOUNT_NOT_OPEN: account.settings.status != AccountStatus.OPEN,
-            Rejection.INSUFFICIENT_FUNDS: amount_minor > account.available_minor,
-            Rejection.BALANCE_LIMIT_EXCEEDED: account.held_minor + amount_minor > AMOUNT_MINOR_MAX,
+            Rejection.BALANCE_LIMIT_EXCEEDED: account.held_minor + need.funds_minor
+            > AMOUNT_MINOR_MAX,
+            Rejection.HOLD_EXPIRED: old is not None and old.is_due(position.at_ms),
         }
-        return {reason for reason, applies in reasons.items() if applies}
+        found = {reason for reason, applies in reasons.items() if applies}
+        if command.replaces and (
+            why := self._books.why_closed((command.account_id, command.replaces))
+        ):
+            return found | {why}
+        return found | account.shortfalls(need, position.at_ms)
+
+    def _replaced(self, command: PlaceHold) -> Hold | None:
+        """Return the open hold that a new one replaces, if there is one."""
+        old = self._books.holds.get((command.account_id, command.replaces))
+        return old if old is not None and old.status is HoldStatus.OPEN else None
+
+    def _need(self, command: PlaceHold, position: Position) -> Need:
+        """Return what a hold needs beyond what the one that it replaces gives back."""
+        amount_minor, old = command.amount_minor, self._replaced(command)
+        if old is None:
+            return Need(amount_minor, amount_minor)
+        account = self._books.accounts[command.account_id]
+        counted_minor = account.counted_minor(hold_name(command.replaces), position.at_ms)
+        return Need(amount_minor - old.command.amount_minor, amount_minor - counted_minor)
 
     def void(self, command: VoidHold, event: Event, position: Position) -> None:
         """Check the event that a request to void a hold caused, and record it."""
@@ -105,7 +141,7 @@ class Holds:
         else:
             assert reason is not None
             compare(event, HoldVoidRejected(*key, reason))
-            self._cases[lost_race("void", reason)] += 1
+            self._cases[rejected("void", reason)] += 1
 
     def expired(self, event: HoldExpired, position: Position) -> None:
         """Check that an expired hold was open and due, and record it."""
@@ -122,3 +158,19 @@ class Holds:
         kind = HoldVoided if status is HoldStatus.VOIDED else HoldExpired
         compare(event, kind(command.account_id, command.hold_id, command.amount_minor, currency))
         self._books.close_hold(hold, status, position.sequence, position.at_ms)
+
+
+def _content(command: PlaceHold) -> tuple[int, int, str, str]:
+    return command.amount_minor, command.expires_at_ms, command.memo, command.replaces
+
+
+def _rejected(command: PlaceHold, reason: Rejection) -> HoldRejected:
+    key = command.account_id, command.hold_id
+    return HoldRejected(
+        *key,
+        command.amount_minor,
+        command.expires_at_ms,
+        reason,
+        command.memo,
+        command.replaces,
+    )

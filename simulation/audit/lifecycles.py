@@ -80,6 +80,12 @@ MONEY_HAS_LEFT: Final = frozenset({"debited", "captured", "paid"})
 MAY_COME_BACK: Final = frozenset({"debited", "held"})
 """States of the payer's branch in which the amount is unavailable, but may still come back."""
 
+SPENT: Final = frozenset({"debited", "held", "locked", "paid"})
+"""States of the payer's branch, the first of which counts the amount against a spending limit."""
+
+PROMISED: Final = frozenset({"reserved", "locked"})
+"""States of the payee's branch in which the amount counts against a maximum balance."""
+
 ENDED: Final = frozenset({"paid", "kept", "credited", "rejected"})
 """Terminal states of a branch."""
 

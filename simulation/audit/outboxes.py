@@ -170,7 +170,9 @@ class Outboxes:
         transfer = sent.transfer
         check(transfer.content == content_of(event), f"the debit was {transfer.content}")
         reason = event.reason if isinstance(event, CreditRejected) else None
-        expected = self._books.rejection(transfer.content, payer=False, payee=True)
+        expected = self._books.rejection(
+            transfer.content, position.at_ms, reason, payer=False, payee=True
+        )
         check(reason is expected, f"expected {expected!r}")
         payee = self._books.accounts.get(event.to_account_id)
         self._cases[CREDIT_WHILE_LOCKED] += payee is not None and payee.locked_by is not None

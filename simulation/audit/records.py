@@ -1,13 +1,16 @@
 """What the books record: accounts, transfers, transactions and holds."""
 
 from dataclasses import dataclass, field
+from datetime import UTC, date, datetime
+from math import inf
+from typing import Final
 
 from contracts.coordination import Coordination, Sides, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages import commands
 from contracts.messages.changes import Kind
-from contracts.messages.commands import AccountStatus
+from contracts.messages.commands import NO_LIMITS, AccountStatus, Limits, Period, Refund
 from contracts.messages.events import AccountOpened
 from contracts.messages.queries import HoldStatus
 from contracts.rejections import Rejection
@@ -15,6 +18,21 @@ from simulation.audit.lifecycles import ENDED, MONEY_HAS_LEFT
 
 Content = tuple[str, str, int, str, str, str]
 """Payer, payee, amount in minor units, currency, transaction id, memo."""
+
+SHORTFALLS: Final = frozenset({Rejection.INSUFFICIENT_FUNDS, Rejection.SPENDING_LIMIT_EXCEEDED})
+_NOW: Final = 1 << 63
+"""A sequence after every event so far."""
+
+
+def hold_name(hold_id: str) -> str:
+    """Return a name for a hold that is no transaction id."""
+    return f"hold {hold_id}"
+
+
+def window_of(period: Period, at_ms: int) -> date:
+    """Return the first day of the UTC day or month that contains a time."""
+    day = datetime.fromtimestamp(at_ms // 1_000, UTC).date()
+    return day if period is Period.DAY else day.replace(day=1)
 
 
 @dataclass
@@ -39,6 +57,34 @@ class AccountSettings:
     owner: str
     limit_minor: int
     status: AccountStatus = AccountStatus.OPEN
+    limits: Limits = NO_LIMITS
+
+
+@dataclass(frozen=True)
+class Need:
+    """What a debit needs of its payer's funds and spending limit. Either may be 0 or less."""
+
+    funds_minor: int
+    spending_minor: int
+
+
+@dataclass(eq=False)
+class Spending:
+    """A payment or hold that passed its check, and so counts if its payer has a spending limit."""
+
+    sequence: int
+    at_ms: int
+    amount_minor: int
+    returned_sequence: int | None = None
+    kept_minor: int = 0
+    """What still counts from `returned_sequence` on: the captured part of a hold."""
+    has_failed: bool = False
+    """Whether it is a payment that failed. Holds don't fail."""
+
+    def minor_at(self, sequence: int) -> int:
+        """Return the amount that counts as of a sequence."""
+        is_returned = self.returned_sequence is not None and self.returned_sequence <= sequence
+        return self.kept_minor if is_returned else self.amount_minor
 
 
 @dataclass(frozen=True)
@@ -69,6 +115,12 @@ class Account:
     funds: list[Funds] = field(default_factory=list)
     """Every version of the account's funds."""
     undecided: dict[IdempotencyKey, "Transfer | ReservedDebit"] = field(default_factory=dict)
+    spendings: dict[str, Spending] = field(default_factory=dict)
+    """By transaction id or `hold_name`, whether or not the account had a limit."""
+    reserved_credits: dict[IdempotencyKey, int] = field(default_factory=dict)
+    """What each unfinished payment that passed its credit check would add to the balance."""
+    forced_sequence: int = 0
+    """The sequence at which its latest forced debit was accepted."""
 
     @property
     def account_id(self) -> str:
@@ -99,6 +151,59 @@ class Account:
     def held_at(self, sequence: int) -> int:
         """Return the held amount as of a sequence in the account's partition."""
         return next((held for at, held in reversed(self.holdings) if at <= sequence), 0)
+
+    def counted(self, sequence: int, at_ms: int) -> list[Spending]:
+        """Return what counts against the spending limit as of a sequence, in a time's window."""
+        limit = self.settings_at(sequence).limits.spending
+        if limit is None:
+            return []
+        since = 0
+        for settings in reversed([each for each in self.history if each.sequence <= sequence]):
+            if settings.limits.spending is None or settings.limits.spending.per is not limit.per:
+                break
+            since = settings.sequence
+        window = window_of(limit.per, at_ms)
+        return [
+            each
+            for each in self.spendings.values()
+            if since <= each.sequence <= sequence and window_of(limit.per, each.at_ms) == window
+        ]
+
+    def spent_minor(self, sequence: int, at_ms: int) -> int:
+        """Return what is spent as of a sequence, in a time's window."""
+        return sum(each.minor_at(sequence) for each in self.counted(sequence, at_ms))
+
+    def counted_minor(self, name: str, at_ms: int) -> int:
+        """Return how much of one payment or hold counts in a time's window."""
+        spending = self.spendings[name]
+        return spending.minor_at(_NOW) if spending in self.counted(_NOW, at_ms) else 0
+
+    def allowance_minor(self, at_ms: int) -> float:
+        """Return what the account may still spend in a time's window; infinite without a limit."""
+        limit = self.settings.limits.spending
+        return inf if limit is None else limit.amount_minor - self.spent_minor(_NOW, at_ms)
+
+    def shortfalls(self, need: Need, at_ms: int) -> set[Rejection]:
+        """Return the reasons for which the account can't afford a debit."""
+        reasons = {
+            Rejection.INSUFFICIENT_FUNDS: need.funds_minor > max(self.available_minor, 0),
+            Rejection.SPENDING_LIMIT_EXCEEDED: need.spending_minor
+            > max(self.allowance_minor(at_ms), 0),
+        }
+        return {reason for reason, applies in reasons.items() if applies}
+
+    @property
+    def is_above_maximum(self) -> bool:
+        """Return whether the posted balance exceeds the maximum balance."""
+        max_minor = self.settings.limits.max_balance_minor
+        return max_minor is not None and self.posted_minor > max_minor
+
+    def exceeds_maximum(self, gain_minor: int) -> bool:
+        """Return whether a gain would take the balance and reserved credits past the maximum."""
+        max_minor = self.settings.limits.max_balance_minor
+        if max_minor is None or gain_minor <= 0:
+            return False
+        return self.posted_minor + sum(self.reserved_credits.values()) + gain_minor > max_minor
 
     @property
     def available_minor(self) -> int:
@@ -213,7 +318,9 @@ class Share:
 class Transaction:
     """One transaction, with the state of every share."""
 
+    request: commands.Transaction
     command: commands.Transaction
+    """The request, with the amount that is due if it is an up-to transfer."""
     driver: int
     shares: dict[int, Share] = field(default_factory=dict)
     is_committed: bool | None = None
@@ -234,21 +341,48 @@ class Transaction:
         """Return the payer of each transfer."""
         return [transfer.from_account_id for transfer in self.command.transfers]
 
+    @property
+    def original(self) -> IdempotencyKey | None:
+        """Return the key of the payment that it refunds, if it is a refund."""
+        terms = self.command.terms
+        return (terms.from_account_id, terms.transaction_id) if isinstance(terms, Refund) else None
+
+    @property
+    def is_forced(self) -> bool:
+        """Return whether it is a forced debit."""
+        return isinstance(self.command.terms, commands.Force)
+
     def credits_minor(self, account_id: str) -> int:
         """Return the sum of what an account receives."""
         transfers = self.command.transfers
         return sum(each.amount_minor for each in transfers if each.to_account_id == account_id)
 
-    def net_debit_minor(self, account_id: str) -> int:
-        """Return how much more an account pays than it receives, or 0."""
+    def gain_minor(self, account_id: str) -> int:
+        """Return how much more an account receives than it pays, which may be negative."""
         transfers = self.command.transfers
         paid = sum(each.amount_minor for each in transfers if each.from_account_id == account_id)
-        return max(0, paid - self.credits_minor(account_id))
+        return self.credits_minor(account_id) - paid
+
+    def net_debit_minor(self, account_id: str) -> int:
+        """Return how much more an account pays than it receives, or 0."""
+        return max(0, -self.gain_minor(account_id))
 
     def reserved_debit_minor(self, account_id: str) -> int:
         """Return an account's net debit, or 0 if a hold covers it."""
         is_held = self.command.hold_id and account_id == self.command.from_account_id
         return 0 if is_held else self.net_debit_minor(account_id)
+
+    def need(self, account_id: str) -> Need:
+        """Return what it needs of a payer. A refund needs no allowance, a forced debit nothing."""
+        debit_minor = 0 if self.is_forced else self.reserved_debit_minor(account_id)
+        return Need(debit_minor, 0 if self.original else debit_minor)
+
+    def has_debited(self, partition: int) -> bool:
+        """Return whether its debits in a partition are posted, or reserved and not released."""
+        share = self.shares.get(partition)
+        if share is None or share.fault is not None:
+            return False
+        return bool(self.is_committed or share.sides & Sides.DEBITS)
 
     def unreserved(self, partition: int) -> int:
         """Return the sides of a share that have accounts, and were not reserved."""
@@ -294,6 +428,7 @@ class Hold:
     closed_sequence: int | None = None
     closed_at_ms: int | None = None
     captured_minor: int = 0
+    replaced_by: str = ""
 
     def is_due(self, at_ms: int) -> bool:
         """Return whether its expiry time has come."""

@@ -1,14 +1,17 @@
 """Audits transactions: all shares are posted or none is, and each payer's key is used once.
 
-Amounts come from the client's command alone. Those in an event are compared with them, but never
-applied to the books.
+Amounts come from the client's command alone, and that of an up-to transfer from the books too.
+Those in an event are compared with them, but never applied to the books.
 """
 
 from collections import Counter
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from contracts.coordination import Coordination, Sides
 from contracts.messages.changes import Kind
+from contracts.messages.commands import Refund, Terms, UpTo
 from contracts.messages.commands import Transaction as Command
 from contracts.messages.events import (
     Capture,
@@ -33,7 +36,19 @@ from simulation.audit.books import Books, InvariantError, check, compare
 from simulation.audit.faults import Fault, payee_faults, payer_faults
 from simulation.audit.journals import Position
 from simulation.audit.phantoms import Phantoms
-from simulation.audit.records import Claim, Ending, Line, ReservedDebit, Share, Transaction
+from simulation.audit.records import (
+    SHORTFALLS,
+    Account,
+    Claim,
+    Ending,
+    Line,
+    Need,
+    ReservedDebit,
+    Share,
+    Spending,
+    Transaction,
+)
+from simulation.audit.refunds import check_allowance
 
 
 class Transactions:
@@ -58,7 +73,13 @@ class Transactions:
         if self._books.is_used(key):
             compare(event, self._expected_retry(command))
             return
-        transaction = self._books.transactions[key] = Transaction(command, position.partition)
+        transaction = self._books.transactions[key] = Transaction(
+            command, command, position.partition
+        )
+        if transaction.original:
+            self._books.refunds[transaction.original].append(transaction)
+        if isinstance(command.terms, UpTo):
+            self._reduce(transaction, event, position)
         for transfer in command.transfers:
             for account_id in (transfer.from_account_id, transfer.to_account_id):
                 partition = self._slots.partition_of(account_id)
@@ -74,13 +95,34 @@ class Transactions:
             case _:
                 raise InvariantError("a new transaction was not decided")
 
+    def _reduce(self, transaction: Transaction, event: Event, position: Position) -> None:
+        """Give an up-to transfer the amount that its payer can afford, unless that is nothing."""
+        request = transaction.request
+        (transfer,) = request.transfers
+        payer = self._books.accounts.get(transfer.from_account_id)
+        if payer is None:
+            return
+        allowance_minor = payer.allowance_minor(position.at_ms)
+        due_minor = int(min(transfer.amount_minor, payer.available_minor, allowance_minor))
+        transaction.command = replace(
+            request, transfers=(replace(transfer, amount_minor=max(due_minor, 1)),)
+        )
+        if due_minor < transfer.amount_minor and not isinstance(event, TransactionRejected):
+            self._cases[
+                cases.UP_TO_FUNDS if due_minor < allowance_minor else cases.UP_TO_LIMIT
+            ] += 1
+            need = Need(due_minor + 1, due_minor + 1)
+            self._phantoms.lacked(*transaction.key, need, position.at_ms)
+
     def _expected_retry(self, command: Command) -> Event:
         key = command.from_account_id, command.transaction_id
         known = self._books.transactions.get(key)
         content = command.transfers, command.hold_id
-        if known is None or (known.command.transfers, known.command.hold_id) != content:
+        if known is None or as_sent(known.request) != as_sent(command):
             self._cases[cases.REORDERED_RETRY] += known is None and key in self._books.claims
-            return TransactionRejected(key[1], *content, Rejection.IDEMPOTENCY_CONFLICT, 0, ())
+            conflict = Rejection.IDEMPOTENCY_CONFLICT
+            return TransactionRejected(key[1], *content, conflict, 0, (), command.terms)
+        self._cases[cases.UP_TO_RETRIED] += known.command != known.request
         if known.ending is None:
             return TransferAwaited(*key)
         return TransferDeduplicated(*key, known.ending.sequence)
@@ -106,6 +148,7 @@ class Transactions:
             "the keys of payers in other partitions stay free",
         )
         self._consume(transaction, event.payer_ids, position)
+        transaction.command = transaction.request
         transaction.is_committed, transaction.fault = False, (event.reason, event.transfer_index)
         self._end(transaction, Coordination.NONE, position)
 
@@ -122,6 +165,7 @@ class Transactions:
         """Check that a share may be reserved, and record it."""
         transaction = self._running(event, position)
         check(event.sides, "nothing was reserved")
+        _check_terms(transaction, event.terms)
         self._cases[cases.RESERVED_AFTER_ABORT] += transaction.is_committed is False
         self._reserve(transaction, event, position)
 
@@ -138,6 +182,7 @@ class Transactions:
             )
         else:
             check(transaction.is_committed, "posted, but the driver has not committed")
+        _check_terms(transaction, event.terms)
         self._release(transaction, event.reservations, position)
         named = sorted(each.account_id for each in event.reservations)
         here = sorted(transaction.shares[position.partition].account_ids)
@@ -161,6 +206,7 @@ class Transactions:
         if share.sides & Sides.DEBITS:
             check(not event.payer_ids, "its keys were consumed already")
             self._cases[cases.RESERVATION_RELEASED] += 1
+            self._cases[cases.REFUND_RELEASED] += bool(transaction.original)
         else:
             self._consume(transaction, event.payer_ids, position)
         self._release(transaction, event.reservations, position)
@@ -221,13 +267,15 @@ class Transactions:
         faults = self._faults(transaction, transaction.unreserved(position.partition), position)
         check(fault in faults, f"the books justify only {faults}")
         reason, index = fault
-        if reason is Rejection.INSUFFICIENT_FUNDS:
+        if reason in cases.LIMITS or reason in cases.OF_REFUNDS:
+            self._cases[cases.rejected("transaction", reason)] += 1
+        if reason in SHORTFALLS:
             command = transaction.command
             payer_id = command.transfers[index].from_account_id
-            debit_minor = transaction.net_debit_minor(payer_id)
-            self._phantoms.rejected(payer_id, command.transaction_id, debit_minor)
+            need = transaction.need(payer_id)
+            self._phantoms.lacked(payer_id, command.transaction_id, need, position.at_ms)
         elif reason in cases.HOLD_CLOSED:
-            self._cases[cases.lost_race("capture", reason)] += 1
+            self._cases[cases.rejected("capture", reason)] += 1
 
     def _accept(self, transaction: Transaction, sides: int, position: Position) -> None:
         """Check that sides of a share have no fault, and let the first payer claim its hold."""
@@ -235,14 +283,27 @@ class Transactions:
         check(not faults, f"expected a rejection for {faults}")
         if not sides & Sides.DEBITS:
             return
+        if transaction.original:
+            check_allowance(self._books, transaction, position.partition)
         for account_id in sorted(transaction.shares[position.partition].account_ids):
             if transaction.reserved_debit_minor(account_id):
-                self._books.check_no_debit_vote(account_id)
+                self._accept_debit(transaction, self._books.accounts[account_id], position)
         command = transaction.command
         if command.hold_id and position.partition == transaction.driver:
             hold = self._books.holds[command.from_account_id, command.hold_id]
             check(hold.claimant is None, "two transactions claim one hold")
             hold.claimant = transaction
+
+    def _accept_debit(self, transaction: Transaction, payer: Account, position: Position) -> None:
+        self._books.check_no_debit_vote(payer.account_id)
+        if spending_minor := transaction.need(payer.account_id).spending_minor:
+            spending = Spending(position.sequence, position.at_ms, spending_minor)
+            payer.spendings[transaction.command.transaction_id] = spending
+        if transaction.is_forced:
+            payer.forced_sequence = position.sequence
+            debit_minor = transaction.net_debit_minor(payer.account_id)
+            self._cases[cases.FORCED_BELOW_LIMIT] += debit_minor > payer.available_minor
+            self._cases[cases.FORCED_WHILE_FROZEN] += bool(payer.settings.status)
 
     def _consume(
         self, transaction: Transaction, payer_ids: Iterable[str], position: Position
@@ -278,9 +339,13 @@ class Transactions:
         expected = _amounts(transaction, share, sides)
         self._check_reservations(event.reservations, expected)
         for account_id, (held_minor, incoming_minor) in expected.items():
+            account = self._books.accounts[account_id]
             if held_minor:
-                debit = ReservedDebit(transaction, held_minor)
-                self._books.accounts[account_id].undecided[transaction.key] = debit
+                account.undecided[transaction.key] = ReservedDebit(transaction, held_minor)
+            if incoming_minor:
+                account.reserved_credits[transaction.key] = max(
+                    transaction.gain_minor(account_id), 0
+                )
             self._books.set_aside(account_id, position.sequence, held_minor, incoming_minor)
         transaction.at_ms = max(transaction.at_ms, position.at_ms)
 
@@ -292,7 +357,14 @@ class Transactions:
         expected = _amounts(transaction, share, share.sides)
         self._check_reservations(named, expected)
         for account_id, (held_minor, incoming_minor) in expected.items():
-            self._books.accounts[account_id].undecided.pop(transaction.key, None)
+            account = self._books.accounts[account_id]
+            account.undecided.pop(transaction.key, None)
+            account.reserved_credits.pop(transaction.key, None)
+            if held_minor:
+                name, kept_minor = transaction.key[1], None if share.fault else held_minor
+                self._books.end_spending(
+                    account, name, position.sequence, position.at_ms, kept_minor
+                )
             self._books.set_aside(account_id, position.sequence, -held_minor, -incoming_minor)
         share.end_sequence = position.sequence
         transaction.at_ms = max(transaction.at_ms, position.at_ms)
@@ -343,14 +415,17 @@ class Transactions:
                 )
                 self._books.post(account_id, line)
         for account_id in sorted(here):
-            self._books.accounts[account_id].note_funds(position.sequence)
+            account = self._books.accounts[account_id]
+            account.note_funds(position.sequence)
+            if transaction.original and transaction.gain_minor(account_id) > 0:
+                self._cases[cases.REFUNDED_ABOVE_MAXIMUM] += account.is_above_maximum
 
     def _capture(self, transaction: Transaction, position: Position) -> Capture:
         command = transaction.command
         hold = self._books.holds[command.from_account_id, command.hold_id]
         check(hold.claimant is transaction, "it captures a hold that it has not claimed")
-        self._books.close_hold(hold, HoldStatus.CAPTURED, position.sequence, position.at_ms)
         hold.captured_minor = transaction.net_debit_minor(command.from_account_id)
+        self._books.close_hold(hold, HoldStatus.CAPTURED, position.sequence, position.at_ms)
         return Capture(command.hold_id, hold.command.amount_minor, hold.captured_minor)
 
     def _unclaim_hold(self, transaction: Transaction) -> None:
@@ -365,6 +440,8 @@ class Transactions:
         balance = self._books.balance_minor(transaction.command.from_account_id)
         sequence = position.sequence
         transaction.ending = Ending(sequence, position.at_ms, reason, balance, protocol, sequence)
+        if transaction.original and reason is None:
+            self._cases[cases.REFUND_OF_SEVERAL_PAYERS] += len(set(transaction.payer_ids)) > 1
         where = "one partition" if len(transaction.shares) == 1 else "several partitions"
         what = "completed" if reason is None else reason.name.lower()
         self._books.outcomes[f"transaction in {where}: {what}"] += 1
@@ -391,6 +468,21 @@ def _check_content(
     | SharePosted
     | ShareReleased,
 ) -> None:
-    command = transaction.command
+    command = transaction.request if isinstance(event, TransactionRejected) else transaction.command
     content = event.transaction_id, event.transfers
     check(content == (command.transaction_id, command.transfers), f"the request was {command}")
+    if not isinstance(event, ShareReleased | SharePosted):
+        _check_terms(transaction, event.terms)
+
+
+def _check_terms(transaction: Transaction, terms: Terms | None) -> None:
+    """Check an event's terms. The totals in a refund's are checked through the queries."""
+    requested = replace(terms, refunded_minor=()) if isinstance(terms, Refund) else terms
+    check(requested == transaction.request.terms, f"the request was {transaction.request}")
+
+
+def as_sent(command: Command) -> Command:
+    """Return a command without what a proxy adds to a client's request."""
+    terms = command.terms
+    terms = replace(terms, paid_minor=()) if isinstance(terms, Refund) else terms
+    return replace(command, caller=None, terms=terms)

@@ -13,6 +13,7 @@ from proxy.gateway.gateway import Gateway
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.audit.records import AccountSettings
+from simulation.audit.refunds import refundable
 from simulation.checks.changes import Changes
 from simulation.checks.history import check_history
 from simulation.checks.queries import Queries
@@ -176,7 +177,17 @@ class FinalChecks:
             settings = accounts.settings(number)
             known_settings = self._books.accounts[account_id].settings
             has_settings = AccountSettings(
-                settings.sequence, settings.owner, settings.overdraft_limit_minor, settings.status
+                settings.sequence,
+                settings.owner,
+                settings.overdraft_limit_minor,
+                settings.status,
+                settings.limits,
+            )
+            at_ms = self._auditor.journals[partition].at_ms
+            allowance_minor = accounts.spending.allowance_minor(account_id, at_ms)
+            check(
+                allowance_minor is None or allowance_minor == account.allowance_minor(at_ms),
+                f"{account_id}: the writer allows {allowance_minor} after {account.spendings}",
             )
             check(
                 has_settings == known_settings,
@@ -215,6 +226,9 @@ class FinalChecks:
         transactions, holds = list(books.transactions.values()), list(books.holds.values())
         for transaction in rng.sample(transactions, min(_SAMPLE, len(transactions))):
             await self._queries.transaction(gateway, transaction)
+        originals = [key for key in books.refunds if refundable(books, key)]
+        for key in rng.sample(originals, min(_SAMPLE, len(originals))):
+            await self._queries.refunded(gateway, key)
         for hold in rng.sample(holds, min(_SAMPLE, len(holds))):
             await self._queries.hold(gateway, hold)
             if hold.command.account_id in books.accounts:

@@ -13,7 +13,9 @@ from typing import Final
 from msgspec.structs import astuple, replace
 
 from contracts.coordination import Coordination
+from contracts.identifiers import IdempotencyKey
 from contracts.limits import PAGE_ENTRIES_MAX
+from contracts.messages.commands import Period, Refund
 from contracts.messages.queries import (
     AccountQuery,
     AccountResponse,
@@ -52,7 +54,9 @@ from simulation.audit.records import (
     Hold,
     Transaction,
     Transfer,
+    window_of,
 )
+from simulation.audit.refunds import refundable, refunded_minor
 from simulation.cases import PAGE_WITHIN_EVENT
 
 _PAGE: Final = 7
@@ -173,12 +177,28 @@ class Queries:
             response.owner,
             response.overdraft_limit_minor,
             response.status,
+            response.limits,
         )
         check(response.currency == account.opened.currency, context)
         check(
             settings == account.settings_at(response.sequence),
             f"{context}, expected {account.history}",
         )
+        is_past = query.at_ms is not None or query.at_sequence is not None
+        if is_past or settings.limits.spending is None:
+            check(response.spent_minor is None, context)
+        else:
+            self._check_spent(account, settings.limits.spending.per, response)
+
+    def _check_spent(self, account: Account, period: Period, response: AccountResponse) -> None:
+        """Check what is spent as of a response's event, and that it lasts until the window ends."""
+        at_ms, until_ms = response.at_ms, response.spent_until_ms
+        spent_minor = account.spent_minor(response.sequence, at_ms)
+        context = f"{account.account_id} returned {response}"
+        check(response.spent_minor == spent_minor, f"{context}, but has spent {spent_minor}")
+        if spent_minor:
+            now, last, following = (window_of(period, at) for at in (at_ms, until_ms - 1, until_ms))
+            check(now == last < following, f"{context}, whose window ends at another time")
 
     async def statement(self, gateway: Gateway, account: Account) -> None:
         """Check all entries of an account, page by page."""
@@ -245,7 +265,7 @@ class Queries:
         """Check the record of one finished transaction."""
         command, ending = transaction.command, transaction.ending
         assert ending is not None
-        first = command.transfers[0]
+        first, terms = command.transfers[0], command.terms
         expected = TransferResponse(
             partition=transaction.driver,
             sequence=ending.sequence,
@@ -266,10 +286,31 @@ class Queries:
                 [TransferRecord(*astuple(transfer)) for transfer in command.transfers],
                 command.hold_id,
                 None if transaction.fault is None else transaction.fault[1],
+                replace(terms, paid_minor=()) if isinstance(terms, Refund) else terms,
             ),
         )
         response = await self._query(gateway, TransferQuery(*transaction.key))
         check(response == expected, f"{transaction.key} returned {response}, not {expected}")
+
+    async def refunded(self, gateway: Gateway, key: IdempotencyKey) -> None:
+        """Check what the record of a completed payment shows as refunded."""
+        paid = refundable(self._books, key)
+        refunds = [each for each in self._books.refunds[key] if each.is_committed]
+        expected = {
+            (each.from_account_id, each.to_account_id): refunded_minor(
+                refunds, each.to_account_id, each.from_account_id
+            )
+            for each in paid
+        }
+        record = await self._query(gateway, TransferQuery(*key, with_refunded=True))
+        assert isinstance(record, TransferResponse), record
+        for _ in range(_TRIES_MAX):
+            with suppress(Problem):
+                shown = await gateway.refunds.refunded(record, "linearizable")
+                check(shown == expected, f"{key} shows {shown} as refunded, not {expected}")
+                return
+            await asyncio.sleep(_PAUSE_S)
+        raise InvariantError(f"no reader knows what is refunded of {key}")
 
     async def hold(self, gateway: Gateway, hold: Hold) -> None:
         """Check one hold. It may be closed while the query is in progress."""
@@ -314,6 +355,8 @@ class Queries:
             closed_at_ms=hold.closed_at_ms,
             captured_minor=hold.captured_minor,
             transaction_id="" if captor is None else captor.command.transaction_id,
+            replaces="" if hold.reason else command.replaces,
+            replaced_by=hold.replaced_by,
         )
 
     async def _credit_steps(self, gateway: Gateway, transfer: Transfer) -> None:

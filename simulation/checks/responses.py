@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from contracts.messages.commands import Command
+from contracts.messages.commands import Command, LinkedTransfer, Refund, Transaction, UpTo
 from contracts.messages.events import (
     AccountChanged,
     AccountChangeRejected,
@@ -40,6 +40,8 @@ from contracts.rejections import KEY_NOT_CONSUMED, Rejection
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError, check
 from simulation.audit.journals import Position
+from simulation.audit.refunds import refundable, sum_minor
+from simulation.audit.transactions import as_sent
 from simulation.clients.commands import ClientResponse
 
 _TRANSFERS = (
@@ -60,6 +62,14 @@ class Responses:
 
     def __init__(self, auditor: Auditor) -> None:
         self._auditor = auditor
+        self._originals: dict[Command, tuple[LinkedTransfer, ...]] = {}
+        """By refund, its original's transfers if it had completed before the first request."""
+
+    def expect(self, command: Command) -> None:
+        """Note that a client is about to send a command."""
+        if isinstance(command, Transaction) and isinstance(terms := command.terms, Refund):
+            paid = refundable(self._auditor.books, (terms.from_account_id, terms.transaction_id))
+            self._originals.setdefault(as_sent(command), paid)
 
     def take(self, response: ClientResponse) -> None:
         """Raise InvariantError unless the response is correct and was durable when it arrived."""
@@ -71,12 +81,21 @@ class Responses:
         partition = self._partition(response, caused)
         stored_at_s = self._auditor.stored_at_s[partition, response.result.sequence]
         check(stored_at_s <= response.at_s, f"{context} before it was durable")
+        command, index = response.command, response.result.transfer_index
+        if response.result.rejection is Rejection.ORIGINAL_NOT_FOUND:
+            assert isinstance(command, Transaction)
+            assert index is not None
+            refund, paid = command.transfers[index], self._originals[as_sent(command)]
+            paid_minor = sum_minor(paid, refund.to_account_id, refund.from_account_id)
+            check(not paid_minor, f"{context}, but the original had paid {paid_minor}")
 
     def check_rejected(self, commands: Iterable[Command]) -> None:
         """Raise InvariantError if a command took effect although all its requests were rejected."""
         transactions = self._auditor.books.transactions.values()
         effective = self._auditor.effective | {
-            each.command for each in transactions if each.is_committed
+            replace(as_sent(each.request), caller=each.request.caller)
+            for each in transactions
+            if each.is_committed
         }
         for command in commands:
             check(command not in effective, f"{command} was rejected and took effect")
@@ -146,6 +165,7 @@ class Responses:
                 ending.to_sequence,
                 transaction.fault[1] if transaction and transaction.fault else None,
                 ending.sequences,
+                _paid_minor(transaction.command) if transaction and not ending.reason else 0,
             )
 
     def _at(
@@ -155,3 +175,8 @@ class Responses:
         account = self._auditor.books.accounts.get(account_id)
         balance = 0 if account is None else account.posted_at(position.sequence)
         return Result(number, reason, balance, position.sequence, position.at_ms, duplicate=False)
+
+
+def _paid_minor(command: Transaction) -> int:
+    """Return the amount that a result states: only that of an up-to transfer."""
+    return command.transfers[0].amount_minor if isinstance(command.terms, UpTo) else 0

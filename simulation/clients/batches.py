@@ -2,7 +2,8 @@
 
 A batch must have the outcomes of sending its transfers one after the other, as long as no other
 request touches its accounts. This client therefore has accounts of its own, and sends one batch at
-a time. Most of the accounts have no overdraft, so transfers depend on earlier ones.
+a time. Most of the accounts have no overdraft, so transfers depend on earlier ones. In some runs
+the employer has a spending limit and the clerk a maximum balance, which the batches reach.
 """
 
 import asyncio
@@ -13,7 +14,14 @@ from typing import Final
 
 from contracts.coordination import Coordination
 from contracts.messages.batches import COMPLETED
-from contracts.messages.commands import OpenAccount, Transfer
+from contracts.messages.commands import (
+    NO_LIMITS,
+    Limits,
+    OpenAccount,
+    Period,
+    SpendingLimit,
+    Transfer,
+)
 from proxy.gateway.batch_split import BATCH_FRAME_TRANSFERS_MIN
 from proxy.requests.columns import columns_of
 from proxy.responses.outcomes import PENDING
@@ -40,14 +48,26 @@ class BatchClient:
         self._shop = id_in(SLOTS, home, "shop")
         self._staff = [id_in(SLOTS, away, "clerk"), id_in(SLOTS, third, "driver")]
         self._nobody = id_in(SLOTS, away, "unknown")
-        self._limits = dict.fromkeys([self._shop, *self._staff], 0)
-        self._limits[self._employer] = _PAYROLL_LIMIT_MINOR
+        self._overdrafts = dict.fromkeys([self._shop, *self._staff], 0)
+        self._overdrafts[self._employer] = _PAYROLL_LIMIT_MINOR
+        self._limits = dict.fromkeys(self._overdrafts, NO_LIMITS)
+        if rng.random() < 0.3:
+            self._limits[self._staff[0]] = Limits(
+                rng.randint(8, BATCH_FRAME_TRANSFERS_MIN * 3 // 2)
+            )
+        if rng.random() < 0.6 and not world.crosses_midnight:  # the serial model has no clock
+            amount_minor = rng.randint(BATCH_FRAME_TRANSFERS_MIN, 3 * BATCH_FRAME_TRANSFERS_MIN)
+            self._limits[self._employer] = Limits(spending=SpendingLimit(amount_minor, Period.DAY))
+        self._spent = Counter[str]()
         self._balances = Counter[str]()
         """The balances of the serial model."""
 
     def openings(self) -> list[OpenAccount]:
         """Return the commands that open this client's accounts."""
-        return [OpenAccount(name, "USD", limit) for name, limit in self._limits.items()]
+        return [
+            OpenAccount(name, "USD", overdraft, limits=self._limits[name])
+            for name, overdraft in self._overdrafts.items()
+        ]
 
     async def run(self) -> None:
         """Send a few batches. Report a wrong outcome as a violation."""
@@ -72,6 +92,8 @@ class BatchClient:
         for _ in range(rng.choice((4, 8))):
             payer = rows[-1][1] if rows[-1][1] in tight and rng.random() < 0.7 else rows[-1][0]
             payees = [name for name in (*tight, self._nobody) if name != payer]
+            if payer == self._staff[1] and self._limits[self._staff[0]] != NO_LIMITS:
+                payees.remove(self._staff[0])  # credits from two partitions may race for a maximum
             rows.append((payer, rng.choice(payees), rng.choice((4, 10))))
         return rows
 
@@ -99,8 +121,14 @@ class BatchClient:
             transfer.to_account_id,
             transfer.amount_minor,
         )
-        if payee not in self._limits or amount > self._balances[payer] + self._limits[payer]:
+        if payee not in self._limits or amount > self._balances[payer] + self._overdrafts[payer]:
             return False
+        spending, max_minor = self._limits[payer].spending, self._limits[payee].max_balance_minor
+        if spending is not None and self._spent[payer] + amount > spending.amount_minor:
+            return False
+        if max_minor is not None and self._balances[payee] + amount > max_minor:
+            return False
+        self._spent[payer] += amount
         self._balances[payer] -= amount
         self._balances[payee] += amount
         return True

@@ -52,6 +52,7 @@ class Clients:
         self._rng = rng
         self._think_s = rng.choice((0.0, 0.05, 0.5))
         self.response_count = 0
+        self.on_request: Callable[[Command], None] = lambda _command: None
         self.on_response: Callable[[ClientResponse], None] = lambda _response: None
         self.waiting = 0
         """Commands whose clients have no outcome yet."""
@@ -80,8 +81,8 @@ class Clients:
         """Send commands one at a time until the workload is exhausted."""
         for command in self._workload.take():
             together = [command, *self._workload.rivals(command)]
-            await asyncio.gather(*map(self._send, together))
-            if sequels := self._workload.sequels(together):
+            result, *_ = await asyncio.gather(*map(self._send, together))
+            if sequels := self._workload.sequels(together, is_rejected=bool(result.rejection)):
                 await asyncio.sleep(self._rng.choice(_SEQUEL_DELAYS_S))
                 await asyncio.gather(*map(self._send, sequels))
             if self._rng.random() < 0.1:  # the same command again, from another client
@@ -92,12 +93,12 @@ class Clients:
                 await self._read_totals()
             await asyncio.sleep(self._rng.random() * 2 * self._think_s)
 
-    async def _send(self, command: Command) -> None:
+    async def _send(self, command: Command) -> Result:
         """Settle a command. A change of an account first reads the settings that it replaces."""
         if isinstance(command, ChangeAccount):
             sequence = await self._settings_sequence(command.account_id)
             command = replace(command, known_sequence=sequence)
-        await self._settle(command)
+        return await self._settle(command)
 
     async def _settings_sequence(self, account_id: str) -> int:
         """Query the sequence of an account's latest settings. Return 0 if it is unavailable."""
@@ -133,34 +134,35 @@ class Clients:
             except InvariantError as violation:
                 self._world.on_violation(violation)
 
-    async def _settle(self, command: Command) -> None:
+    async def _settle(self, command: Command) -> Result:
         """Retry a command until its outcome is known, sometimes with two concurrent requests."""
         self.waiting += 1
+        self.on_request(command)
         while True:
             attempts = [self._attempt(command)]
             if self._rng.random() < 0.05:  # an impatient client
                 attempts.append(self._attempt(command))
-            if any(await asyncio.gather(*attempts)):
+            if results := [*filter(None, await asyncio.gather(*attempts))]:
                 self.waiting -= 1
-                return
+                return results[0]
             await asyncio.sleep(0.2 * self._rng.random())
 
-    async def _attempt(self, command: Command) -> bool:
-        """Send a command to one proxy and return whether it responded with the outcome."""
+    async def _attempt(self, command: Command) -> Result | None:
+        """Send a command to one proxy, and return the outcome if it responds with one."""
         proxy = self._rng.choice(self._world.proxies)
         if not proxy.is_alive or proxy.gateway is None:
-            return False
+            return None
         proxy_id = proxy.proxy_id
         try:
             waiting = self._submit(proxy.gateway, command, self._rng.choice(_WAITS_MS))
             result = await unless_gone(asyncio.ensure_future(waiting), proxy)
         except Problem:
-            return False
+            return None
         if result is None:
-            return False
+            return None
         self.response_count += 1
         self.on_response(ClientResponse(command, proxy_id, result, self._world.now_s()))
-        return True
+        return result
 
     async def _submit(self, gateway: Gateway, command: Command, wait_ms: int) -> Result | None:
         """Send a command. Some transfers are first sent in a batch that contains them twice.

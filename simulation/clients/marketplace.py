@@ -2,23 +2,30 @@
 
 Transactions have fees, chains and cycles over a few accounts with tight funds, in one partition or
 in many, and some have a transfer that must fail. Their ids are reused: by retries, by retries in
-another order, and by plain transfers. Several captures, a void and the expiry race for each hold.
+another order, and by plain transfers. Captures, replacements, a void and the expiry race for each
+hold, and several refunds for a payment. Forced debits and up-to transfers meet debits that fail.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import count, pairwise
 from random import Random
 from typing import Final
 
 from msgspec.structs import replace
 
+from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX, TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import (
+    AccountStatus,
+    ChangeAccount,
     ClientCommand,
+    Force,
     LinkedTransfer,
     PlaceHold,
+    Refund,
     Transaction,
     Transfer,
+    UpTo,
     VoidHold,
 )
 
@@ -57,7 +64,8 @@ class Marketplace:
         if self._sent and rng.random() < 0.25:
             earlier = rng.choice(self._sent[-12:])
             return rng.choice((earlier, self._variant(earlier)))
-        command = self._hold() if rng.random() < 0.3 else self._transaction()
+        kinds = (self._hold, self._transaction, self._forced, self._up_to, self._late_refund)
+        command = rng.choices(kinds, (30, 45, 7, 12, 6))[0]()
         self._sent.append(command)
         return command
 
@@ -65,15 +73,31 @@ class Marketplace:
         """Return commands to send at the same time as one: they want its keys."""
         if isinstance(command, Transaction) and self._rng.random() < 0.15:
             return [self._variant(command)]
+        if isinstance(command, Transaction) and isinstance(command.terms, UpTo):
+            return [
+                self._drain(command.from_account_id) for _ in range(self._rng.choice((0, 2, 3)))
+            ]
         return []
+
+    def refunds(self, payment: Transfer | Transaction) -> list[ClientCommand]:
+        """Return refunds to send at the same time, after a payment: together they are too much."""
+        refunds = [self._refund(payment) for _ in range(self._rng.choice((1, 2, 3, 4)))]
+        self._sent += refunds
+        return [*refunds]
+
+    def probes(self, change: ChangeAccount) -> list[ClientCommand]:
+        """Return debits to send after a change: one that passes a freeze, or two that may fail."""
+        if change.status is AccountStatus.FROZEN:
+            return [self._forced(change.account_id)] if self._rng.random() < 0.4 else []
+        return [self._drain(change.account_id) for _ in range(2)] if change.limits else []
 
     def closers(self, hold: PlaceHold) -> list[ClientCommand]:
         """Return commands to send at the same time, after a hold was placed: they all want it."""
         rng = self._rng
-        commands: list[Transaction | VoidHold] = [
-            self._capture(hold) if rng.random() < 0.7 else VoidHold(hold.account_id, hold.hold_id)
-            for _ in range(rng.choice((0, 1, 2, 2, 3)))
-        ]
+        kinds = rng.choices(
+            (self._capture, _void, self._replacement), (7, 2, 3), k=rng.choice((0, 2, 2, 3, 3))
+        )
+        commands = [kind(hold) for kind in kinds]
         self._sent += commands
         return [*commands]
 
@@ -83,8 +107,14 @@ class Marketplace:
         if isinstance(first, VoidHold):
             return replace(first, hold_id="unknown")
         if isinstance(first, PlaceHold):
-            void = VoidHold(first.account_id, first.hold_id)
-            return rng.choice((replace(first, amount_minor=3), replace(first, memo="!"), void))
+            return rng.choice(
+                (
+                    replace(first, amount_minor=3),
+                    replace(first, memo="!"),
+                    replace(first, replaces="" if first.replaces else "unknown"),
+                    _void(first),
+                )
+            )
         transfers, one = first.transfers, rng.choice(first.transfers)
         reordered = replace(first, transfers=tuple(rng.sample(transfers, len(transfers))))
         plain = Transfer(
@@ -95,6 +125,8 @@ class Marketplace:
             first.transaction_id,
             memo=one.memo,
         )
+        if first.terms is not None:
+            return rng.choice((first, plain, replace(first, terms=None)))
         other_hold = replace(first, hold_id="" if first.hold_id else "unknown")
         return rng.choice((reordered, reordered, plain, plain, other_hold))
 
@@ -115,6 +147,13 @@ class Marketplace:
             currency=POINTS if rng.random() < 0.05 else "USD",
         )
 
+    def _replacement(self, hold: PlaceHold) -> PlaceHold:
+        """Return a smaller, an equal or a larger hold in the place of another."""
+        amount = self._rng.choice((1, hold.amount_minor, hold.amount_minor + 5, 45))
+        return replace(
+            self._hold(), account_id=hold.account_id, amount_minor=amount, replaces=hold.hold_id
+        )
+
     def _capture(self, hold: PlaceHold) -> Transaction:
         """Return a capture of a part, all or too much: one transfer, or one with further ones."""
         rng, partitions = self._rng, self._some_partitions()
@@ -127,6 +166,67 @@ class Marketplace:
         if rng.random() < 0.25:
             transfers.append(self._failing(partitions))
         return Transaction(f"x{next(self._numbers)}", tuple(transfers), hold.hold_id)
+
+    # --- refunds, forced debits and up-to transfers ---
+
+    def _late_refund(self) -> Transaction:
+        """Return a refund of any earlier request: it may be unfinished, rejected or a refund."""
+        rng = self._rng
+        requests: list[Transfer | Transaction] = [
+            replace(self._transaction(), transaction_id="unknown"),
+            *(each for each in self._sent if isinstance(each, Transaction)),
+            *self._transfers[-10:],
+        ]
+        original = rng.choice(requests)
+        is_refund = isinstance(original, Transaction) and isinstance(original.terms, Refund)
+        if isinstance(original, Transaction) and is_refund and rng.random() < 0.7:
+            return replace(original, transaction_id=f"x{next(self._numbers)}")  # refund once more
+        return self._refund(original)
+
+    def _refund(self, original: Transfer | Transaction) -> Transaction:
+        """Return a refund of some of a payment's transfers. The proxy looks up what was paid."""
+        rng = self._rng
+        paid: Sequence[Transfer | LinkedTransfer] = (
+            original.transfers if isinstance(original, Transaction) else [original]
+        )
+        number = rng.choice((1, 1, 2, 3) if len(paid) > 1 else (1, 1, 1, 2))
+        transfers = [self._reversed(each) for each in rng.choices(paid, k=number)]
+        if rng.random() < 0.25:  # it may fail in another partition, after reserving its allowance
+            transfers.append(self._failing(self._partitions))
+        terms = Refund(original.from_account_id, original.transaction_id, ())
+        return Transaction(f"x{next(self._numbers)}", tuple(transfers), terms=terms)
+
+    def _reversed(self, paid: Transfer | LinkedTransfer) -> LinkedTransfer:
+        """Return a transfer that sends back a little, over half, all or too much of another."""
+        whole, over_half = paid.amount_minor, paid.amount_minor // 2 + 1
+        amount = self._rng.choice((1, over_half, over_half, whole, whole % 1_000 + 1))
+        return LinkedTransfer(paid.to_account_id, paid.from_account_id, amount, paid.currency)
+
+    def _forced(self, payer: str = "") -> Transaction:
+        rng = self._rng
+        kind = rng.choice(("a", "b", "c", "c", "full"))
+        payer = payer or self._ids[rng.choice(self._partitions), kind]
+        transfer = self._transfer(payer, self._payee(), rng.choice(_AMOUNTS))
+        return Transaction(f"x{next(self._numbers)}", (transfer,), terms=Force())
+
+    def _up_to(self) -> Transaction:
+        rng = self._rng
+        payer = self._ids[rng.choice(self._partitions), rng.choice(("issuer", "a", "a", "b"))]
+        transfer = self._transfer(payer, self._payee(), rng.choice((10, 100, 400)))
+        terms = UpTo(transfer.amount_minor)
+        return Transaction(f"x{next(self._numbers)}", (transfer,), terms=terms)
+
+    def _drain(self, payer: str) -> Transfer:
+        """Return a transfer that takes funds and allowance, and often gives them back."""
+        rng = self._rng
+        payee = self._ids[rng.choice(self._partitions), rng.choice(("nobody", "c"))]
+        protocol = rng.choice([each for each in Coordination if each is not Coordination.NONE])
+        return Transfer(
+            payer, payee, rng.choice(_AMOUNTS), "USD", f"x{next(self._numbers)}", protocol
+        )
+
+    def _payee(self) -> str:
+        return self._ids[self._rng.choice(self._partitions), self._rng.choice((*_BUSY, "nobody"))]
 
     # --- transactions ---
 
@@ -206,3 +306,7 @@ class Marketplace:
             if (account_id := self._account(partitions)) not in found:
                 found.append(account_id)
         return found
+
+
+def _void(hold: PlaceHold) -> VoidHold:
+    return VoidHold(hold.account_id, hold.hold_id)

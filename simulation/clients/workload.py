@@ -5,13 +5,14 @@ Transaction ids are reused with the same and with different content. Some accoun
 hold another currency, some amounts are at the limits, and all four commit protocols are used.
 
 In most runs clients are authenticated: some accounts have an owner, and other callers try to debit
-them. Occasionally an account's owner, limit or status changes. `marketplace` adds transactions
-and holds on the same accounts.
+them. Some have a maximum balance or a spending limit. Occasionally an account's owner, limits or
+status change. `marketplace` adds transactions, refunds and holds on the same accounts.
 """
 
 from collections.abc import Callable, Iterator
 from itertools import count
 from random import Random
+from string import digits
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,13 +20,17 @@ from msgspec.structs import replace
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX
 from contracts.messages.commands import (
+    NO_LIMITS,
     AccountStatus,
     Caller,
     ChangeAccount,
     ClientCommand,
     DefineAsset,
+    Limits,
     OpenAccount,
+    Period,
     PlaceHold,
+    SpendingLimit,
     Transaction,
     Transfer,
 )
@@ -42,6 +47,8 @@ _CALLERS: Final = (
     *(Caller(name, may_debit_any=False) for name in _OWNERS.values()),
 )
 _REFERENCES: Final = ("", "", "rent", "Miete für Mai")
+_OVERDRAFTS: Final = {"issuer": 10_000, "a": 50, "other": 100, "full": AMOUNT_MINOR_MAX}
+_SPENDING_LIMITS: Final = {"issuer": (150, 600), "a": (30, 100), "b": (0, 50)}
 _OPEN, _FROZEN, _CLOSED = AccountStatus
 
 
@@ -51,7 +58,7 @@ class Workload:
     def __init__(self, rng: Random, slots: SlotMap, now_ms: Callable[[], int]) -> None:
         self._rng = rng
         self._is_authenticated = rng.random() < 0.7
-        self._left = rng.choice((40, 80, 160))
+        self._left = rng.choice((36, 70, 140))
         self._marketplace_left = rng.choice((10, 25, 50))
         self._numbers = count(1)
         self._ids = dict[tuple[int, str], str]()
@@ -63,6 +70,10 @@ class Workload:
         self._protocols = rng.choice(
             (_PROTOCOLS, _PROTOCOLS, _CREDITS_AND_LOCKS, *((protocol,) for protocol in _PROTOCOLS))
         )
+        self._limited_share = rng.choice((0.0, 0.3, 0.5, 0.7))
+        self._opening_limits = {
+            account_id: self._limits(kind) for (_, kind), account_id in self._ids.items()
+        }
         self._sent: list[Transfer] = []
         self._marketplace = Marketplace(rng, self._ids, now_ms, self._sent)
 
@@ -72,8 +83,9 @@ class Workload:
         for (_, kind), account_id in self._ids.items():
             if kind != "nobody":
                 currency = POINTS if kind == "other" else "USD"
-                limit = {"issuer": 10_000, "other": 100, "full": AMOUNT_MINOR_MAX}.get(kind, 0)
-                opened.append(OpenAccount(account_id, currency, limit, _OWNERS.get(kind, "")))
+                limit = _OVERDRAFTS.get(kind, 0)
+                owner, limits = _OWNERS.get(kind, ""), self._opening_limits[account_id]
+                opened.append(OpenAccount(account_id, currency, limit, owner, limits=limits))
         return opened
 
     def watched(self) -> list[str]:
@@ -100,7 +112,11 @@ class Workload:
         rng, rivals = self._rng, [*map(self._signed, self._marketplace.rivals(command))]
         if not isinstance(command, Transfer | Transaction | PlaceHold):
             return rivals
+        self._spend(len(rivals))
         payer = command.routing_account_id
+        if self._limited_share and rng.random() < 0.06:
+            limits = self._limits(payer.rstrip(digits))
+            return [*rivals, ChangeAccount(payer, 0, None, None, None, limits=limits)]
         if isinstance(command, Transaction):
             payer = rng.choice(command.transfers).from_account_id
             if rng.random() < 0.15:
@@ -110,15 +126,40 @@ class Workload:
             rivals += [ChangeAccount(payer, 0, owner, None, None)] if owner else []
         return rivals
 
-    def sequels(self, commands: list[ClientCommand]) -> list[ClientCommand]:
-        """Return commands to send together after these: they close holds and thaw accounts."""
+    def sequels(self, commands: list[ClientCommand], *, is_rejected: bool) -> list[ClientCommand]:
+        """Return commands to send together after these, such as refunds, captures and thaws.
+
+        `is_rejected` is the outcome of the first, which then has sequels less often.
+        """
+        rng, (first, *rivals) = self._rng, commands
         sequels: list[ClientCommand] = []
-        for command in commands:
-            if isinstance(command, PlaceHold):
-                sequels += map(self._signed, self._marketplace.closers(command))
-            elif isinstance(command, ChangeAccount) and command.owner is None:
-                sequels.append(replace(command, status=_OPEN))
-        return sequels
+        share = 0.2 if is_rejected else 1.0
+        if isinstance(first, PlaceHold) and rng.random() < share:
+            sequels = self._marketplace.closers(first)
+        elif isinstance(first, Transfer | Transaction):
+            share *= 0.5 if isinstance(first, Transaction) else 0.1
+            sequels = self._marketplace.refunds(first) if rng.random() < share else []
+            self._spend(len(sequels))
+        changes = [each for each in rivals if isinstance(each, ChangeAccount)]
+        probes = [probe for each in changes for probe in self._marketplace.probes(each)]
+        self._spend(len(probes))
+        thaws = [replace(each, status=_OPEN) for each in changes if each.status is _FROZEN]
+        return [*map(self._signed, sequels + probes), *thaws]
+
+    def _spend(self, commands: int) -> None:
+        """Take commands that accompany another out of the budget."""
+        self._left = max(0, self._left - commands)
+
+    def _limits(self, kind: str) -> Limits:
+        """Return random limits for a kind of account, which the workload is likely to reach."""
+        rng, share = self._rng, self._limited_share
+        if kind not in _SPENDING_LIMITS:
+            return NO_LIMITS
+        spending = SpendingLimit(rng.choice(_SPENDING_LIMITS[kind]), rng.choice([*Period]))
+        return Limits(
+            rng.choice((0, 20, 50, 150)) if rng.random() < share else None,
+            spending if rng.random() < share else None,
+        )
 
     def _signed(self, command: ClientCommand) -> ClientCommand:
         if self._is_authenticated:
@@ -149,6 +190,7 @@ class Workload:
             owner=rng.choice((_OWNERS.get(kind, ""), "ann")),
             overdraft_limit_minor=rng.choice((0, 500, 10_000)),
             status=rng.choice((_OPEN, _OPEN, _OPEN, _FROZEN, _CLOSED)),
+            limits=rng.choice((None, self._limits(kind))),
         )
 
     def _conflicting(self, first: Transfer) -> Transfer:

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from contracts.limits import OUTBOX_TRANSFERS_MAX
+from contracts.messages.commands import Force, UpTo
 from contracts.messages.events import (
     Event,
     HoldDeduplicated,
@@ -24,6 +25,8 @@ from contracts.messages.events import (
     TransactionCompleted,
     TransactionFinished,
     TransactionRejected,
+    TransferCompleted,
+    TransferRejected,
 )
 from contracts.messages.frames import EVENT_FRAME, EventFrame, decode_events
 from contracts.partitions import all_partitions
@@ -31,6 +34,7 @@ from contracts.rejections import Rejection
 from contracts.subjects import journal_stream
 from simulation.audit.auditor import Auditor
 from simulation.audit.books import InvariantError
+from simulation.audit.branches import content_of
 from simulation.processes import PARTITION_COUNT, SLOTS
 from simulation.run import run_seed
 from simulation.world import Appended
@@ -39,7 +43,7 @@ from simulation.world import Appended
 pytestmark = [pytest.mark.simulation, pytest.mark.xdist_group("auditor")]
 
 JOURNALS: Final = {journal_stream(each): each for each in all_partitions(PARTITION_COUNT)}
-SEEDS: Final = range(1, 20)
+SEEDS: Final = (23, 12, 16, *range(1, 12))
 """Each test uses the first that has its event, so few are ever run."""
 SHORT: Final = Rejection.INSUFFICIENT_FUNDS
 
@@ -97,7 +101,7 @@ def key_used_again(event: Event, _partition: int) -> Event | None:
 
 def rejection_ignored(event: Event, _partition: int) -> Event | None:
     if isinstance(event, TransactionRejected) and event.payer_ids:
-        return TransactionCompleted(*head(event))
+        return TransactionCompleted(*head(event), None, event.terms)
     return None
 
 
@@ -138,6 +142,43 @@ def hold_expired_early(event: Event, _partition: int) -> Event | None:
     return None
 
 
+def refunded_too_much(event: Event, partition: int) -> Event | None:
+    if not isinstance(event, TransactionRejected) or event.reason is not Rejection.REFUND_EXCEEDED:
+        return None
+    is_local = all(SLOTS.partition_of(each.to_account_id) == partition for each in event.transfers)
+    return TransactionCompleted(*head(event), None, event.terms) if is_local else None
+
+
+def forced_debit_rejected(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransactionBegun) and isinstance(event.terms, Force):
+        return TransactionRejected(*head(event), "", SHORT, 0, event.payer_ids, event.terms)
+    return None
+
+
+def less_than_available_paid(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransactionBegun) and isinstance(event.terms, UpTo):
+        (transfer,) = event.transfers
+        less = replace(transfer, amount_minor=max(transfer.amount_minor - 1, 1))
+        return replace(event, transfers=(less,))
+    return None
+
+
+def spending_limit_ignored(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransferRejected) and event.reason is Rejection.SPENDING_LIMIT_EXCEEDED:
+        return TransferCompleted(*content_of(event))
+    return None
+
+
+def maximum_balance_ignored(event: Event, _partition: int) -> Event | None:
+    if isinstance(event, TransferRejected) and event.reason is Rejection.MAX_BALANCE_EXCEEDED:
+        return TransferCompleted(*content_of(event))
+    return None
+
+
+def replaced_hold_left_open(event: Event, _partition: int) -> Event | None:
+    return replace(event, replaced=None) if isinstance(event, HoldPlaced) else None
+
+
 @pytest.mark.parametrize(
     ("forger", "objection"),
     [
@@ -156,6 +197,12 @@ def hold_expired_early(event: Event, _partition: int) -> Event | None:
         (hold_rejected_despite_funds, "the books justify only"),
         (closed_hold_voided, "expected HoldVoidRejected"),
         (hold_expired_early, "expired early"),
+        (refunded_too_much, "expected a rejection for .*REFUND_EXCEEDED"),
+        (forced_debit_rejected, "the books justify only"),
+        (less_than_available_paid, "the request was"),
+        (spending_limit_ignored, "expected .*SPENDING_LIMIT_EXCEEDED"),
+        (maximum_balance_ignored, "expected .*MAX_BALANCE_EXCEEDED"),
+        (replaced_hold_left_open, "expected HoldPlaced.*Replaced"),
     ],
 )
 def test_the_auditor_objects_to_a_wrong_event(forger: Forger, objection: str) -> None:
@@ -164,7 +211,9 @@ def test_the_auditor_objects_to_a_wrong_event(forger: Forger, objection: str) ->
         auditor.take(forged)
 
 
-def head(event: TransactionRejected | SharePosted | ShareReleased) -> tuple[str, Any]:
+def head(
+    event: TransactionBegun | TransactionRejected | SharePosted | ShareReleased,
+) -> tuple[str, Any]:
     return event.transaction_id, event.transfers
 
 

@@ -1,0 +1,71 @@
+"""The auditor's own rules for refunds: between two accounts, they return at most what was paid."""
+
+from collections.abc import Iterable, Iterator
+
+from contracts.identifiers import IdempotencyKey
+from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.messages.commands import LinkedTransfer, Refund
+from contracts.rejections import Rejection
+from simulation.audit.books import Books, check
+from simulation.audit.records import Transaction
+
+
+def refundable(books: Books, key: IdempotencyKey) -> tuple[LinkedTransfer, ...]:
+    """Return the transfers of a completed payment that is not itself a refund, or none."""
+    payment = books.transfers.get(key) or books.transactions.get(key)
+    if payment is None or payment.ending is None or payment.ending.reason is not None:
+        return ()
+    if isinstance(payment, Transaction):
+        return () if payment.original else payment.command.transfers
+    return (LinkedTransfer(*payment.content[:4]),)
+
+
+def sum_minor(transfers: Iterable[LinkedTransfer], payer_id: str, payee_id: str) -> int:
+    """Return what some transfers pay from one account to another."""
+    return sum(
+        each.amount_minor
+        for each in transfers
+        if (each.from_account_id, each.to_account_id) == (payer_id, payee_id)
+    )
+
+
+def refunded_minor(refunds: Iterable[Transaction], payer_id: str, payee_id: str) -> int:
+    """Return what some refunds pay from one account to another."""
+    return sum(sum_minor(each.command.transfers, payer_id, payee_id) for each in refunds)
+
+
+def refund_faults(books: Books, refund: Transaction, index: int) -> Iterator[Rejection]:
+    """Yield the reasons to reject one transfer of a refund.
+
+    Only committed refunds justify a rejection, because any other may still fail. An original that
+    had not completed when the proxy looked it up counts as missing.
+    """
+    terms, transfer = refund.command.terms, refund.command.transfers[index]
+    if not isinstance(terms, Refund):
+        return
+    if not terms.paid_minor[index]:
+        yield Rejection.ORIGINAL_NOT_FOUND
+        return
+    key = terms.from_account_id, terms.transaction_id
+    pair = transfer.from_account_id, transfer.to_account_id
+    paid_minor = min(sum_minor(refundable(books, key), *pair[::-1]), AMOUNT_MINOR_MAX)
+    check(terms.paid_minor[index] == paid_minor, f"the original paid {paid_minor}")
+    committed = (each for each in books.refunds[key] if each.is_committed)
+    if refunded_minor([refund, *committed], *pair) > paid_minor:
+        yield Rejection.REFUND_EXCEEDED
+
+
+def check_allowance(books: Books, refund: Transaction, partition: int) -> None:
+    """Check that a share's debits fit even if every refund in flight completes."""
+    assert refund.original is not None
+    rivals = [
+        each
+        for each in books.refunds[refund.original]
+        if each.is_committed is not False and each.has_debited(partition)
+    ]
+    for transfer in refund.command.transfers:
+        pair = transfer.from_account_id, transfer.to_account_id
+        if pair[0] in refund.shares[partition].account_ids:
+            paid_minor = sum_minor(refundable(books, refund.original), *pair[::-1])
+            total_minor = refunded_minor({refund, *rivals}, *pair)
+            check(total_minor <= paid_minor, f"refunds may return {total_minor} of {paid_minor}")
