@@ -17,6 +17,15 @@ ID_LENGTH_MAX: Final = 64
 REFERENCE_LENGTH_MAX: Final = 140
 """Characters of a transfer's reference. Each may take 4 bytes."""
 
+METADATA_PAIRS_MAX: Final = 16
+METADATA_BYTES_MAX: Final = 512
+"""UTF-8 bytes of all keys and values in the metadata of one payment, hold or account."""
+
+REFERENCE_BYTES_MAX: Final = 4 * REFERENCE_LENGTH_MAX
+_ENCODED_METADATA_BYTES_MAX: Final = METADATA_BYTES_MAX + 2 * METADATA_PAIRS_MAX
+MEMO_BYTES_MAX: Final = REFERENCE_BYTES_MAX + _ENCODED_METADATA_BYTES_MAX
+"""Size of a reference and metadata together: see `contracts.memos`."""
+
 CALLER_LENGTH_MAX: Final = 256
 """Characters of a caller's name. They are ASCII, so also bytes."""
 
@@ -44,8 +53,8 @@ TIMESTAMP_MS_MAX: Final = 2**47
 HEADER_BYTES_MAX: Final = 16 * 1_024 + 64
 """One HTTP header: a token or cookies of 16 KB, and the header's name."""
 
-BODY_BYTES_MAX: Final = 4_096
-"""Size of a request body at the API. The largest valid one has under 3,500 bytes."""
+BODY_BYTES_MAX: Final = 8_192
+"""Size of a request body at the API. The largest valid one, all escaped, has under 7,500 bytes."""
 
 JSON_BATCH_TRANSFERS_MAX: Final = 10_000
 """Transfers in one JSON batch request."""
@@ -65,8 +74,11 @@ Journals and statements store every row's reference, however the request encoded
 rows share a payer and a reference of 140 ASCII characters stays below this.
 """
 
-_REFERENCE_BYTES_MAX: Final = 4 * REFERENCE_LENGTH_MAX + 3
-COMMAND_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 32 + _REFERENCE_BYTES_MAX + CALLER_LENGTH_MAX
+ARROW_METADATA_COLUMNS_MAX: Final = 2 * METADATA_PAIRS_MAX
+"""Columns named `metadata.<key>` in an Arrow batch. Different rows may use different ones."""
+
+COMMAND_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 35 + REFERENCE_BYTES_MAX + CALLER_LENGTH_MAX
+"""Size of a command or step, for each unit of its weight: see `commands.weight_of`."""
 EVENT_BYTES_MAX: Final = COMMAND_BYTES_MAX + 32
 """Size of an event, including its share of the frame's caller table."""
 DUE_EVENT_BYTES_MAX: Final = 2 * (ID_LENGTH_MAX + 2) + 32
@@ -77,7 +89,7 @@ TRANSACTION_TRANSFERS_MAX: Final = 16
 RESULT_BYTES_MAX: Final = 64 + (2 * TRANSACTION_TRANSFERS_MAX - 1) * 13
 """Size of a result. A transaction's has a sequence for each other partition of its accounts."""
 
-TRANSACTION_BYTES_MAX: Final = TRANSACTION_TRANSFERS_MAX * BODY_BYTES_MAX
+TRANSACTION_BYTES_MAX: Final = 64 * 1_024
 """Body size of a transaction at the API."""
 
 ACCOUNT_HOLDS_MAX: Final = 10_000
@@ -110,7 +122,7 @@ It is a bulkhead, as OUTBOX_TRANSFERS_MAX is for choreography.
 """
 
 ACKNOWLEDGEMENT_REJECTIONS_MAX: Final = 255
-"""Rejected credits in one acknowledgement. Each becomes an event, so each counts as a step."""
+"""Rejected credits in one acknowledgement. Each becomes an event, which may have a long memo."""
 
 STEP_FRAME_STEPS_MAX: Final = 512
 """Steps in one frame from a writer."""
@@ -198,12 +210,12 @@ COMMAND_QUEUE_BYTES_MAX: Final = 128 * 1_024 * 1_024
 PAGE_ENTRIES_DEFAULT: Final = 50
 PAGE_ENTRIES_MAX: Final = 500
 
-ENTRY_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 128 + _REFERENCE_BYTES_MAX
+ENTRY_BYTES_MAX: Final = 3 * (ID_LENGTH_MAX + 2) + 131 + MEMO_BYTES_MAX
 """Size of a statement entry, and of a row in a listing of transfers."""
 
-CHANGE_BYTES_MAX: Final = 4 * (ID_LENGTH_MAX + 2) + 64 + _REFERENCE_BYTES_MAX
+CHANGE_BYTES_MAX: Final = 4 * (ID_LENGTH_MAX + 2) + 67 + MEMO_BYTES_MAX
 
-CHANGE_FRAME_CHANGES_MAX: Final = 1_024
+CHANGE_FRAME_CHANGES_MAX: Final = 720
 """Changes that a reader pushes in one frame."""
 
 LISTEN_INTERVAL_MS: Final = 2_000
@@ -216,7 +228,7 @@ LISTEN_TIMEOUT_MS: Final = 7_000
 
 REPLAY_CHANGES_MAX: Final = 1_000
 """Changes per account that are replayed to a reconnecting client. A client that missed more
-receives only the current balances.
+receives only the current balances, as does one whose changes don't fit in RESPONSE_BYTES_MAX.
 """
 
 CHANGES_QUERY_ACCOUNTS_MAX: Final = 256
@@ -232,7 +244,8 @@ FUNDS_QUERY_ACCOUNTS_MAX: Final = 14_000
 assert FUNDS_QUERY_ACCOUNTS_MAX * (ID_LENGTH_MAX + 1) + CALLER_LENGTH_MAX + 64 <= FRAME_BYTES_MAX
 assert max(COMMAND_FRAME_COMMANDS_MAX, STEP_FRAME_STEPS_MAX) <= COMMIT_GROUP_COMMANDS_MAX
 assert STEP_FRAME_STEPS_MAX * COMMAND_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
-assert ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
+assert _ENCODED_METADATA_BYTES_MAX < COMMAND_BYTES_MAX, "a long memo adds 1 to a weight"
+assert 2 * ACKNOWLEDGEMENT_REJECTIONS_MAX < STEP_FRAME_STEPS_MAX
 assert TRANSACTION_TRANSFERS_MAX < WAITING_COMMANDS_MAX
 assert RESEND_TICKS < RESEND_TICKS_MAX < STEP_RESPONSE_TICKS_MAX
 assert SHARE_RESEND_TICKS_MAX * TICK_MS < WAIT_MS_DEFAULT, "a waiting request is resent in time"
@@ -252,8 +265,10 @@ assert (
 assert EVENT_FRAME_EVENTS_MAX * RESULT_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert PAGE_ENTRIES_MAX * ENTRY_BYTES_MAX + FRAME_OVERHEAD_BYTES_MAX <= FRAME_BYTES_MAX
 assert (
-    OUTCOMES_QUERY_KEYS_MAX * (1 + TRANSACTION_TRANSFERS_MAX) * ENTRY_BYTES_MAX <= FRAME_BYTES_MAX
-)
+    2 * ENTRY_BYTES_MAX
+    + (TRANSACTION_TRANSFERS_MAX - 1) * (ENTRY_BYTES_MAX - _ENCODED_METADATA_BYTES_MAX)
+    <= RESPONSE_BYTES_MAX // OUTCOMES_QUERY_KEYS_MAX
+), "only a transaction's first transfer has metadata"
 assert RESEND_AFTER_MS < WAIT_MS_DEFAULT <= WAIT_MS_MAX <= COMMAND_AGE_MS_MAX
 assert EVENT_FRAME_EVENTS_MAX * (ID_LENGTH_MAX + 30) <= FRAME_OVERHEAD_BYTES_MAX
 assert BATCH_FRAME_BYTES_MAX + 18.125 * BATCH_FRAME_TRANSFERS_MAX + 1_024 <= FRAME_BYTES_MAX, (
@@ -267,7 +282,7 @@ assert CHANGE_FRAME_CHANGES_MAX * CHANGE_BYTES_MAX + 1_024 <= FRAME_BYTES_MAX
 assert 3 * LISTEN_INTERVAL_MS < LISTEN_TIMEOUT_MS
 assert REPLAY_CHANGES_MAX < CHANGES_RESPONSE_CHANGES_MAX
 assert (
-    CHANGES_RESPONSE_CHANGES_MAX * CHANGE_BYTES_MAX
+    CHANGES_RESPONSE_CHANGES_MAX * (CHANGE_BYTES_MAX - _ENCODED_METADATA_BYTES_MAX)
     + CHANGES_QUERY_ACCOUNTS_MAX * (CALLER_LENGTH_MAX + 64)
     <= FRAME_BYTES_MAX
-)
+), "only metadata can make a replay too large"

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
+from contracts.memos import with_metadata_of
 from contracts.messages.batches import Numbers
 from contracts.messages.changes import Kind
 from contracts.messages.events import (
@@ -244,6 +245,7 @@ class TransactionEntry(Struct, frozen=True, gc=False):
     """Positive for a credit, negative for a debit."""
     currency: str
     memo: str
+    """The reference of its transfer, and the metadata of the transaction."""
     transaction_id: str
     transfer_index: int
 
@@ -254,11 +256,14 @@ def transaction_entries(event: TransactionCompleted | SharePosted) -> list[Trans
     In this order no running balance passes a limit. An account may have several entries.
     """
     here = {each.account_id for each in event.reservations} if type(event) is SharePosted else None
-    credits_, debits = [], []
+    credits_, debits, first_memo = [], [], event.transfers[0].memo
     for index, transfer in enumerate(event.transfers):
         payer, payee = transfer.from_account_id, transfer.to_account_id
         amount_minor = transfer.amount_minor
-        details = (transfer.currency, transfer.memo, event.transaction_id, index)
+        memo = (
+            with_metadata_of(first_memo, transfer.memo) if index and first_memo else transfer.memo
+        )
+        details = (transfer.currency, memo, event.transaction_id, index)
         if here is None or payee in here:
             credits_.append(TransactionEntry(payee, payer, TO_PAYEE * amount_minor, *details))
         if here is None or payer in here:

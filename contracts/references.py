@@ -42,6 +42,11 @@ def reference_problem(text: str) -> str | None:
     """Return why a text is not a valid reference, as the predicate of a sentence, or None."""
     if len(text) > REFERENCE_LENGTH_MAX:
         return f"must be at most {REFERENCE_LENGTH_MAX} characters, but has {len(text):,}"
+    return character_problem(text)
+
+
+def character_problem(text: str) -> str | None:
+    """Like `reference_problem`, for a text of any length."""
     if found := _FORBIDDEN.search(text):
         return (
             "must not contain control characters, line breaks or bidirectional overrides, but has"

@@ -134,7 +134,7 @@ INVALID_ARROW: Final = ProblemKind(
     400,
     "The body is not an uncompressed Arrow stream of transfers, and nothing was done. Its columns"
     " are transaction_id, from_account_id, to_account_id and currency (strings), amount_minor"
-    " (int64), and optionally reference (strings).",
+    " (int64), and optionally reference and metadata.<key> (strings).",
 )
 INVALID_REQUEST: Final = ProblemKind(
     "invalid_request",
@@ -520,8 +520,8 @@ _HOLD_ID_IS_USED: Final = " This hold id stays rejected: use a new one to try ag
 
 HOLD_DETAILS: Final = {
     IDEMPOTENCY_CONFLICT: (
-        "The account has already used this hold id with another amount, expiry, reference or"
-        " `replaces`, so nothing was reserved. Use a new id for each hold."
+        "The account has already used this hold id with another amount, expiry, reference, metadata"
+        " or `replaces`, so nothing was reserved. Use a new id for each hold."
     ),
     FROM_ACCOUNT_NOT_OPEN: "The account was frozen or closed." + _HOLD_ID_IS_USED,
     CURRENCY_MISMATCH: (

@@ -16,10 +16,11 @@ from contracts.limits import (
     ASSET_DECIMALS_MAX,
     CALLER_LENGTH_MAX,
     ID_LENGTH_MAX,
-    REFERENCE_LENGTH_MAX,
+    MEMO_BYTES_MAX,
     TIMESTAMP_MS_MAX,
     TRANSACTION_TRANSFERS_MAX,
 )
+from contracts.memos import is_long
 from contracts.messages.strict import StrictStruct
 
 Id = Annotated[str, Meta(min_length=1, max_length=ID_LENGTH_MAX)]
@@ -29,7 +30,8 @@ Amount = Annotated[int, Meta(ge=1, le=AMOUNT_MINOR_MAX)]
 Limit = Annotated[int, Meta(ge=0, le=AMOUNT_MINOR_MAX)]
 Owner = Annotated[str, Meta(max_length=CALLER_LENGTH_MAX)]
 OptionalId = Annotated[str, Meta(max_length=ID_LENGTH_MAX)]
-Memo = Annotated[str, Meta(max_length=REFERENCE_LENGTH_MAX)]
+Memo = Annotated[str, Meta(max_length=MEMO_BYTES_MAX)]
+"""A reference and metadata: see `contracts.memos`. Writers check its size in bytes."""
 Timestamp = Annotated[int, Meta(ge=0, le=TIMESTAMP_MS_MAX)]
 """Unix ms."""
 
@@ -99,6 +101,7 @@ class OpenAccount(_OfAccount, frozen=True, tag=1):
     caller: Caller | None = None
     """None if the wallet runs without authentication."""
     limits: Limits = NO_LIMITS
+    memo: Memo = ""
 
 
 class Transfer(StrictStruct, frozen=True, tag=2):
@@ -149,6 +152,7 @@ class ChangeAccount(_OfAccount, frozen=True, tag=4):
     """None if the wallet runs without authentication."""
     limits: Limits | None = None
     """Both limits: one that doesn't change has the value that it had at `known_sequence`."""
+    memo: Memo | None = None
 
     def applied_to(
         self, owner: str, overdraft_limit_minor: int, status: AccountStatus
@@ -311,4 +315,8 @@ def weight_of(command: Command) -> int:
 
     Writers drop a frame that weighs more than COMMAND_FRAME_COMMANDS_MAX.
     """
-    return 1 + len(command.transfers) if type(command) is Transaction else 1
+    if type(command) is Transfer or type(command) is PlaceHold:
+        return 2 if command.memo and is_long(command.memo) else 1
+    if type(command) is Transaction:
+        return 1 + len(command.transfers)  # this leaves room for its metadata
+    return 2 if isinstance(command, OpenAccount | ChangeAccount) and command.memo else 1

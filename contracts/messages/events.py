@@ -87,6 +87,8 @@ class AccountOpened(StrictStruct, frozen=True, tag=1):
     owner: str = ""
     """Name of the caller who may debit it; empty for none."""
     limits: Limits = NO_LIMITS
+    memo: str = ""
+    """Its metadata: see `contracts.memos`."""
 
 
 class AccountOpenDeduplicated(StrictStruct, frozen=True, tag=2):
@@ -111,6 +113,8 @@ class AccountChanged(StrictStruct, frozen=True, tag=13):
     overdraft_limit_minor: int
     status: AccountStatus
     limits: Limits = NO_LIMITS
+    memo: str | None = None
+    """None if its metadata is unchanged. Writers don't keep it, so they can't repeat it."""
 
 
 class AccountChangeRejected(StrictStruct, frozen=True, tag=14):

@@ -70,7 +70,7 @@ class FeedRecord(Struct, frozen=True, array_like=True):
     currency: str = ""
     """For `AccountChanged`, that of the account."""
     memo: str = ""
-    """For `HoldVoided` and `HoldExpired`, that of the hold."""
+    """For `HoldVoided` and `HoldExpired`, that of the hold. For `AccountChanged`, the account's."""
 
 
 class FeedQuery(Struct, frozen=True, array_like=True, tag=45):

@@ -340,6 +340,7 @@ class AccountResponse(Struct, frozen=True, array_like=True, tag=2):
     """What counts against the spending limit. None without one, and for a point in time."""
     spent_until_ms: int = 0
     """When that window ends, Unix ms. Nothing is spent from then on, even if no event says so."""
+    memo: str = ""
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):

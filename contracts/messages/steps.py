@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from contracts.coordination import Coordination, Sides, Step
 from contracts.limits import ACKNOWLEDGEMENT_REJECTIONS_MAX, PARTITION_COUNT_MAX
+from contracts.memos import is_long
 from contracts.messages.batches import TransferBatch
 from contracts.messages.commands import (
     Amount,
@@ -198,10 +199,11 @@ StepMessage = (
 
 def weight_of(step: StepMessage) -> int:
     """Return the number of steps that a message counts as, by the size of the events it causes."""
-    if type(step) is Credit:
-        return 1
+    if type(step) is Credit or type(step) is TakeStep or type(step) is Coordinate:
+        return 2 if step.memo and is_long(step.memo) else 1
     if isinstance(step, OfTransaction):
         return 1 + len(step.transfers)
     if type(step) is ShareResponse:
         return 1 + step.transfer_count if step.may_decide else 1
-    return 1 + len(step.rejected) if type(step) is Acknowledgement else 1
+    # The event of a rejected credit has the transfer's memo, which may be long.
+    return 1 + 2 * len(step.rejected) if type(step) is Acknowledgement else 1

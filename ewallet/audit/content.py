@@ -2,6 +2,8 @@
 
 from typing import NamedTuple, Protocol
 
+from contracts.memos import metadata_of, reference_of
+
 
 class Content(NamedTuple):
     """What a client asked for."""
@@ -45,7 +47,8 @@ def content_of(transfer: HasContent) -> Content:
 
 def describe(content: Content) -> str:
     """Return a transfer's content for a finding."""
-    memo = f", memo {content.memo!r}" if content.memo else ""
+    fields = {"reference": reference_of(content.memo), "metadata": metadata_of(content.memo)}
+    memo = "".join(f", {name} {value!r}" for name, value in fields.items() if value)
     return (
         f"{content.transaction_id} ({content.amount_minor} minor units of {content.currency} from"
         f" {content.from_account_id} to {content.to_account_id}{memo})"

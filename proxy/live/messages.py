@@ -8,11 +8,12 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 from msgspec import Meta
 
 from contracts.cursors import EventCursor
+from contracts.memos import metadata_of, reference_of
 from contracts.messages.changes import Change, Direction
 from contracts.messages.queries import AccountChanges, ChangesResponse
 from contracts.money import currency_code, format_amount
 from proxy.problems import ErrorCode, FieldProblem, Problem
-from proxy.requests.fields import Owner, Reference, Status
+from proxy.requests.fields import Metadata, Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.outcomes import TransferOutcome
 from proxy.responses.representations import (
@@ -102,6 +103,7 @@ class ChangeMessage(_AccountUpdate):
     direction: DirectionName
     amount: Text
     reference: Reference
+    metadata: Metadata
 
 
 class Unsubscribed(TypedDict):
@@ -183,7 +185,8 @@ def change_message(partition: int, settings: AccountChanges, change: Change) -> 
         "counterparty_id": change.counterparty_id,
         "direction": _NAMES[change.direction],
         "amount": format_amount(change.amount_minor, settings.currency),
-        "reference": change.memo,
+        "reference": reference_of(change.memo),
+        "metadata": metadata_of(change.memo),
     }
 
 

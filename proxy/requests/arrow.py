@@ -25,6 +25,7 @@ from contracts.money import CurrencyLookup, iso_currency
 from contracts.references import are_references, is_reference
 from proxy.problems import BODY_TOO_LARGE, INVALID_ARROW, Problem
 from proxy.requests.arrow_messages import InvalidArrowError, check_messages
+from proxy.requests.arrow_metadata import PREFIX, MetadataColumns, check_names
 from proxy.requests.columns import Strings, Transfers
 
 
@@ -55,24 +56,37 @@ def read_transfers(
         if "reference" in columns:
             references, mask = _references(columns["reference"])
             masks.append(mask)
+        labels = {name: columns.pop(name) for name in [*columns] if name.startswith(PREFIX)}
+        metadata = MetadataColumns(labels, len(body)) if labels else None
+        if metadata is not None:
+            masks.append(metadata.is_valid)
     except (InvalidArrowError, pa.ArrowException, OSError, UnicodeDecodeError) as error:
         why = str(error).partition("\n")[0]
         raise Problem(INVALID_ARROW, f"{INVALID_ARROW.detail} Cause: {why}.") from None
     is_valid = np.logical_and.reduce(masks)
-    _check_expansion(columns, is_valid, len(body))
+    _check_expansion(columns, metadata, is_valid, len(body))
     valid = checked
     if not is_valid.all():
         valid = checked.filter(is_valid)
         references = None if references is None else references[is_valid]
+    memos = references if metadata is None else metadata.memos(references, is_valid)
     return ArrowTransfers(
         transaction_ids=checked["transaction_id"].combine_chunks(),
         is_valid=is_valid,
-        valid=_columns(valid, references, coordination, caller, lookup),
+        valid=_columns(valid, memos, coordination, caller, lookup),
     )
 
 
-def _check_expansion(columns: dict[str, Any], is_valid: NDArray[np.bool_], body_bytes: int) -> None:
-    """Raise Problem if the strings that the valid rows take from dictionaries are too large."""
+def _check_expansion(
+    columns: dict[str, Any],
+    metadata: MetadataColumns | None,
+    is_valid: NDArray[np.bool_],
+    body_bytes: int,
+) -> None:
+    """Raise Problem if the strings that the valid rows take from dictionaries are too large.
+
+    All metadata counts, because every row repeats the keys of the header.
+    """
     decoded_bytes = sum(
         pc.sum(
             pc.binary_length(column.dictionary).take(column.indices).filter(is_valid), min_count=0
@@ -80,6 +94,8 @@ def _check_expansion(columns: dict[str, Any], is_valid: NDArray[np.bool_], body_
         for column in columns.values()
         if isinstance(column, pa.DictionaryArray)
     )
+    if metadata is not None:
+        decoded_bytes += int(metadata.sizes[is_valid].sum())
     if decoded_bytes > ARROW_EXPANSION_MAX * body_bytes:
         raise Problem(
             BODY_TOO_LARGE,
@@ -91,7 +107,7 @@ def _check_expansion(columns: dict[str, Any], is_valid: NDArray[np.bool_], body_
 
 def _columns(
     table: Any,
-    references: Strings | None,
+    memos: Strings | None,
     coordination: Coordination,
     caller: Caller | None,
     lookup: CurrencyLookup,
@@ -108,7 +124,7 @@ def _columns(
         currency_codes=np.array([*map(lookup, currencies.dictionary.to_pylist())], object),
         currencies=currencies.indices.to_numpy().astype(np.int64),
         transaction_ids=_texts(table["transaction_id"]),
-        memos=references,
+        memos=memos,
         coordination=coordination,
         caller=caller,
     )
@@ -208,7 +224,9 @@ def _read(body: bytes) -> Any:
 
 def _check_schema(schema: Any) -> None:
     names = schema.names
-    if len(set(names)) < len(names) or not _REQUIRED <= set(names) <= _COLUMNS:
+    labels = [name for name in names if name.startswith(PREFIX)]
+    check_names(labels)
+    if len(set(names)) < len(names) or not _REQUIRED <= set(names) - set(labels) <= _COLUMNS:
         raise InvalidArrowError(f"its columns are {', '.join(names)[:200]}")
     for field in schema:
         kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type

@@ -15,13 +15,15 @@ import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from contracts.limits import ARROW_METADATA_COLUMNS_MAX
+
 _MESSAGES_MAX: Final = 1_000
 """Record batches and dictionaries in a stream. Even an empty one takes some microseconds."""
 
 _HEADER_BYTES_MAX: Final = 64 * 1_024
 """Size of a message's header. Most have a few hundred bytes."""
 
-_FIELDS_MAX: Final = 16
+_FIELDS_MAX: Final = 16 + ARROW_METADATA_COLUMNS_MAX
 """More than a valid stream has, so that the error for a few extra columns can name them."""
 
 _CONTINUATION: Final = b"\xff\xff\xff\xff"

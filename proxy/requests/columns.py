@@ -68,13 +68,17 @@ def columns_of(
     amounts_minor: Sequence[int],
     coordination: Coordination,
     caller: Caller | None,
+    *,
     currencies: Sequence[str] | None = None,
+    memos: Sequence[str] | None = None,
 ) -> Transfers:
-    """Convert one caller's transfers to columns. `currencies` replaces the codes of requests."""
+    """Convert one caller's transfers to columns. Requests need `currencies` and `memos`."""
     payers = [transfer.from_account_id for transfer in transfers]
     payees = [transfer.to_account_id for transfer in transfers]
     ids = [transfer.transaction_id for transfer in transfers]
-    memos = [transfer.memo for transfer in transfers]
+    if memos is None:
+        memos = [transfer.memo for transfer in transfers if type(transfer) is Transfer]
+        assert len(memos) == len(transfers)
     account_ids, legs = _dictionary_encode([*payers, *payees])
     currency_codes, indices = _dictionary_encode(
         currencies or [transfer.currency for transfer in transfers]

@@ -19,11 +19,14 @@ from contracts.limits import (
     ASSET_DECIMALS_MAX,
     CALLER_LENGTH_MAX,
     ID_LENGTH_MAX,
+    METADATA_BYTES_MAX,
+    METADATA_PAIRS_MAX,
     PAGE_ENTRIES_MAX,
     REFERENCE_LENGTH_MAX,
     TIMESTAMP_MS_MAX,
     TRANSACTION_TRANSFERS_MAX,
 )
+from contracts.memos import metadata_problem
 from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.queries import Consistency, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
@@ -104,6 +107,26 @@ Reference = Annotated[
         },
     ),
 ]
+Metadata = Annotated[
+    dict[str, str],
+    Meta(
+        description=(
+            f"Your own labels: up to {METADATA_PAIRS_MAX} pairs, and {METADATA_BYTES_MAX} bytes of"
+            " UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the"
+            " characters of a reference. It is stored permanently, so leave out personal data."
+        ),
+        examples=[{"order": "4711"}],
+        extra_json_schema={
+            "maxProperties": METADATA_PAIRS_MAX,
+            "propertyNames": {"pattern": ID_PATTERN},
+            "additionalProperties": {
+                "type": "string",
+                "minLength": 1,
+                "pattern": REFERENCE_PATTERN,
+            },
+        },
+    ),
+]
 Owner = Annotated[
     str,
     Meta(
@@ -135,6 +158,10 @@ DateOrTimestamp = Annotated[
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
 MinSequence = Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]
 PageLimit = Annotated[int, Meta(ge=1, le=PAGE_ENTRIES_MAX)]
+
+
+class Members(list[tuple[str, object]]):
+    """A JSON object's members, as a type distinct from a JSON array."""
 
 
 class InvalidValue(Struct, frozen=True):
@@ -184,6 +211,10 @@ FIELD_ERRORS: Final = {
     "invalid_reference": (
         f"must be up to {REFERENCE_LENGTH_MAX} characters, without control characters, line breaks"
         " or bidirectional overrides"
+    ),
+    "invalid_metadata": (
+        f"must be an object of up to {METADATA_PAIRS_MAX} non-empty strings, with up to"
+        f" {METADATA_BYTES_MAX} bytes of keys and values"
     ),
     "invalid_transfers": f"must be an array of 1 to {TRANSACTION_TRANSFERS_MAX} transfers",
     "invalid_transfer": "must be a JSON object with the fields of a transfer",
@@ -252,6 +283,14 @@ def _searched_metadata(pairs: object) -> dict[str, str] | InvalidValue:
     if not all(value and _UNSAFE.search(value) is None for value in metadata.values()):
         return InvalidValue("invalid_type", "values must not be empty or have control characters")
     return metadata
+
+
+def _metadata(value: object) -> dict[str, str] | InvalidValue:
+    if not isinstance(value, Members) or not all(type(text) is str for _, text in value):
+        return invalid("invalid_metadata")
+    metadata = {key: str(text) for key, text in value}
+    problem = "must not repeat a key" if len(metadata) < len(value) else metadata_problem(metadata)
+    return metadata if problem is None else InvalidValue("invalid_metadata", problem)
 
 
 OWNER: Final = re.compile(_OWNER_PATTERN)
@@ -403,6 +442,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
 
 JSON_RULES: Final[dict[str, Callable[[object], object]]] = {
     "transfers": _transfers,
+    "metadata": _metadata,
     "refund_of": _original,
     "force": _boolean,
     "up_to": _boolean,

@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
 from contracts.coordination import Coordination
 from contracts.identifiers import are_identifiers, is_identifier
 from contracts.limits import JSON_BATCH_TRANSFERS_MAX
+from contracts.memos import memo_of, metadata_problem
 from contracts.messages.commands import Caller
 from contracts.messages.frames import DECODE_ERRORS
 from contracts.money import CurrencyLookup, iso_currency, parse_amounts
@@ -55,14 +56,23 @@ def parse_transfers(
     if amounts_minor is None or 0 in amounts_minor:
         return None
     references = [request.reference for request in requests]
+    labelled = [request.metadata for request in requests if request.metadata is not UNSET]
+    if any(map(metadata_problem, labelled)):
+        return None
+    memos = references
+    if labelled:
+        memos = [memo_of(each.reference, each.metadata or {}) for each in requests]
+    keys = REQUIRED_MEMBERS * len(requests) + sum(map(bool, references))
     is_valid = (
-        not _may_have_duplicate_keys(body, references)
+        not _may_have_duplicate_keys(body, keys + len(labelled) + sum(map(len, labelled)), memos)
         and are_identifiers([request.transaction_id for request in requests])
         and all(map(is_reference, set(references)))
     )
     if not is_valid:
         return None
-    transfers = columns_of(requests, amounts_minor, coordination, caller, currencies)
+    transfers = columns_of(
+        requests, amounts_minor, coordination, caller, currencies=currencies, memos=memos
+    )
     return transfers if are_identifiers(transfers.account_ids) else None
 
 
@@ -81,15 +91,14 @@ def _decode_requests(body: bytes, *, is_lines: bool) -> list[TransferRequest] | 
     return requests if count in {None, len(requests)} else None
 
 
-def _may_have_duplicate_keys(body: bytes, references: Sequence[str]) -> bool:
+def _may_have_duplicate_keys(body: bytes, keys: int, memos: Sequence[str]) -> bool:
     """Return whether a transfer may contain a duplicate key, which msgspec would accept.
 
-    Each key is followed by a colon, and only references can contain others. An escaped colon could
-    hide a key, so a body with colons in its references must contain no escapes.
+    `keys` counts the distinct ones. Each is followed by a colon, and only memos can contain others.
+    An escaped colon could hide a key, so a body with colons in its memos must contain no escapes.
     """
-    colons = "".join(references).count(":")
-    expected = REQUIRED_MEMBERS * len(references) + sum(map(bool, references)) + colons
-    return body.count(b":") != expected or (colons > 0 and b"\\" in body)
+    colons = "".join(memos).count(":")
+    return body.count(b":") != keys + colons or (colons > 0 and b"\\" in body)
 
 
 def split_items(body: bytes, *, is_lines: bool) -> list[bytes]:

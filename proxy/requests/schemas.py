@@ -16,6 +16,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from contracts.coordination import Coordination
 from contracts.identifiers import is_identifier
+from contracts.memos import memo_of, metadata_problem
 from contracts.messages.commands import (
     Caller,
     ChangeAccount,
@@ -34,13 +35,15 @@ from proxy.requests.fields import (
     Currency,
     Decimals,
     Identifier,
+    Members,
+    Metadata,
     Owner,
     PositiveAmount,
     Reference,
     Status,
     invalid,
 )
-from proxy.requests.validation import Members, validate
+from proxy.requests.validation import validate
 
 _LIMIT: Final = "How far the balance may go below zero."
 MAX_BALANCE: Final = "A credit that would take the balance above it is rejected. null for none."
@@ -68,11 +71,7 @@ class TransferRequest(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ]
     reference: Reference = ""
-
-    @property
-    def memo(self) -> str:
-        """The reference, as the memo of a command."""
-        return self.reference
+    metadata: Metadata | UnsetType = UNSET
 
 
 class SpendingLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -96,6 +95,7 @@ class OpenAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
     ) = UNSET
     max_balance: _MaxBalance | UnsetType = UNSET
     spending_limit: _SpendingLimit | UnsetType = UNSET
+    metadata: Metadata | UnsetType = UNSET
 
 
 class AccountItem(OpenAccountRequest, frozen=True, kw_only=True):
@@ -111,13 +111,14 @@ class DefineAssetRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ChangeAccountRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    """An account update. Omitted fields are left unchanged."""
+    """An account update. Omitted fields are left unchanged, and `metadata` is replaced whole."""
 
     owner: Owner | UnsetType = UNSET
     overdraft_limit: Annotated[Amount, Meta(description=_LIMIT)] | UnsetType = UNSET
     status: Status | UnsetType = UNSET
     max_balance: _MaxBalance | UnsetType = UNSET
     spending_limit: _SpendingLimit | UnsetType = UNSET
+    metadata: Metadata | UnsetType = UNSET
 
 
 class SignInRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -131,8 +132,8 @@ TRANSFER_OPERATION: Final = ("op", "transfer")
 
 _TRANSFERS: Final = msgspec.json.Decoder(TransferRequest)
 
-REQUIRED_MEMBERS: Final = len(TransferRequest.__struct_fields__) - 1
-"""Number of fields in a transfer without a reference."""
+REQUIRED_MEMBERS: Final = len(TransferRequest.__struct_fields__) - 2
+"""Number of fields in a transfer without a reference and metadata."""
 
 _MOST_DECIMALS: Final = max(ISO_DECIMALS, key=lambda code: ISO_DECIMALS[code])
 """Fallback for checking an amount's syntax when the request has no valid currency."""
@@ -162,7 +163,11 @@ def parse_transfer_fast(
         return None
     # msgspec accepts duplicate keys. A colon follows each key, so a body with exactly as many
     # colons as distinct keys has no duplicates.
-    keys = REQUIRED_MEMBERS + bool(request.reference)
+    memo, keys = request.reference, REQUIRED_MEMBERS + bool(request.reference)
+    if request.metadata is not UNSET:
+        if metadata_problem(request.metadata):
+            return None
+        memo, keys = memo_of(memo, request.metadata), keys + 1 + len(request.metadata)
     if body.count(b":") != keys or (currency := lookup(request.currency)) is None:
         return None
     amount_minor = parse_amount(request.amount, currency)
@@ -182,7 +187,7 @@ def parse_transfer_fast(
         currency,
         request.transaction_id,
         coordination,
-        request.reference,
+        memo,
         caller,
     )
 
@@ -207,8 +212,15 @@ def _transfer_of(
 ) -> Transfer:
     values = valid_values(TransferRequest, members, lookup=lookup)
     amount_minor = values.pop("amount")
-    values["memo"] = values.pop("reference")
+    values["memo"] = pop_memo(values)
     return Transfer(amount_minor=amount_minor, coordination=coordination, caller=caller, **values)
+
+
+def pop_memo(values: dict[str, Any]) -> str:
+    """Take the reference and the metadata out of a request's valid values, as a memo."""
+    reference: str = values.pop("reference", "")
+    metadata = values.pop("metadata", None)
+    return memo_of(reference, metadata) if metadata else reference
 
 
 def parse_account(
@@ -238,7 +250,13 @@ def _opening(account_id: str, values: dict[str, Any], caller: Caller | None) -> 
         owner = "" if caller is None else caller.name
     limits = Limits(values["max_balance"], values["spending_limit"])
     return OpenAccount(
-        account_id, values["currency"], values["overdraft_limit"], owner, caller, limits
+        account_id,
+        values["currency"],
+        values["overdraft_limit"],
+        owner,
+        caller,
+        limits,
+        pop_memo(values),
     )
 
 
@@ -259,8 +277,9 @@ def parse_change(
             values["max_balance"] if "max_balance" in given else known.limits.max_balance_minor,
             values["spending_limit"] if "spending_limit" in given else known.limits.spending,
         )
+    memo = pop_memo(values) if "metadata" in given else None
     return ChangeAccount(
-        account_id, known.settings_sequence, owner, limit_minor, status, caller, limits
+        account_id, known.settings_sequence, owner, limit_minor, status, caller, limits, memo
     )
 
 

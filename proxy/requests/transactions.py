@@ -22,6 +22,8 @@ from proxy.problems import INVALID_REQUEST, FieldProblem, Problem
 from proxy.requests.fields import (
     Currency,
     Identifier,
+    Members,
+    Metadata,
     PositiveAmount,
     Reference,
     Timestamp,
@@ -32,10 +34,11 @@ from proxy.requests.schemas import (
     TransferRequest,
     members_of,
     parse_transfer_fast,
+    pop_memo,
     valid_values,
     validate_body,
 )
-from proxy.requests.validation import Members, validate
+from proxy.requests.validation import validate
 
 _ERRORS_MAX: Final = 100
 """Field errors in one response, so that a small request cannot cause a huge response."""
@@ -108,6 +111,7 @@ class TransactionRequest(Struct, frozen=True, forbid_unknown_fields=True):
         Annotated[Identifier, Meta(description="The first payer's hold to capture.")] | UnsetType
     ) = UNSET
     refund_of: OriginalRequest | UnsetType = UNSET
+    metadata: Metadata | UnsetType = UNSET
 
 
 class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -126,6 +130,7 @@ class HoldRequest(Struct, frozen=True, forbid_unknown_fields=True):
         | UnsetType
     ) = field(default=UNSET, name="expires_at")
     reference: Annotated[Reference, Meta(description="Free text, as in a transfer.")] = ""
+    metadata: Metadata | UnsetType = UNSET
     replaces: (
         Annotated[
             Identifier,
@@ -153,7 +158,7 @@ def parse_single_transfer(
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX])
     transaction_id, hold_id = values.pop("transaction_id"), values.pop("hold_id")
     values["amount_minor"] = values.pop("amount")
-    values["memo"] = values.pop("reference")
+    values["memo"] = pop_memo(values)
     if hold_id is None and terms is None:
         return Transfer(
             **values, transaction_id=transaction_id, coordination=coordination, caller=caller
@@ -197,9 +202,9 @@ def parse_transaction(
     if problems:
         first = next((index for index, (_, found) in enumerate(legs) if found), None)
         raise Problem(INVALID_REQUEST, errors=problems[:_ERRORS_MAX], leg=first)
+    legs[0][0]["metadata"] = values["metadata"]
     transfers = tuple(
-        LinkedTransfer(amount_minor=leg.pop("amount"), memo=leg.pop("reference"), **leg)
-        for leg, _ in legs
+        LinkedTransfer(amount_minor=leg.pop("amount"), memo=pop_memo(leg), **leg) for leg, _ in legs
     )
     return Transaction(values["transaction_id"], transfers, values["hold_id"] or "", caller, terms)
 
@@ -236,5 +241,5 @@ def parse_hold(
         return None
     values = valid_values(HoldRequest, members, currency, lookup)
     expires_at_ms, currency = values["expires_at_ms"] or 0, values["currency"] or currency
-    reference, replaces = values["reference"], values["replaces"] or ""
-    return PlaceHold(*key, values["amount"], expires_at_ms, reference, caller, currency, replaces)
+    memo, replaces = pop_memo(values), values["replaces"] or ""
+    return PlaceHold(*key, values["amount"], expires_at_ms, memo, caller, currency, replaces)

@@ -15,10 +15,6 @@ Values = Mapping[str, Any]
 """Validated field values by name. An omitted field without a default is None."""
 
 
-class Members(list[tuple[str, object]]):
-    """A JSON object's members, as a type distinct from a JSON array."""
-
-
 class _Field(Struct, frozen=True):
     key: str
     """Its name in the schema, which may differ from that in the API."""

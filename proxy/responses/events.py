@@ -5,12 +5,13 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, NotRequired, Type
 from msgspec import Meta
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
+from contracts.memos import metadata_of, reference_of
 from contracts.messages import events
 from contracts.messages.commands import LinkedTransfer, Refund
 from contracts.messages.feed import FeedRecord
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, RejectionCode
-from proxy.requests.fields import Owner, Reference, Status
+from proxy.requests.fields import Metadata, Owner, Reference, Status
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     KIND_NAMES,
@@ -59,6 +60,7 @@ class AccountEvent(_Event, AccountLimits):
     overdraft_limit: Text
     owner: Owner
     status: Status
+    metadata: Metadata
 
 
 class AssetEvent(_Event):
@@ -81,6 +83,7 @@ class EventTransfer(TypedDict):
 
 class _Outcome(_Event):
     transaction_id: TransactionId
+    metadata: Metadata
     hold_id: Annotated[str | None, Meta(description="The hold that it names, if any.")]
     code: Annotated[RejectionCode | None, Meta(description="The error code, if it was rejected.")]
 
@@ -117,6 +120,7 @@ class HoldEvent(_Event):
     currency: Currency
     expires_at: Annotated[Timestamp | None, Meta(description="Null except in `hold_placed`.")]
     reference: Annotated[Reference, Meta(description="That of the hold.")]
+    metadata: Metadata
     replaces: NotRequired[
         Annotated[str, Meta(description="The hold that it voids. No `hold_voided` reports that.")]
     ]
@@ -158,9 +162,10 @@ def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
         case events.TransferCompleted() | events.TransferStarted() | events.TransferRejected():
             return _transfer(event, KIND_NAMES[record.kind])
         case events.AccountOpened():
-            return _account("account_opened", event, event.currency, "open")
+            return _account("account_opened", event, event.currency, "open", event.memo)
         case events.AccountChanged():
-            return _account("account_changed", event, record.currency, event.status.name.lower())
+            status = event.status.name.lower()
+            return _account("account_changed", event, record.currency, status, record.memo)
         case events.AssetDefined():
             return {"type": "asset_defined", "code": event.code, "decimals": event.decimals}
         case events.TransactionCompleted():
@@ -178,7 +183,11 @@ def _fields(record: FeedRecord) -> Fields:  # noqa: PLR0911  # a case per kind
 
 
 def _account(
-    name: str, event: events.AccountOpened | events.AccountChanged, currency: str, status: str
+    name: str,
+    event: events.AccountOpened | events.AccountChanged,
+    currency: str,
+    status: str,
+    memo: str,
 ) -> Fields:
     return {
         "type": name,
@@ -188,6 +197,7 @@ def _account(
         **account_limits(event.limits, currency),
         "owner": event.owner,
         "status": status,
+        "metadata": metadata_of(memo),
     }
 
 
@@ -205,6 +215,7 @@ def _transfer(event: _Transfer, kind: str) -> Fields:
         "kind": kind,
         "transaction_id": event.transaction_id,
         **_content(event),
+        "metadata": metadata_of(event.memo),
         "hold_id": None,
         "code": code,
         "coordination": coordination,
@@ -220,7 +231,12 @@ def _transaction(
     code = leg = None
     if isinstance(event, events.TransactionRejected):
         code, leg = BY_REJECTION[event.reason].code, event.transfer_index
-    shared = {"transaction_id": event.transaction_id, "hold_id": hold_id, "code": code}
+    shared = {
+        "transaction_id": event.transaction_id,
+        "metadata": metadata_of(event.transfers[0].memo),
+        "hold_id": hold_id,
+        "code": code,
+    }
     if len(event.transfers) == 1:
         kind = "capture" if hold_id else "transfer"
         coordination = COORDINATION_NAMES[Coordination.TCC] if status == "started" else None
@@ -241,17 +257,15 @@ def _content(transfer: _Transfer | LinkedTransfer) -> Fields:
         "to_account_id": transfer.to_account_id,
         "amount": format_amount(transfer.amount_minor, transfer.currency),
         "currency": currency_code(transfer.currency),
-        "reference": transfer.memo,
+        "reference": reference_of(transfer.memo),
     }
 
 
-def _hold(
-    event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, reference: str
-) -> Fields:
+def _hold(event: events.HoldPlaced | events.HoldVoided | events.HoldExpired, memo: str) -> Fields:
     name = "hold_voided" if isinstance(event, events.HoldVoided) else "hold_expired"
     expires_at, replaces = None, {}
     if isinstance(event, events.HoldPlaced):
-        name, reference = "hold_placed", event.memo
+        name, memo = "hold_placed", event.memo
         expires_at = format_timestamp(event.expires_at_ms) if event.expires_at_ms else None
         replaces = {"replaces": event.replaced.hold_id} if event.replaced else {}
     return {
@@ -261,6 +275,7 @@ def _hold(
         "amount": format_amount(event.amount_minor, event.currency),
         "currency": currency_code(event.currency),
         "expires_at": expires_at,
-        "reference": reference,
+        "reference": reference_of(memo),
+        "metadata": metadata_of(memo),
         **replaces,
     }

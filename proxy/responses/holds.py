@@ -4,12 +4,13 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from contracts.memos import metadata_of, reference_of
 from contracts.messages.commands import PlaceHold, VoidHold
 from contracts.messages.queries import HoldResponse, HoldsResponse, HoldStatus
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, RejectionCode
-from proxy.requests.fields import Reference
+from proxy.requests.fields import Metadata, Reference
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     AccountId,
@@ -41,6 +42,7 @@ class Hold(TypedDict):
     amount: Text
     currency: Currency
     reference: Annotated[Reference, Meta(description="Free text from the request.")]
+    metadata: Metadata
     expires_at: Annotated[Timestamp | None, Meta(description="null if it never expires.")]
     placed_at: Timestamp
     closed_at: Annotated[
@@ -85,7 +87,8 @@ def hold_state(found: HoldResponse) -> Hold:
         "status": _STATUS_NAMES[found.status],
         "amount": format_amount(found.amount_minor, currency),
         "currency": currency_code(currency),
-        "reference": found.memo,
+        "reference": reference_of(found.memo),
+        "metadata": metadata_of(found.memo),
         "expires_at": _optional_timestamp(found.expires_at_ms),
         "placed_at": format_timestamp(found.at_ms),
         "closed_at": _optional_timestamp(found.closed_at_ms),

@@ -12,6 +12,7 @@ from msgspec import Meta
 from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES
 from contracts.cursors import EventCursor
+from contracts.memos import metadata_of, reference_of
 from contracts.messages.changes import Kind
 from contracts.messages.commands import (
     ChangeAccount,
@@ -35,7 +36,7 @@ from contracts.messages.queries import (
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.totals import Totals
-from proxy.requests.fields import STATUSES, Owner, Reference, Status
+from proxy.requests.fields import STATUSES, Metadata, Owner, Reference, Status
 from proxy.requests.schemas import MAX_BALANCE, SPENDING_LIMIT
 from proxy.requests.timestamps import format_timestamp
 
@@ -102,6 +103,7 @@ class AccountOpened(AccountLimits):
     currency: Currency
     overdraft_limit: Text
     owner: Owner
+    metadata: Metadata
     partition: PartitionNumber
     sequence: Annotated[int, Meta(description="Sequence of the opening.")]
     opened_at: Timestamp
@@ -176,6 +178,7 @@ class TransferFields(TermsFields):
     amount: Text
     currency: Currency
     reference: Reference
+    metadata: Metadata
     hold_id: NotRequired[Annotated[HoldId, Meta(description="The hold that it captures.")]]
 
 
@@ -237,6 +240,7 @@ class AccountState(AccountLimits):
     ]
     owner: Owner
     status: Status
+    metadata: Metadata
     partition: PartitionNumber
     sequence: Number
     as_of: Annotated[Timestamp, Meta(description="Time of that sequence's event.")]
@@ -308,6 +312,7 @@ class StatementEntry(TypedDict):
     amount: Text
     balance: Annotated[Text, Meta(description="Posted balance just after it.")]
     reference: Reference
+    metadata: Metadata
 
 
 class Statement(TypedDict):
@@ -345,6 +350,7 @@ def account_opened(command: OpenAccount, result: Result, partition: int) -> Acco
         "overdraft_limit": format_amount(command.overdraft_limit_minor, command.currency),
         **account_limits(command.limits, command.currency),
         "owner": command.owner,
+        "metadata": metadata_of(command.memo),
         "partition": partition,
         "sequence": result.sequence,
         "opened_at": format_timestamp(result.at_ms),
@@ -379,7 +385,8 @@ def transfer_fields(transfer: Transfer | UnfinishedTransfer | TransferResponse) 
         "to_account_id": transfer.to_account_id,
         "amount": format_amount(transfer.amount_minor, transfer.currency),
         "currency": currency_code(transfer.currency),
-        "reference": transfer.memo,
+        "reference": reference_of(transfer.memo),
+        "metadata": metadata_of(transfer.memo),
     }
 
 
@@ -437,6 +444,7 @@ def account_state(account_id: str, found: AccountResponse, now_ms: int) -> Accou
         "spent": spent,
         "owner": found.owner,
         "status": _STATUS_NAMES[found.status],
+        "metadata": metadata_of(found.memo),
         "partition": found.partition,
         "sequence": found.sequence,
         "as_of": format_timestamp(found.at_ms),
@@ -464,7 +472,8 @@ def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
                 "direction": "debit" if entry.amount_minor < 0 else "credit",
                 "amount": format_amount(abs(entry.amount_minor), currency),
                 "balance": format_amount(entry.balance_minor, currency),
-                "reference": entry.memo,
+                "reference": reference_of(entry.memo),
+                "metadata": metadata_of(entry.memo),
             }
             for entry in response.entries
         ],

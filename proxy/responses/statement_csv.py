@@ -2,23 +2,27 @@
 
 import csv
 import io
+import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from contracts.memos import metadata_of, reference_of
 from contracts.messages.queries import EntriesResponse
 from contracts.money import currency_code, format_amount
 from contracts.references import without_formulas
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import KIND_NAMES
 
-HEADER: Final = b"at,kind,amount,balance,currency,counterparty_id,transaction_id,reference\r\n"
+HEADER: Final = (
+    b"at,kind,amount,balance,currency,counterparty_id,transaction_id,reference,metadata\r\n"
+)
 
 
 def balance_line(kind: str, at_ms: int | None, balance_minor: int, currency: str) -> bytes:
     """Return the line of a balance. It has no amount, so that the column can be summed."""
     at = "" if at_ms is None else format_timestamp(at_ms)
     balance = format_amount(balance_minor, currency)
-    return _lines([(at, kind, "", balance, currency_code(currency), "", "", "")])
+    return _lines([(at, kind, "", balance, currency_code(currency), "", "", "", "")])
 
 
 def entry_lines(page: EntriesResponse) -> bytes:
@@ -31,10 +35,17 @@ def entry_lines(page: EntriesResponse) -> bytes:
             format_amount(entry.amount_minor, currency),
             format_amount(entry.balance_minor, currency),
             code,
-            *map(without_formulas, (entry.counterparty_id, entry.transaction_id, entry.memo)),
+            *map(without_formulas, (entry.counterparty_id, entry.transaction_id)),
+            *map(without_formulas, (reference_of(entry.memo), _metadata_cell(entry.memo))),
         )
         for entry in page.entries
     )
+
+
+def _metadata_cell(memo: str) -> str:
+    """Return a memo's metadata as a JSON object, or nothing if it has none."""
+    metadata = metadata_of(memo)
+    return json.dumps(metadata, ensure_ascii=False, separators=(",", ":")) if metadata else ""
 
 
 def _lines(rows: Iterable[Sequence[str]]) -> bytes:

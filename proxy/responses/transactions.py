@@ -9,12 +9,13 @@ from typing import Annotated, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from contracts.memos import metadata_of, reference_of
 from contracts.messages.commands import LinkedTransfer, Refund, Terms, Transaction, Transfer
 from contracts.messages.queries import Pair, TransferRecord, TransferResponse
 from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, LegIndex, RejectionCode
-from proxy.requests.fields import Reference
+from proxy.requests.fields import Metadata, Reference
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     AccountId,
@@ -72,6 +73,7 @@ class _Fields(RefundFields):
 
     transaction_id: TransactionId
     transfers: list[Leg]
+    metadata: Metadata
     hold_id: NotRequired[HoldId]
 
 
@@ -139,7 +141,7 @@ def legs_of(transfers: Transfers) -> list[Leg]:
             "to_account_id": transfer.to_account_id,
             "amount": format_amount(transfer.amount_minor, transfer.currency),
             "currency": currency_code(transfer.currency),
-            "reference": transfer.memo,
+            "reference": reference_of(transfer.memo),
         }
         for transfer in transfers
     ]
@@ -151,6 +153,7 @@ def _fields(
     fields: _Fields = {
         "transaction_id": transaction_id,
         "transfers": legs_of(transfers),
+        "metadata": metadata_of(transfers[0].memo),
     }
     if hold_id:
         fields["hold_id"] = hold_id

@@ -1,6 +1,6 @@
 """Looks up a partition's accounts for queries: by id, in id order, or by owner."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import Final
 
@@ -23,19 +23,24 @@ class Account(Struct, frozen=True, gc=False):
     posted_minor: int
     held_minor: int
     opened_sequence: int
+    memo: str
 
 
 class Directory:
     """Secondary indexes over `Accounts`. Open and change accounts here to keep them current."""
 
-    def __init__(self, accounts: Accounts) -> None:
+    def __init__(self, accounts: Accounts, memos: Iterable[tuple[int, str]] = ()) -> None:
         self._accounts = accounts
+        self.memos = dict(memos)
+        """Number → current memo, for the accounts that ever had one; read-only for callers."""
         self._sorted = SortedList(accounts.account_ids)
         self._sorted_by_owner = SortedList(map(self._owner_key, accounts.account_ids))
 
     def open(self, opened: AccountOpened, sequence: int, at_ms: int) -> None:
         """Add an account."""
         self._accounts.open(opened, sequence, at_ms)
+        if opened.memo:
+            self.memos[self._accounts.numbers[opened.account_id]] = opened.memo
         self._sorted.add(opened.account_id)
         self._sorted_by_owner.add(self._owner_key(opened.account_id))
 
@@ -43,6 +48,8 @@ class Directory:
         """Apply new settings to an account."""
         self._sorted_by_owner.remove(self._owner_key(changed.account_id))
         self._accounts.change(changed, sequence)
+        if changed.memo is not None:
+            self.memos[self._accounts.numbers[changed.account_id]] = changed.memo
         self._sorted_by_owner.add(self._owner_key(changed.account_id))
 
     def account(self, account_id: str, owner: str | None = None) -> Account | None:
@@ -61,6 +68,7 @@ class Directory:
             accounts.posted_minor[number],
             accounts.held_minor[number],
             accounts.opened_sequence[number],
+            self.memos.get(number, ""),
         )
 
     def posted_minor(self, account_id: str) -> int:

@@ -50,6 +50,8 @@ class Publisher(Struct, frozen=True):
     """A transaction that it drives."""
     memo_of: Callable[[str, str], str]
     """The memo of a hold that was placed, given its account id and its hold id."""
+    account_memo_at: Callable[[str, int], str]
+    """The memo of one of its accounts, as of a sequence."""
 
     def records(self, frame: JournalFrame, rows: range, frame_hash: bytes) -> Iterator[FeedRecord]:
         """Yield the records for the events at these indexes of a frame."""
@@ -64,6 +66,7 @@ class Publisher(Struct, frozen=True):
             currency = memo = ""
             if isinstance(event, events.AccountChanged):
                 currency = self.currency_of(event.account_id)
+                memo = self.account_memo_at(event.account_id, sequence)
             elif isinstance(event, events.HoldVoided | events.HoldExpired):
                 memo = self.memo_of(event.account_id, event.hold_id)
             yield FeedRecord(

@@ -78,7 +78,7 @@ class Projection:
             accounts.load_state(iter(state.accounts))
         self.assets = {**state.assets}
         """The custom assets that this journal defines; read-only for callers."""
-        self.directory = Directory(accounts)
+        self.directory = Directory(accounts, state.account_memos)
         self.coordinated = CoordinatedTransfers(state, accounts, memtable)
         self.outboxes = Outboxes(state, accounts, memtable)
         self.transactions = Transactions(state, accounts, memtable)
@@ -212,6 +212,8 @@ class Projection:
         self, event: AccountOpened, sequence: int, request_number: int, context: Context
     ) -> Result:
         self.directory.open(event, sequence, context.at_ms)
+        if event.memo:
+            self._add_settings_row(self.accounts.numbers[event.account_id], context)
         return Result(request_number, None, 0, sequence, context.at_ms, duplicate=False)
 
     def _account_open_deduplicated(
@@ -231,19 +233,8 @@ class Projection:
         self, event: AccountChanged, sequence: int, request_number: int, context: Context
     ) -> Result:
         number = self.accounts.numbers[event.account_id]
-        settings = SettingsRow(
-            sequence=sequence,
-            at_ms=context.at_ms,
-            account=number,
-            owner=event.owner,
-            overdraft_limit_minor=event.overdraft_limit_minor,
-            status=int(event.status),
-            limits=event.limits,
-        )
         self.directory.change(event, sequence)
-        pending = self.memtable.pending
-        pending.rows.append(settings)
-        pending.sequences_of[SETTINGS + number].append(sequence)
+        self._add_settings_row(number, context)
         posted_minor, held_minor = (
             self.accounts.posted_minor[number],
             self.accounts.held_minor[number],
@@ -262,6 +253,22 @@ class Projection:
                 )
             )
         return Result(request_number, None, posted_minor, sequence, context.at_ms, duplicate=False)
+
+    def _add_settings_row(self, number: int, context: Context) -> None:
+        """Record the settings that an account has just been given."""
+        settings, pending = self.accounts.settings(number), self.memtable.pending
+        row = SettingsRow(
+            sequence=settings.sequence,
+            at_ms=context.at_ms,
+            account=number,
+            owner=settings.owner,
+            overdraft_limit_minor=settings.overdraft_limit_minor,
+            status=int(settings.status),
+            limits=settings.limits,
+            memo=self.directory.memos.get(number, ""),
+        )
+        pending.rows.append(row)
+        pending.sequences_of[SETTINGS + number].append(settings.sequence)
 
     def _account_rejected(
         self,

@@ -63,7 +63,7 @@ class TimestampRow(Row, frozen=True, tag=1):
 
 
 class SettingsRow(Row, frozen=True, tag=2):
-    """An account's new owner, limits and status, effective from this sequence."""
+    """An account's settings from this sequence on: after a change, or an opening with metadata."""
 
     account: int
     owner: str
@@ -71,6 +71,7 @@ class SettingsRow(Row, frozen=True, tag=2):
     status: int
     """contracts.messages.commands.AccountStatus"""
     limits: Limits = NO_LIMITS
+    memo: str = ""
 
 
 class TransferRow(Row, frozen=True, tag=3):
@@ -337,7 +338,7 @@ class OutboxState(NamedTuple):
     """Their sequences, 64 bits each."""
 
 
-class State(Struct, frozen=True, array_like=True, tag=12):
+class State(Struct, frozen=True, array_like=True, tag=13):
     """A projection's state, excluding its history.
 
     Increase the tag when a field, a row, its keys or the encoding of rows changes, so that the
@@ -363,5 +364,7 @@ class State(Struct, frozen=True, array_like=True, tag=12):
     """The unfinished transactions that this partition drives, oldest first."""
     holds: Sequence[bytes] = ()
     """The open holds: see `OpenHolds.packed`. They and the accounts have chunks of their own."""
+    account_memos: Sequence[tuple[int, str]] = ()
+    """See `Directory.memos`. They have chunks of their own too."""
     accounts: Sequence[bytes] = ()
     """The chunks of `Accounts.dump_state`. Empty before the first snapshot."""

@@ -1,6 +1,6 @@
 """Serialises a projection's state to snapshot chunks, and back."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, takewhile
 from typing import Final
 
@@ -11,9 +11,10 @@ from contracts.totals import encode_totals
 from reader.core.projection import Projection
 from reader.core.rows import State
 
-_CHUNK_HOLDS: Final = 1_024
-"""Writing or reading a chunk copies it several times, so no chunk may grow with the holds."""
+_CHUNK_ITEMS: Final = 1_024
+"""Writing or reading a chunk copies it several times, so no chunk may grow with the state."""
 _decode_holds: Final = msgpack.Decoder(list[bytes]).decode
+_decode_memos: Final = msgpack.Decoder(list[tuple[int, str]]).decode
 
 
 def dump_state(projection: Projection) -> Iterator[bytes]:
@@ -31,13 +32,18 @@ def dump_state(projection: Projection) -> Iterator[bytes]:
         recorded_totals=[*map(encode_totals, projection.recorded_totals)],
     )
     holds = projection.transactions.holds.packed()
-    starts = range(0, len(holds) + _CHUNK_HOLDS, _CHUNK_HOLDS)  # an empty chunk ends them
-    parts = chain([state], (holds[at : at + _CHUNK_HOLDS] for at in starts))
+    parts = chain([state], _chunks_of(holds), _chunks_of([*projection.directory.memos.items()]))
     return chain(map(msgpack.encode, parts), projection.accounts.dump_state())
+
+
+def _chunks_of(items: Sequence[object]) -> Iterator[Sequence[object]]:
+    starts = range(0, len(items) + _CHUNK_ITEMS, _CHUNK_ITEMS)  # an empty chunk ends them
+    return (items[at : at + _CHUNK_ITEMS] for at in starts)
 
 
 def state_in(chunks: Iterator[bytes]) -> State:
     """Decode a snapshot. Raise msgspec.DecodeError if it has another format version."""
     state = msgpack.decode(next(chunks), type=State)
     holds = [*chain.from_iterable(takewhile(bool, map(_decode_holds, chunks)))]
-    return replace(state, holds=holds, accounts=[*chunks])
+    memos = [*chain.from_iterable(takewhile(bool, map(_decode_memos, chunks)))]
+    return replace(state, holds=holds, account_memos=memos, accounts=[*chunks])

@@ -235,6 +235,8 @@ class AccountQueryHandler:
         if account.settings.sequence > sequence:
             settings = history.settings_at(number, sequence)
             account = replace(account, settings=settings or self._accounts.opening_settings(number))
+            if number in self._directory.memos:
+                account = replace(account, memo=history.memo_at(number, sequence))
         if history.has_changed(number, sequence, tip):
             account = replace(account, posted_minor=history.posted_at(number, sequence))
         if history.has_changed(HOLDS + number, sequence, tip):
@@ -255,6 +257,7 @@ class AccountQueryHandler:
             status=settings.status,
             settings_sequence=settings.sequence,
             limits=settings.limits,
+            memo=account.memo,
         )
 
     def _entries_as_of(self, account: Account, query: EntriesQuery, tip: int) -> Response:

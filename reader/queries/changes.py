@@ -1,13 +1,26 @@
 """Looks up the changes to accounts since a given sequence."""
 
 from collections.abc import Sequence
+from typing import Final
 
-from contracts.limits import CHANGES_RESPONSE_CHANGES_MAX
+from msgspec import msgpack
+
+from contracts.limits import (
+    CALLER_LENGTH_MAX,
+    CHANGES_QUERY_ACCOUNTS_MAX,
+    CHANGES_RESPONSE_CHANGES_MAX,
+    RESPONSE_BYTES_MAX,
+)
 from contracts.messages.changes import Change
 from contracts.messages.queries import AccountChanges, Gap
 from reader.core.changes import changes_to
 from reader.core.directory import Account
 from reader.queries.history import History
+
+_CHANGES_BYTES_MAX: Final = RESPONSE_BYTES_MAX - CHANGES_QUERY_ACCOUNTS_MAX * (
+    CALLER_LENGTH_MAX + 128
+)
+"""Size of the changes in a response. The rest is for the accounts' settings."""
 
 AccountGap = tuple[Gap, Account | None]
 """A gap from the query, and its account's current state; None if the account is missing."""
@@ -21,7 +34,7 @@ def changed_accounts(
     `ids` are the account ids by number. If `history` is None, return no changes.
     """
     found: list[AccountChanges | None] = []
-    changes = 0
+    changes = size = 0
     for gap, account in gaps:
         if found and changes + limit > CHANGES_RESPONSE_CHANGES_MAX:
             break
@@ -31,6 +44,12 @@ def changed_accounts(
         missed = None
         if history is not None:
             missed = _missed(history, gap, account.number, ids, tip=tip, limit=limit)
+        if missed and size + (added := len(msgpack.encode(missed))) > _CHANGES_BYTES_MAX:
+            if size:
+                break
+            missed = None
+        elif missed:
+            size += added
         changed = _changed_account(gap, account, missed, tip)
         changes += len(changed.changes)
         found.append(changed)

@@ -104,7 +104,7 @@ class QueryDispatcher:
         self._account_handler = AccountQueryHandler(partition, projection, history)
         self._hold_handler = HoldQueryHandler(partition, projection, history)
         self.transfers = TransferQueryHandler(partition, projection, history)
-        publisher = publisher_of(projection.directory, self.transfers, self._hold_handler)
+        publisher = publisher_of(projection.directory, self.transfers, self._hold_handler, history)
         self._feed = FeedQueryHandler(partition, journal, publisher)
         self._projected = projected
         self._catch_up = catch_up

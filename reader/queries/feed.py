@@ -33,6 +33,7 @@ from infra.storage.integrity import Fault, count_fault
 from reader.core.directory import Directory
 from reader.core.feed import Publisher
 from reader.core.rows import Cursor
+from reader.queries.history import History
 from reader.queries.holds import HoldQueryHandler
 from reader.queries.journal_cache import JournalCache
 from reader.queries.transfers import TransferQueryHandler
@@ -49,7 +50,7 @@ _RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - 1_024
 
 
 def publisher_of(
-    directory: Directory, transfers: TransferQueryHandler, holds: HoldQueryHandler
+    directory: Directory, transfers: TransferQueryHandler, holds: HoldQueryHandler, history: History
 ) -> Publisher:
     """Return the publisher for events that a partition has already projected."""
 
@@ -80,7 +81,14 @@ def publisher_of(
         assert isinstance(found, HoldResponse), "only a placed hold is released"
         return found.memo
 
-    return Publisher(drives, currency_of, transfer_of, transaction_of, memo_of)
+    def account_memo_at(account_id: str, sequence: int) -> str:
+        account = directory.account(account_id)
+        assert account is not None, "only an open account changes"
+        if account.settings.sequence > sequence and account.number in directory.memos:
+            return history.memo_at(account.number, sequence)
+        return account.memo
+
+    return Publisher(drives, currency_of, transfer_of, transaction_of, memo_of, account_memo_at)
 
 
 def empty_page(query: FeedQuery, end: Cursor) -> FeedResponse | None:

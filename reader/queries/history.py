@@ -124,13 +124,24 @@ class History:
         assert isinstance(row, StepRow | PostingsRow)
         return (row if isinstance(row, StepRow) else row.last_line(account)).held_minor
 
-    def settings_at(self, account: int, sequence: int) -> AccountSettings | None:
-        """Return an account's settings as of a sequence; None if unchanged since it was opened."""
+    def _settings_row(self, account: int, sequence: int) -> SettingsRow | None:
         newest = self._sequences(SETTINGS + account, sequence + 1, 1)
         if not newest:
             return None
         row = self._row(newest[0])
         assert isinstance(row, SettingsRow)
+        return row
+
+    def memo_at(self, account: int, sequence: int) -> str:
+        """Return an account's memo as of a sequence."""
+        row = self._settings_row(account, sequence)
+        return "" if row is None else row.memo
+
+    def settings_at(self, account: int, sequence: int) -> AccountSettings | None:
+        """Return an account's settings as of a sequence; None if unchanged since it was opened."""
+        row = self._settings_row(account, sequence)
+        if row is None:
+            return None
         return AccountSettings(
             row.owner,
             row.overdraft_limit_minor,

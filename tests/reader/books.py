@@ -305,8 +305,7 @@ class Books:
             started = self.start(event.from_account_id, event.transaction_id)
             assert started is not None
             event = started[1]
-        memo: str = event.memo  # type: ignore[union-attr]  # all others have one
-        return memo
+        return event.memo or ""  # type: ignore[union-attr]  # all others have one
 
     def _end(self, event: TransferFinished) -> tuple[str, int, int, str]:
         started = self.start(event.from_account_id, event.transaction_id)

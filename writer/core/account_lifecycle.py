@@ -1,4 +1,8 @@
-"""Opening an account, and changing its owner, limits or status."""
+"""Opening an account, and changing its owner, limits, status or metadata.
+
+Writers keep no account's memo. To recognise duplicates, each event that sets one leaves a record
+with its fingerprint in the idempotency store.
+"""
 
 from collections.abc import Iterable
 
@@ -26,7 +30,20 @@ class AccountLifecycle:
         self._layer = layer
         self._accounts = layer.accounts
         self._owners = layer.owners
+        self._outcomes = layer.outcomes
         self._owner_counts = OwnerCount(owner_accounts_max)
+
+    def opening_keys(self, command: OpenAccount) -> list[bytes]:
+        """See `Partition.keys`. The opening of a new account looks nothing up."""
+        if command.account_id not in self._accounts.numbers:
+            return []
+        return [self._outcomes.account_memo_fingerprint(command.account_id, 0)]
+
+    def change_keys(self, command: ChangeAccount) -> list[bytes]:
+        """See `Partition.keys`."""
+        if command.memo is None:
+            return []
+        return [self._outcomes.account_memo_fingerprint(command.account_id, command.known_sequence)]
 
     def decide_opening(self, command: OpenAccount) -> Event:
         """See `Partition.decide`."""
@@ -41,16 +58,30 @@ class AccountLifecycle:
                 return AccountOpenRejected(command.account_id, Rejection.TOO_MANY_ASSETS)
             if self._owner_counts.is_full(command.owner):
                 return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_LIMIT_REACHED)
-            return AccountOpened(command.account_id, *wanted)
+            return AccountOpened(command.account_id, *wanted, command.memo)
         first = accounts.opening_settings(number)
         if wanted == (
             accounts.currency(number),
             first.overdraft_limit_minor,
             first.owner,
             first.limits,
-        ):
+        ) and self._repeats_memo(command):
             return AccountOpenDeduplicated(command.account_id, accounts.opened_sequence[number])
         return AccountOpenRejected(command.account_id, Rejection.ACCOUNT_EXISTS)
+
+    def _repeats_memo(self, command: OpenAccount) -> bool:
+        first = self._outcomes.get_unless_new(*self.opening_keys(command))
+        if first is None:
+            return not command.memo
+        return first.content == self._outcomes.content_of(command.memo)
+
+    def _new_memo(self, command: ChangeAccount) -> str | None:
+        """Return the memo that a change sets; None if it has none, or a copy of it has set it."""
+        if command.memo is None:
+            return None
+        first = self._outcomes.get(*self.change_keys(command))
+        is_set = first is not None and first.content == self._outcomes.content_of(command.memo)
+        return None if is_set else command.memo
 
     def decide_change(self, command: ChangeAccount) -> Event | Blocked | Awaits:
         """See `Partition.decide`."""
@@ -68,13 +99,14 @@ class AccountLifecycle:
         current = (settings.owner, settings.overdraft_limit_minor, settings.status)
         owner, limit_minor, status = wanted = command.applied_to(*current)
         limits = command.limits or settings.limits
-        is_change = wanted != current or limits != settings.limits
+        memo = self._new_memo(command)
+        is_change = wanted != current or limits != settings.limits or memo is not None
         if is_change and command.known_sequence != settings.sequence:
             return AccountChangeRejected(account_id, Rejection.ACCOUNT_CHANGED)
         verdict = self._layer.checks.settings(number, limit_minor, status)
         if isinstance(verdict, Rejection):
             return AccountChangeRejected(account_id, verdict)
-        return verdict or AccountChanged(account_id, owner, limit_minor, status, limits)
+        return verdict or AccountChanged(account_id, owner, limit_minor, status, limits, memo)
 
     # --- evolve ---
 
@@ -83,18 +115,27 @@ class AccountLifecycle:
         self._accounts.open(event, sequence, at_ms)
         self._layer.reservations.add_accounts()
         self._owner_counts.add(event.owner, +1)
+        if event.memo:
+            self._record_memo(event.account_id, 0, event.memo, sequence)
 
     def change(
         self, event: AccountChanged, sequence: int, in_flight: Iterable[IdempotencyKey]
     ) -> None:
         """Replace an account's settings. `in_flight` includes its unfinished payments' keys."""
-        owner = self._accounts.current_owner(self._accounts.numbers[event.account_id])
+        before = self._accounts.settings(self._accounts.numbers[event.account_id])
+        if event.memo is not None:
+            self._record_memo(event.account_id, before.sequence, event.memo, sequence)
+        owner = before.owner
         if owner != event.owner:
             self._owners.add(event.account_id, owner, sequence, in_flight)
             self._owner_counts.add(owner, -1)
             self._owner_counts.add(event.owner, +1)
             self._layer.holds.change_owner(event.account_id, owner, event.owner)
         self._accounts.change(event, sequence)
+
+    def _record_memo(self, account_id: str, after_sequence: int, memo: str, sequence: int) -> None:
+        fingerprint = self._outcomes.account_memo_fingerprint(account_id, after_sequence)
+        self._outcomes.put(fingerprint, sequence, self._outcomes.content_of(memo), None)
 
     def restore(self) -> None:
         """Derive what `open` does from the accounts of a snapshot."""

@@ -83,7 +83,7 @@ class QueuedFrame(Struct, frozen=True):
 
     @property
     def weight(self) -> int:
-        """The number of events that its messages can cause."""
+        """At least the number of events that its messages can cause; more if they are large."""
         frame = self.frame
         if isinstance(frame, CommandFrame):
             return sum(map(commands.weight_of, frame.commands))

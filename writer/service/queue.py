@@ -2,7 +2,7 @@
 
 import logging
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from contracts.identifiers import has_id_characters
 from contracts.limits import (
@@ -12,9 +12,12 @@ from contracts.limits import (
     COMMAND_FRAME_COMMANDS_MAX,
     COMMIT_GROUP_COMMANDS_MAX,
     ID_LENGTH_MAX,
+    MEMO_BYTES_MAX,
 )
+from contracts.memos import is_long, with_metadata_of
 from contracts.messages.batches import InvalidBatchError, TransferBatch, columns_of, transfers_of
 from contracts.messages.commands import (
+    ChangeAccount,
     ClientCommand,
     Command,
     DefineAsset,
@@ -28,6 +31,7 @@ from contracts.messages.commands import (
     Transfer,
     UpTo,
     VoidHold,
+    weight_of,
 )
 from contracts.messages.frames import (
     STEP_FRAME,
@@ -114,7 +118,9 @@ def queued_frame(partition: int, message: StoredMessage) -> Queued | None:
         if isinstance(frame, TransferBatch):
             queued = QueuedBatch(message.sequence, frame, columns_of(frame), message.at_ns)
             is_valid = (
-                has_id_characters(frame.sender_id) and len(message.data) <= BATCH_FRAME_BYTES_MAX
+                has_id_characters(frame.sender_id)
+                and len(message.data) <= BATCH_FRAME_BYTES_MAX
+                and _are_memos(frame.memos)
             )
             return queued if is_valid else None
     except (FrameDecodeError, InvalidBatchError):
@@ -140,13 +146,33 @@ def queued_steps(sequence: int, frame: StepFrame) -> QueuedFrame | QueuedCredits
 
 
 def _is_valid(command: Command) -> bool:
+    if isinstance(command, Transfer):
+        return bool(command.coordination) and (not command.memo or _are_memos([command.memo]))
     if isinstance(command, OpenAccount):
-        return is_currency(command.currency)
+        return is_currency(command.currency) and _are_memos([command.memo])
     if isinstance(command, DefineAsset):
         return is_asset_code(command.code)
-    if isinstance(command, Transaction) and command.terms is not None:
-        return not command.hold_id and _has_valid_terms(command.transfers, command.terms)
-    return not isinstance(command, Transfer) or bool(command.coordination)
+    if isinstance(command, Transaction):
+        return _is_valid_transaction(command)
+    return not isinstance(command, PlaceHold | ChangeAccount) or _are_memos([command.memo or ""])
+
+
+def _are_memos(memos: Sequence[str]) -> bool:
+    """Return whether no memo has too many bytes. Decoding counts only characters."""
+    return (
+        max(map(len, memos), default=0) <= MEMO_BYTES_MAX // 4
+        or max(map(len, map(str.encode, memos))) <= MEMO_BYTES_MAX
+    )
+
+
+def _is_valid_transaction(command: Transaction) -> bool:
+    first, *others = (each.memo for each in command.transfers)
+    # An entry has its own transfer's reference, and the metadata of the first.
+    memos = [first, *(with_metadata_of(first, each) for each in others)]
+    if any(map(is_long, others)) or not _are_memos(memos):
+        return False
+    terms = command.terms
+    return terms is None or (not command.hold_id and _has_valid_terms(command.transfers, terms))
 
 
 def _has_valid_terms(transfers: tuple[LinkedTransfer, ...], terms: Terms) -> bool:
@@ -241,7 +267,7 @@ def parts_of(queued: QueuedBatch) -> list[QueuedFrame]:
     """Split a batch into ordinary command frames."""
     sender_id, first_number = queued.frame.sender_id, queued.frame.first_number
     commands: list[Command] = [*transfers_of(queued.frame)]
-    size = COMMAND_FRAME_COMMANDS_MAX
+    size = COMMAND_FRAME_COMMANDS_MAX // max(map(weight_of, commands))
     return [
         QueuedFrame(
             queued.sequence,

@@ -542,6 +542,15 @@ export interface components {
             /** @description A credit that would take the balance above it is rejected. null for none. */
             max_balance: string | null;
             /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
+            /**
              * Format: date-time
              * @description RFC 3339, UTC, milliseconds.
              * @example 2031-02-03T04:05:06.789Z
@@ -611,6 +620,15 @@ export interface components {
             max_balance?: string | null;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit?: components["schemas"]["SpendingLimitRequest"] | null;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
         };
         /**
          * SpendingLimitRequest
@@ -667,6 +685,15 @@ export interface components {
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit?: components["schemas"]["SpendingLimitRequest"] | null;
             /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
+            /**
              * @description 1 to 64 ASCII letters, digits, `_` and `-`.
              * @example alice
              */
@@ -705,6 +732,15 @@ export interface components {
             /** @description A credit that would take the balance above it is rejected. null for none. */
             max_balance: string | null;
             /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
+            /**
              * @description Decimal string with all decimals of the currency.
              * @example 10.50
              */
@@ -727,7 +763,7 @@ export interface components {
         };
         /**
          * ChangeAccountRequest
-         * @description An account update. Omitted fields are left unchanged.
+         * @description An account update. Omitted fields are left unchanged, and `metadata` is replaced whole.
          */
         ChangeAccountRequest: {
             /** @description Name of the client that may pay from the account; empty for none. */
@@ -746,6 +782,15 @@ export interface components {
             max_balance?: string | null;
             /** @description A debit or hold that would exceed it is rejected. null for none. */
             spending_limit?: components["schemas"]["SpendingLimitRequest"] | null;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
         };
         /**
          * AccountPage
@@ -804,6 +849,15 @@ export interface components {
              * @enum {string}
              */
             kind: "transfer" | "return" | "transaction" | "capture";
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
              * @example Order 4711
@@ -888,6 +942,15 @@ export interface components {
              * @example ride-17
              */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -952,6 +1015,15 @@ export interface components {
              */
             hold_id?: string;
             /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
+            /**
              * @description Free text shown on both statements: up to 140 Unicode code points, without control characters, line breaks or bidirectional overrides.
              * @example Order 4711
              */
@@ -1004,6 +1076,15 @@ export interface components {
              * @example Order 4711
              */
             reference?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
             /** @description The payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
@@ -1040,6 +1121,15 @@ export interface components {
             completed_at: string;
             /** @example ride-17 */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the first payer. */
             partition: number;
             refund_of?: components["schemas"]["Original"];
@@ -1123,6 +1213,15 @@ export interface components {
             final_at: string;
             /** @example ride-17 */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             refund_of?: components["schemas"]["Original"];
             /** @enum {unknown} */
             status: "pending";
@@ -1141,6 +1240,15 @@ export interface components {
             /** @description The first payer's hold to capture. */
             hold_id?: string;
             refund_of?: components["schemas"]["OriginalRequest"];
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
         };
         /**
          * LegRequest
@@ -1222,6 +1330,15 @@ export interface components {
              * @example Order 4711
              */
             reference?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
         };
         /**
          * TransferPage
@@ -1262,6 +1379,15 @@ export interface components {
              * @example ride-17
              */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -1323,6 +1449,15 @@ export interface components {
              * @example ride-17
              */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -1410,6 +1545,15 @@ export interface components {
              * @example ride-17
              */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -1471,6 +1615,15 @@ export interface components {
              * @example ride-17
              */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -1516,6 +1669,15 @@ export interface components {
             /** @example ride-17 */
             hold_id?: string;
             leg: number | null;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the first payer. */
             partition: number;
             refund_of?: components["schemas"]["Original"];
@@ -1543,6 +1705,15 @@ export interface components {
         TransactionStarted: {
             /** @example ride-17 */
             hold_id?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the first payer. */
             partition: number;
             refund_of?: components["schemas"]["Original"];
@@ -1587,6 +1758,15 @@ export interface components {
             expires_at: string | null;
             /** @example ride-17 */
             hold_id: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -1663,6 +1843,15 @@ export interface components {
              * @example Order 4711
              */
             reference?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
             /** @description An open hold of the account, which is voided if this one is placed. */
             replaces?: string;
         };
@@ -1793,6 +1982,15 @@ export interface components {
              * @example Order 4711
              */
             reference?: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata?: {
+                [key: string]: string;
+            };
         };
         /**
          * Ping
@@ -1917,6 +2115,15 @@ export interface components {
              * @enum {string}
              */
             kind: "transfer" | "return" | "transaction" | "capture" | "hold" | "void" | "expiry";
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -2035,6 +2242,15 @@ export interface components {
             /** @description A credit that would take the balance above it is rejected. null for none. */
             max_balance: string | null;
             /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
+            /**
              * @description Decimal string with all decimals of the currency.
              * @example 10.50
              */
@@ -2132,6 +2348,15 @@ export interface components {
              * @enum {unknown}
              */
             kind: "capture" | "return" | "transfer";
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition that recorded the event. */
             partition: number;
             /**
@@ -2183,6 +2408,15 @@ export interface components {
             kind: "transaction";
             /** @description Index of the transfer that was rejected. */
             leg: number | null;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition that recorded the event. */
             partition: number;
             refund_of?: components["schemas"]["Original"];
@@ -2249,6 +2483,15 @@ export interface components {
              * @example evt_0_7_9c1185a5
              */
             id: string;
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition that recorded the event. */
             partition: number;
             /**
@@ -2314,6 +2557,15 @@ export interface components {
              * @enum {string}
              */
             last_step: "start" | "debit" | "credit" | "complete" | "refund" | "try_debit" | "try_credit" | "confirm_debit" | "confirm_credit" | "cancel_debit" | "cancel_credit" | "expire_debit" | "prepare_debit" | "prepare_credit" | "commit_debit" | "commit_credit" | "abort_debit" | "abort_credit";
+            /**
+             * @description Your own labels: up to 16 pairs, and 512 bytes of UTF-8 in all keys and values. Keys are like ids. Values are not empty, and have the characters of a reference. It is stored permanently, so leave out personal data.
+             * @example {
+             *       "order": "4711"
+             *     }
+             */
+            metadata: {
+                [key: string]: string;
+            };
             /** @description Partition of the account. */
             partition: number;
             /**
@@ -2517,7 +2769,7 @@ export interface components {
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -3388,7 +3640,7 @@ export interface operations {
                     "application/vnd.apache.arrow.stream": string;
                 };
             };
-            /** @description `invalid_arrow`: The body is not an uncompressed Arrow stream of transfers, and nothing was done. Its columns are transaction_id, from_account_id, to_account_id and currency (strings), amount_minor (int64), and optionally reference (strings). */
+            /** @description `invalid_arrow`: The body is not an uncompressed Arrow stream of transfers, and nothing was done. Its columns are transaction_id, from_account_id, to_account_id and currency (strings), amount_minor (int64), and optionally reference and metadata.<key> (strings). */
             400: {
                 headers: {
                     [name: string]: unknown;

@@ -39,7 +39,7 @@ OUTCOMES = [
         ("ed", "rejected", "invalid_request", ["colour", "overdraft_limit"]),
     ),
     ("flo", (None, "rejected", "invalid_json", [])),
-    (account("gus", owner="x" * 5_000), ("gus", "rejected", "body_too_large", [])),
+    (account("gus", owner="x" * 9_000), ("gus", "rejected", "body_too_large", [])),
 ]
 
 

@@ -94,7 +94,7 @@ async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], di
             415,
             "unsupported_content_encoding",
         ),
-        (post(b" " * 4_097), 413, "body_too_large"),
+        (post(b" " * 8_193), 413, "body_too_large"),
         (post(b" " * 200_000), 413, "body_too_large"),
         (chunked(b" " * 4_000, b" " * 4_000, b""), 413, "body_too_large"),
         (chunked(b"{}", b""), 400, "invalid_request"),
@@ -202,7 +202,7 @@ async def test_json_in_utf8_is_accepted_however_it_is_spelt(
     [
         post(BODY),
         post(BODY, path=b"/wallet/%74ransfer".replace(b"%74", b"t")),
-        post(BODY + b" " * (4_096 - len(BODY))),
+        post(BODY + b" " * (8_192 - len(BODY))),
         chunked(BODY[:7], BODY[7:], b""),
     ],
 )

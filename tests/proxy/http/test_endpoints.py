@@ -33,6 +33,7 @@ async def test_a_transfer_returns_the_payers_new_balance(wallet: Wallet) -> None
         "amount": "10.50",
         "currency": "USD",
         "reference": "",
+        "metadata": {},
         "balance": "-10.50",
         "coordination": "none",
         "partition": 0,
@@ -102,6 +103,7 @@ async def test_a_transfer_that_times_out_is_202_and_can_be_polled(wallet: Wallet
         "amount": "1.00",
         "currency": "USD",
         "reference": "",
+        "metadata": {},
         "final_at": "2023-11-14T22:16:09.000Z",
     }
     missing = await wallet.get(TRANSFER_T1)
@@ -147,6 +149,7 @@ async def test_a_recorded_rejection_says_why(wallet: Wallet) -> None:
         "amount": "1000.01",
         "currency": "USD",
         "reference": "",
+        "metadata": {},
         "code": "insufficient_funds",
         "detail": response["body"]["detail"],
         "coordination": "none",
@@ -171,6 +174,7 @@ async def test_opening_an_account_twice_gives_one_response(wallet: Wallet) -> No
         "max_balance": None,
         "spending_limit": None,
         "owner": "",
+        "metadata": {},
         "partition": 0,
         "sequence": 5,
         "opened_at": "2023-11-14T22:13:23.000Z",
@@ -211,6 +215,7 @@ async def test_an_account_shows_its_current_and_historical_state(wallet: Wallet)
         "spending_limit": None,
         "spent": None,
         "owner": "",
+        "metadata": {},
         "status": "open",
         "partition": 0,
         "sequence": 6,
@@ -282,6 +287,7 @@ async def test_an_entry_shows_counterparty_amount_and_resulting_balance(wallet: 
                 "amount": "10.50",
                 "balance": "-10.50",
                 "reference": "",
+                "metadata": {},
             }
         ],
         "next_page_token": None,

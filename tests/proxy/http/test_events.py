@@ -120,6 +120,7 @@ async def test_an_event_says_what_happened_in_the_terms_of_the_api(wallet: Walle
         "amount": "10.50",
         "currency": "USD",
         "reference": "Tea",
+        "metadata": {},
         "hold_id": None,
         "code": None,
         "coordination": None,

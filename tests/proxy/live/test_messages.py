@@ -64,6 +64,7 @@ def test_changes_are_as_documented(direction: Direction) -> None:
         "direction": direction.name.lower(),
         "amount": "2.50",
         "reference": "Order: 1",
+        "metadata": {},
         "conflated": False,
     }
 

@@ -73,6 +73,7 @@ async def test_a_subscription_sends_the_current_state_and_then_every_change(
         "direction": "credit",
         "amount": "10.50",
         "reference": "",
+        "metadata": {},
         "conflated": False,
     }
 

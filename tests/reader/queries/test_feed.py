@@ -57,7 +57,7 @@ class Journal:
                 self.chained.append(data)
         self.broker = self.server.connect()
         cache = JournalCache(self.broker, bytes_max=4_000)
-        publisher = Publisher(unused, unused, unused, unused, unused)
+        publisher = Publisher(unused, unused, unused, unused, unused, unused)
         self._feed = FeedQueryHandler(0, cache, publisher)
 
     async def respond(self, after: Position | None, limit: int = 500) -> FeedResponse | Missing:

@@ -125,6 +125,11 @@ class TransferFingerprints:
         """Return the fingerprint of a hold's key. Its input is longer than any transfer key's."""
         return self._keys.of(_IDEMPOTENCY_KEY.pack(account_id.encode(), hold_id.encode()) + b"hold")
 
+    def of_account_memo(self, account_id: str, after_sequence: int) -> bytes:
+        """Return the fingerprint of the key of an account's memo. No hold has the same input."""
+        key = _IDEMPOTENCY_KEY.pack(account_id.encode(), b"%d" % after_sequence)
+        return self._keys.of(key + b"memo")
+
     def of_refunds(self, original: tuple[str, str], accounts: tuple[str, str]) -> bytes:
         """Return the fingerprint of a payment's key and two account ids: the longest input."""
         pairs = (_IDEMPOTENCY_KEY.pack(a.encode(), b.encode()) for a, b in (original, accounts))

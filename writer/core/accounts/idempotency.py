@@ -5,9 +5,9 @@ a sorted run on disk. Before a commit group is decided, the service looks its ke
 and passes the records in, so the core does no I/O.
 
 A record is 29 bytes: key fingerprint (16), sequence of the deciding event (6), content fingerprint
-(6) and outcome (1). Transactions and closed holds have records of the same shape. A `Tombstone`
-is a record of the same size, with a transfer index in place of the content fingerprint. So is a
-refunded total, which is the only record that is ever superseded: by a greater one.
+(6) and outcome (1). Transactions, closed holds and accounts' memos have such records too.
+A `Tombstone` is a record of the same size, with a transfer index in place of the content
+fingerprint. So is a refunded total, the only record that is ever superseded: by a greater one.
 """
 
 from typing import Any, Final, Protocol
@@ -138,6 +138,13 @@ class IdempotencyStore:
         """Return the fingerprint of a hold's key, which no transfer's key has."""
         return self._fingerprints().of_hold(account_id, hold_id)
 
+    def account_memo_fingerprint(self, account_id: str, after_sequence: int) -> bytes:
+        """Return the fingerprint of the memo that an account got in one event.
+
+        `after_sequence` is that of its settings before the event, and 0 for the opening.
+        """
+        return self._fingerprints().of_account_memo(account_id, after_sequence)
+
     def content_of(self, *fields: object) -> bytes:
         """Return the content fingerprint of a transaction's or a hold's fields."""
         return self._fingerprints().content_of(msgpack.encode(fields))
@@ -149,6 +156,11 @@ class IdempotencyStore:
         """
         record = self.recent.get(fingerprint) or self.known[fingerprint]
         return _decoded(record) if record else None
+
+    def get_unless_new(self, fingerprint: bytes) -> IdempotencyRecord | None:
+        """Like `get`, for a key that is prefetched only if it can precede the commit group."""
+        is_known = fingerprint in self.recent or fingerprint in self.known
+        return self.get(fingerprint) if is_known else None
 
     def put(
         self, fingerprint: bytes, sequence: int, content: bytes, reason: Rejection | None
