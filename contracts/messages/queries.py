@@ -8,6 +8,7 @@ from msgspec import Meta, Raw, Struct
 
 from contracts.assets import Assets
 from contracts.coordination import Coordination, Step
+from contracts.cursors import EventCursor
 from contracts.limits import (
     CHANGES_QUERY_ACCOUNTS_MAX,
     OUTCOMES_QUERY_KEYS_MAX,
@@ -22,6 +23,10 @@ Consistency = Literal["linearizable", "stale"]
 """A linearizable query reflects every event that was committed before it was sent. A stale one
 reflects what its reader has applied, which is at least its `min_sequence`, and needs no quorum.
 """
+
+EntryDirection = Literal["debit", "credit"]
+Order = Literal["desc", "asc"]
+"""Newest first, or oldest first."""
 
 
 class AccountQuery(Struct, frozen=True, array_like=True, tag=1):
@@ -44,12 +49,12 @@ class AccountQuery(Struct, frozen=True, array_like=True, tag=1):
 
 
 class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
-    """Get a page of an account's statement, newest first."""
+    """Get a page of an account's statement. With a filter, it may be short and not the last."""
 
     account_id: str
     limit: int
     before_sequence: int | None = None
-    """Begin below this sequence; None begins with the newest entry."""
+    """Begin below this sequence, or above it in ascending order; None for the first page."""
     min_sequence: int = 0
     owner: str | None = None
     """See AccountQuery."""
@@ -61,9 +66,17 @@ class EntriesQuery(Struct, frozen=True, array_like=True, tag=2):
     """The client's timestamp for the event `before_sequence`, which the reader verifies."""
     consistency: Consistency = "linearizable"
     remaining: int = 0
-    """Begin with this many entries of the event `before_sequence` itself: its oldest ones."""
+    """Begin with this many matching entries of the event `before_sequence`: the last in order."""
     is_future: bool = False
     """Whether `at_ms` is in the future. Then it need not be closed, and the response may change."""
+    counterparty_id: str | None = None
+    direction: EntryDirection | None = None
+    order: Order = "desc"
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether it may skip entries within its range."""
+        return self.counterparty_id is not None or self.direction is not None
 
 
 class StatementQuery(Struct, frozen=True, array_like=True, tag=32):
@@ -248,16 +261,19 @@ class HoldQuery(Struct, frozen=True, array_like=True, tag=30):
 
 
 class HoldsQuery(Struct, frozen=True, array_like=True, tag=31):
-    """List an account's open holds, ordered by id."""
+    """List an account's open holds by id, or its closed ones, most recently closed first."""
 
     account_id: str
     limit: int
     after_hold_id: str = ""
-    """Begin after this id."""
+    """For open holds: begin after this id."""
     min_sequence: int = 0
     owner: str | None = None
-    """See AccountQuery."""
+    """See AccountQuery; for closed holds, see HoldQuery."""
     consistency: Consistency = "linearizable"
+    is_closed: bool = False
+    before: EventCursor | None = None
+    """For closed holds: begin before this event."""
 
 
 class AssetsQuery(Struct, frozen=True, array_like=True, tag=40):
@@ -359,16 +375,14 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
 
 
 class EntriesResponse(Struct, frozen=True, array_like=True, tag=3):
-    """A page of entries, newest first; for a `StatementQuery`, oldest first."""
+    """A page of entries in the order of its query."""
 
     partition: int
     sequence: int
     currency: str
     entries: list[Entry]
-    next_before_sequence: int | None
-    """The before_sequence of the next page; None on the last page."""
-    next_remaining: int = 0
-    """The `remaining` of the next page. It is above 0 if this page ends within an event."""
+    next_cursor: EventCursor | None
+    """The `before_sequence`, `before_ms` and `remaining` of the next page; None on the last."""
 
 
 class StepRecord(Struct, frozen=True, array_like=True):
@@ -640,14 +654,16 @@ class HoldResponse(Struct, frozen=True, array_like=True, tag=30):
 
 
 class HoldsResponse(Struct, frozen=True, array_like=True, tag=31):
-    """A page of an account's open holds, ordered by id."""
+    """A page of an account's holds. One of closed holds may be short and not the last."""
 
     partition: int
     sequence: int
     """Sequence that this response reflects."""
     holds: list[HoldResponse]
     next_after_hold_id: str | None
-    """The after_hold_id of the next page; None on the last page."""
+    """The after_hold_id of the next page of open holds; None on the last page."""
+    next_before: EventCursor | None = None
+    """Likewise, the `before` of the next page of closed holds."""
 
 
 class AssetsResponse(Struct, frozen=True, array_like=True, tag=40):

@@ -5,12 +5,11 @@ A field has the same meaning in every path, query string and body, so each has a
 
 import re
 from collections.abc import Callable
-from typing import Annotated, Final, get_args
+from typing import Annotated, Final, Literal, get_args
 
 from msgspec import Meta, Struct
 
 from contracts.coordination import COORDINATION_NAMES, Coordination
-from contracts.cursors import EventCursor, parse_cursor
 from contracts.identifiers import ID_PATTERN, is_identifier
 from contracts.limits import (
     AMOUNT_MINOR_MAX,
@@ -28,11 +27,12 @@ from contracts.limits import (
 )
 from contracts.memos import metadata_problem
 from contracts.messages.commands import AccountStatus, Period
-from contracts.messages.queries import Consistency, Rank
+from contracts.messages.queries import Consistency, EntryDirection, Order, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
 from contracts.references import REFERENCE_PATTERN, UNSAFE_CHARACTERS, reference_problem
 from proxy.problems import FieldProblem
 from proxy.requests.feed_cursor import NOW, parse_feed_cursor
+from proxy.requests.page_tokens import PageToken, parse_page_token
 from proxy.requests.timestamps import TIMESTAMP_PATTERN, format_timestamp, parse_timestamp
 
 SEQUENCE_MAX: Final = 2**63 - 1
@@ -155,6 +155,7 @@ DateOrTimestamp = Annotated[
     str,
     Meta(extra_json_schema={"anyOf": [{"format": "date"}, {"format": "date-time"}]}),
 ]
+ListedHolds = Literal["open", "closed"]
 Sequence = Annotated[int, Meta(ge=1, le=SEQUENCE_MAX)]
 MinSequence = Annotated[int, Meta(ge=0, le=SEQUENCE_MAX)]
 PageLimit = Annotated[int, Meta(ge=1, le=PAGE_ENTRIES_MAX)]
@@ -225,6 +226,8 @@ FIELD_ERRORS: Final = {
     "invalid_spending_limit": 'must be null, or an object such as {"amount": "300", "per": "day"}',
     "unknown_period": f"must be one of {', '.join(PERIODS)}",
     "unknown_consistency": "must be linearizable or stale",
+    "unknown_direction": "must be debit or credit",
+    "unknown_order": "must be desc or asc",
     "invalid_timestamp": "must be an RFC 3339 date and time such as 2031-02-03T04:05:06Z",
     "invalid_date": "must be a date such as 2031-02-03, or a time such as 2031-02-03T04:05:06Z",
     "reversed_range": "must not be before from",
@@ -353,9 +356,18 @@ def _integer(smallest: int, largest: int) -> Callable[[str], int | InvalidValue]
     return rule
 
 
-def _page_token(text: str) -> EventCursor | InvalidValue:
-    """Parse a statement's page token: the entry before which the page starts."""
-    return parse_cursor(text) or invalid("invalid_page_token")
+def _hold_status(text: str) -> str | InvalidValue:
+    is_known = text in get_args(ListedHolds)
+    return text if is_known else InvalidValue("unknown_status", "must be open or closed")
+
+
+def _page_token(text: str) -> PageToken | InvalidValue:
+    return parse_page_token(text) or invalid("invalid_page_token")
+
+
+def _hold_token(text: str) -> str | PageToken | InvalidValue:
+    """Parse a hold listing's page token: the last id for open holds, an event for closed ones."""
+    return text if is_identifier(text) else _page_token(text)
 
 
 _RANK: Final = re.compile(r"([0-9]{1,15})-([0-9]{1,4})-([0-9]{1,18})")
@@ -408,6 +420,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "to_account_id": _IDENTIFIER,
     "transaction_id": _IDENTIFIER,
     "hold_id": _IDENTIFIER,
+    "counterparty_id": _IDENTIFIER,
     "replaces": _IDENTIFIER,
     "currency": _text(is_code, "unknown_currency"),
     "code": _text(is_asset_code, "invalid_asset_code"),
@@ -417,6 +430,9 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "owner": _text(OWNER.fullmatch, "invalid_owner"),
     "prefix": _IDENTIFIER,
     "status": _status,
+    "hold_status": _hold_status,
+    "direction": _text(get_args(EntryDirection).__contains__, "unknown_direction"),
+    "order": _text(get_args(Order).__contains__, "unknown_order"),
     "per": _period,
     "at_ms": _timestamp,
     # Entries and statements take the same ranges, but were released with different error codes.
@@ -431,7 +447,7 @@ RULES: Final[dict[str, Callable[[str], object]]] = {
     "limit": _integer(1, PAGE_ENTRIES_MAX),
     "before_entry": _page_token,
     "after_account_id": _account_token,
-    "after_hold_id": _text(is_identifier, "invalid_page_token"),
+    "after_hold_id": _hold_token,
     "before": _rank_token,
     "searched_reference": _searched_text,
     "is_rejected": _is_rejected,

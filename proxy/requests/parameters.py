@@ -12,7 +12,15 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 from contracts.coordination import COORDINATION_NAMES, Coordination
 from contracts.limits import PAGE_ENTRIES_DEFAULT, REFERENCE_LENGTH_MAX
 from contracts.memos import memo_of
-from contracts.messages.queries import AccountsQuery, Consistency, EntriesQuery, TransfersQuery
+from contracts.messages.queries import (
+    AccountsQuery,
+    Consistency,
+    EntriesQuery,
+    EntryDirection,
+    HoldsQuery,
+    Order,
+    TransfersQuery,
+)
 from proxy.problems import INVALID_REQUEST, Problem
 from proxy.requests.fields import (
     COORDINATION_HEADER,
@@ -21,6 +29,7 @@ from proxy.requests.fields import (
     DateOrTimestamp,
     Identifier,
     InvalidValue,
+    ListedHolds,
     MinSequence,
     Owner,
     PageLimit,
@@ -28,6 +37,7 @@ from proxy.requests.fields import (
     Timestamp,
     invalid,
 )
+from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken, entries_listing
 from proxy.requests.validation import Values
 
 Pairs = list[tuple[str, object]]
@@ -121,6 +131,17 @@ class EntriesParameters(Struct, frozen=True, forbid_unknown_fields=True):
         ]
         | UnsetType
     ) = field(default=UNSET, name="until")
+    counterparty_id: (
+        Annotated[Identifier, Meta(description="List only entries with this other account.")]
+        | UnsetType
+    ) = UNSET
+    direction: (
+        Annotated[EntryDirection, Meta(description="List only debits, or only credits.")]
+        | UnsetType
+    ) = UNSET
+    order: Annotated[Order, Meta(description="`desc` is newest first, `asc` oldest first.")] = (
+        "desc"
+    )
     limit: Annotated[PageLimit, Meta(description="Entries per page.")] = PAGE_ENTRIES_DEFAULT
     before_entry: _PageToken | UnsetType = field(default=UNSET, name="page_token")
     min_sequence: _MinSequence = 0
@@ -281,8 +302,11 @@ class HoldParameters(HoldIdParameters, frozen=True, forbid_unknown_fields=True):
 
 
 class HoldsParameters(AccountIdParameters, frozen=True, forbid_unknown_fields=True):
-    """Parameters for listing open holds."""
+    """Parameters for listing holds."""
 
+    hold_status: Annotated[
+        ListedHolds, Meta(description="`closed` lists the captured, voided and expired holds.")
+    ] = field(default="open", name="status")
     limit: Annotated[PageLimit, Meta(description="Holds per page.")] = PAGE_ENTRIES_DEFAULT
     after_hold_id: _PageToken | UnsetType = field(default=UNSET, name="page_token")
     min_sequence: _MinSequence = 0
@@ -339,13 +363,36 @@ def transfers_query(values: Values) -> TransfersQuery:
 
 
 def entries_query(values: Values, owner: str | None) -> EntriesQuery:
-    """Return the query for a page of a statement."""
+    """Return the query for a page of a statement. Raise Problem for another listing's token."""
     fields = dict(values)
     fields["at_ms"] = fields.pop("until_ms")
-    sequence, at_ms, remaining = fields.pop("before_entry") or (None, None, 0)
-    return EntriesQuery(
+    token: PageToken | None = fields.pop("before_entry")
+    sequence, at_ms, remaining = token.cursor if token else (None, None, 0)
+    query = EntriesQuery(
         **fields, owner=owner, before_sequence=sequence, before_ms=at_ms, remaining=remaining
     )
+    if token and token.listing != entries_listing(query):
+        raise _other_listing("counterparty_id, direction and order")
+    return query
+
+
+def holds_query(values: Values, owner: str | None) -> HoldsQuery:
+    """Return the query for a page of holds. Raise Problem for another listing's token."""
+    fields = dict(values)
+    is_closed, token = fields.pop("hold_status") == "closed", fields.pop("after_hold_id")
+    if token is None:
+        return HoldsQuery(**fields, owner=owner, is_closed=is_closed)
+    if not is_closed and isinstance(token, str):
+        return HoldsQuery(**fields, owner=owner, after_hold_id=token)
+    if is_closed and isinstance(token, PageToken) and token.listing == CLOSED_HOLDS:
+        return HoldsQuery(**fields, owner=owner, is_closed=True, before=token.cursor)
+    raise _other_listing("status")
+
+
+def _other_listing(parameters: str) -> Problem:
+    detail = f"must be the next_page_token of a request with the same {parameters}"
+    found = InvalidValue("invalid_page_token", detail)
+    return Problem(INVALID_REQUEST, errors=[found.of("page_token")])
 
 
 def accounts_query(values: Values, owner: str | None) -> AccountsQuery:

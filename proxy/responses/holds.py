@@ -11,6 +11,7 @@ from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from proxy.problems import BY_REJECTION, RejectionCode
 from proxy.requests.fields import Metadata, Reference
+from proxy.requests.page_tokens import CLOSED_HOLDS, PageToken
 from proxy.requests.timestamps import format_timestamp
 from proxy.responses.representations import (
     AccountId,
@@ -72,9 +73,11 @@ class HoldPending(TypedDict):
 
 
 class HoldPage(TypedDict):
-    """A page of an account's open holds."""
+    """A page of an account's holds. Of closed holds, even an empty page may have a next one."""
 
-    holds: Annotated[list[Hold], Meta(description="Sorted by id.")]
+    holds: Annotated[
+        list[Hold], Meta(description="Open holds by id; closed ones most recently closed first.")
+    ]
     next_page_token: Annotated[str | None, Meta(description="null on the last page.")]
 
 
@@ -143,4 +146,7 @@ def hold_pending(command: PlaceHold | VoidHold, final_at: str) -> HoldPending:
 def hold_list(found: HoldsResponse) -> HoldPage:
     """Describe a page of holds."""
     holds = [hold_state(each) for each in found.holds]
-    return {"holds": holds, "next_page_token": found.next_after_hold_id}
+    token = found.next_after_hold_id
+    if found.next_before is not None:
+        token = str(PageToken(found.next_before, CLOSED_HOLDS))
+    return {"holds": holds, "next_page_token": token}

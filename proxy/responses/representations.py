@@ -11,7 +11,6 @@ from msgspec import Meta
 
 from contracts.assets import Asset
 from contracts.coordination import COORDINATION_NAMES
-from contracts.cursors import EventCursor
 from contracts.memos import metadata_of, reference_of
 from contracts.messages.changes import Kind
 from contracts.messages.commands import (
@@ -37,6 +36,7 @@ from contracts.messages.results import Result
 from contracts.money import currency_code, format_amount
 from contracts.totals import Totals
 from proxy.requests.fields import STATUSES, Metadata, Owner, Reference, Status
+from proxy.requests.page_tokens import PageToken, entries_listing
 from proxy.requests.schemas import MAX_BALANCE, SPENDING_LIMIT
 from proxy.requests.timestamps import format_timestamp
 
@@ -316,7 +316,7 @@ class StatementEntry(TypedDict):
 
 
 class Statement(TypedDict):
-    """A page of a statement, newest entries first."""
+    """A page of a statement. With a filter, even an empty page may have a next one."""
 
     account_id: AccountId
     currency: Currency
@@ -454,9 +454,8 @@ def account_state(account_id: str, found: AccountResponse, now_ms: int) -> Accou
 def statement(query: EntriesQuery, response: EntriesResponse) -> Statement:
     """Describe a page of a statement."""
     currency, token = response.currency, None
-    if response.next_before_sequence is not None:
-        last = response.entries[-1]
-        token = str(EventCursor(last.sequence, last.at_ms, response.next_remaining))
+    if response.next_cursor is not None:
+        token = str(PageToken(response.next_cursor, entries_listing(query)))
     return {
         "account_id": query.account_id,
         "currency": currency_code(currency),

@@ -301,6 +301,11 @@ def entry_row_of(stored: StoredRow) -> EntryRow:
     return TransferRow(*stored) if isinstance(stored, list) else _ENTRY_ROWS.decode(stored)
 
 
+def size_in_rows(row: EntryRow) -> int:
+    """Return what reading a row costs: each line of a transaction counts as a row."""
+    return len(row.lines) if isinstance(row, LinesRow) else 1
+
+
 def credit_key(payer_id: str, transaction_id: str, step: int) -> IdempotencyKey:
     """Return the lookup key of a step of the payee's branch. It is unique: ids have no spaces."""
     return payer_id, f"{transaction_id} {step:d}"

@@ -5,12 +5,14 @@ Current state comes straight from the in-memory projection. The history is read 
 
 import asyncio
 from bisect import bisect_right
+from collections.abc import Iterator
 from itertools import islice, repeat
 from typing import Final
 
 import numpy as np
 from msgspec.structs import replace
 
+from contracts.cursors import EventCursor
 from contracts.limits import AMOUNT_MINOR_MAX, PAGE_ENTRIES_MAX
 from contracts.messages.batches import Numbers
 from contracts.messages.queries import (
@@ -34,9 +36,9 @@ from contracts.totals import encode_totals
 from reader.core.changes import entries_of
 from reader.core.directory import Account
 from reader.core.projection import Projection
-from reader.core.rows import HOLDS
+from reader.core.rows import HOLDS, EntryRow, size_in_rows
 from reader.queries.history import History
-from reader.queries.lookups import LOOKUP_ROWS_MAX, Lookup, Scan
+from reader.queries.lookups import FILTERED_ROWS_MAX, LOOKUP_ROWS_MAX, Lookup, Scan
 
 _REWIND_SEARCHES: Final = 2
 """Searches for an account's past state: its balance and its holds."""
@@ -82,7 +84,9 @@ class AccountQueryHandler:
         if account is None:
             return NotFound(self._partition, tip, Missing.ACCOUNT)
         if isinstance(query, EntriesQuery):
-            rows = query.limit + self._history.search_rows
+            searches = tip.bit_length() if query.order == "asc" else 1  # see `entries_after`
+            rows = FILTERED_ROWS_MAX if query.is_filtered else query.limit
+            rows += searches * self._history.search_rows
             return Lookup(lambda: self._entries_as_of(account, query, tip), rows)
         if query.at_ms is None and (query.at_sequence is None or query.at_sequence >= tip):
             return self._at_tip(account, query)
@@ -264,35 +268,56 @@ class AccountQueryHandler:
         """Return a page of the statement as of the query's timestamp, or else as of the tip."""
         sequence = tip if query.at_ms is None else self._history.sequence_at(query.at_ms, tip)
         limit = min(max(query.limit, 1), PAGE_ENTRIES_MAX)
-        entries = self._entries(account.number, query, sequence, limit + 1)
+        entries, cursor = self._entries(account.number, query, sequence, limit + 1)
         page, rest = entries[:limit], entries[limit:]
-        remaining = sum(entry.sequence == page[-1].sequence for entry in rest)
-        return EntriesResponse(
-            partition=self._partition,
-            sequence=sequence,
-            currency=account.currency,
-            entries=page,
-            next_before_sequence=rest[0].sequence + (not remaining) if rest else None,
-            next_remaining=remaining,
-        )
+        if rest:
+            last = page[-1]
+            remaining = sum(entry.sequence == last.sequence for entry in rest)
+            cursor = EventCursor(last.sequence, last.at_ms, remaining)
+        return EntriesResponse(self._partition, sequence, account.currency, page, cursor)
 
-    def _entries(self, account: int, query: EntriesQuery, tip: int, count: int) -> list[Entry]:
-        """Return the query's entries, newest first: `count` or more, unless they are the last."""
-        before, split = tip + 1, None
-        if query.before_sequence is not None and query.before_sequence <= tip:
-            before = query.before_sequence
-            if query.remaining > 0:
-                before, split = before + 1, before
+    def _entries(
+        self, account: int, query: EntriesQuery, tip: int, count: int
+    ) -> tuple[list[Entry], EventCursor | None]:
+        """Return the query's entries in its order: `count` or more, unless they are the last.
+
+        If a filter reaches FILTERED_ROWS_MAX first, also return the last event that it examined.
+        """
         entries: list[Entry] = []
         ids, from_ms = self._accounts.account_ids, query.from_ms or 0
-        for row in self._history.entries_before(account, before, count):
+        is_filtered, is_descending, examined = query.is_filtered, query.order == "desc", 0
+        split = query.before_sequence if query.remaining > 0 else None
+        for row in self._rows(account, query, tip, FILTERED_ROWS_MAX if is_filtered else count):
             if row.at_ms < from_ms:
                 break
             added = entries_of(account, row, ids)
+            if is_filtered:
+                added = [entry for entry in added if _matches(entry, query)]
+                examined += size_in_rows(row)
+            if is_descending:
+                added.reverse()
             if row.sequence == split:
-                del added[query.remaining :]
-            added.reverse()
+                del added[: -query.remaining]
             entries += added
             if len(entries) >= count:
                 break
-        return entries
+            if examined >= FILTERED_ROWS_MAX:
+                return entries, EventCursor(row.sequence, row.at_ms)
+        return entries, None
+
+    def _rows(self, account: int, query: EntriesQuery, tip: int, count: int) -> Iterator[EntryRow]:
+        """Yield up to `count` rows of an account in the query's order, from its cursor on."""
+        cursor, is_split = query.before_sequence, query.remaining > 0
+        if query.order == "desc":
+            before = tip + 1 if cursor is None or cursor > tip else cursor + is_split
+            return self._history.entries_before(account, before, count)
+        after = 0 if cursor is None else max(cursor - is_split, 0)
+        if query.from_ms is not None:
+            after = max(after, self._history.sequence_at(query.from_ms - 1, tip))
+        return self._history.entries_after(account, after, tip, count)
+
+
+def _matches(entry: Entry, query: EntriesQuery) -> bool:
+    direction = "debit" if entry.amount_minor < 0 else "credit"
+    is_with_counterparty = query.counterparty_id in {None, entry.counterparty_id}
+    return is_with_counterparty and query.direction in {None, direction}

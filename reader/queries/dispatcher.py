@@ -193,6 +193,8 @@ class QueryDispatcher:
         if isinstance(query, EntriesQuery):
             if query.before_sequence is not None and query.before_ms is not None:
                 return EventCursor(query.before_sequence, query.before_ms)
+        elif isinstance(query, HoldsQuery):
+            return query.before
         elif isinstance(query, TransfersQuery):
             rank = query.before
             if rank is not None and rank.partition == self._partition:
@@ -251,6 +253,8 @@ class QueryDispatcher:
                 return self.transfers.unfinished(query)
             case ChangesQuery():
                 return self._respond_changes(query)
+            case HoldsQuery(is_closed=True):
+                return self._hold_handler.closed(query)
             case HoldQuery() | HoldsQuery():
                 return self._hold_handler.respond(query)
             case FeedQuery():

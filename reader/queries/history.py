@@ -156,6 +156,11 @@ class History:
         settings = self.settings_at(account, sequence) or opening
         return settings.owner == owner and sequence > opening.sequence
 
+    def owners(self, account: int, tip: int, limit: int) -> set[str]:
+        """Return the owners in an account's newest `limit` changes of settings."""
+        rows = self._rows(self._sequences(SETTINGS + account, tip + 1, limit)[::-1], row_of)
+        return {row.owner for row in rows if isinstance(row, SettingsRow)}
+
     def has_changed(self, key: int, after: int, tip: int) -> bool:
         """Return whether there is a row under a key in (after, tip]. It reads only newer parts."""
         return after < tip and bool(self._sequences(key, tip + 1, 1, after))
@@ -173,6 +178,14 @@ class History:
         if len(found) > limit:
             return None
         return [*self._rows(sorted(found), entry_row_of)]
+
+    def held_changes_before(
+        self, account: int, sequence: int, limit: int
+    ) -> Iterator[StepRow | PostingsRow]:
+        """Yield up to `limit` rows that changed an account's amount on hold, newest first."""
+        found = self._search(HOLDS + account, sequence, limit)
+        rows = chain.from_iterable(rows_in(*each, row_of) for each in found)
+        return cast("Iterator[StepRow | PostingsRow]", rows)
 
     def ended_hold(self, account_id: str, hold_id: str) -> PostingsRow | None:
         """Return the row that closed or rejected a hold, if there is one."""

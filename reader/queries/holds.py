@@ -1,7 +1,12 @@
-"""Serves hold queries. Open holds are in memory; the others are found by key, on the event loop."""
+"""Serves hold queries. Open holds are in memory; the others are found by key, on the event loop.
+
+Closed holds are listed in a lookup, from the rows that changed their account's amount on hold.
+"""
 
 from msgspec.structs import replace
 
+from contracts.accounts import AccountSettings
+from contracts.cursors import EventCursor
 from contracts.limits import PAGE_ENTRIES_MAX
 from contracts.messages.queries import (
     HoldQuery,
@@ -14,14 +19,16 @@ from contracts.messages.queries import (
     Response,
 )
 from reader.core.projection import Projection
-from reader.core.rows import Hold
+from reader.core.rows import Hold, PostingsRow, size_in_rows
 from reader.queries.history import History
+from reader.queries.lookups import FILTERED_ROWS_MAX, Lookup
 
 
 class HoldQueryHandler:
     """Serves queries about the holds of one partition, to the current owners of their accounts.
 
-    A former owner can still retrieve a hold that was placed while it owned the account.
+    A former owner can still retrieve the holds that were placed while it owned the account, and
+    list them once they are closed.
     """
 
     def __init__(self, partition: int, projection: Projection, history: History) -> None:
@@ -46,6 +53,59 @@ class HoldQueryHandler:
         next_after = page[-1].hold_id if len(holds) > limit else None
         return HoldsResponse(self._partition, tip, page, next_after)
 
+    def closed(self, query: HoldsQuery) -> Response | Lookup:
+        """List closed holds, for a query whose required sequence has been reached."""
+        accounts, history = self._projection.accounts, self._history
+        tip, number = self._projection.cursor.tip.sequence, accounts.numbers.get(query.account_id)
+        missing = NotFound(self._partition, tip, Missing.ACCOUNT)
+        is_owner = self._projection.directory.account(query.account_id, query.owner) is not None
+        if number is None or not (is_owner or number in accounts.changed):
+            return missing
+        currency = accounts.currency(number)
+        opening = None if is_owner else accounts.opening_settings(number)
+
+        def lookup() -> Response:
+            if opening is not None:
+                owners = {opening.owner, *history.owners(number, tip, FILTERED_ROWS_MAX)}
+                if query.owner not in owners:
+                    return missing
+            return self._closed_page(query, number, currency, tip, opening)
+
+        return Lookup(lookup, FILTERED_ROWS_MAX + history.search_rows)
+
+    def _closed_page(
+        self,
+        query: HoldsQuery,
+        account: int,
+        currency: str,
+        tip: int,
+        opening: AccountSettings | None,
+    ) -> HoldsResponse:
+        """Return a page of closed holds. `opening` is given if the caller is a former owner."""
+        history, limit = self._history, min(max(query.limit, 1), PAGE_ENTRIES_MAX)
+        before = tip + 1 if query.before is None else query.before.sequence
+        page: list[HoldResponse] = []
+        cursor, examined = None, 0
+        for row in history.held_changes_before(account, before, FILTERED_ROWS_MAX):
+            examined += size_in_rows(row)
+            hold = (row.replaced or row.hold) if isinstance(row, PostingsRow) else None
+            # A capture may also release what its transaction reserved on other accounts.
+            if hold and hold.status is not HoldStatus.OPEN and hold.account_id == query.account_id:
+                assert isinstance(row, PostingsRow)
+                if opening is not None:
+                    examined += history.search_rows
+                if opening is None or history.was_owner(
+                    query.owner or "", account, opening, hold.sequence
+                ):
+                    if len(page) == limit:
+                        return HoldsResponse(self._partition, tip, page, None, cursor)
+                    page.append(self._ended(row, currency))
+                    cursor = EventCursor(row.sequence, row.at_ms)
+            if examined >= FILTERED_ROWS_MAX:
+                cursor = EventCursor(row.sequence, row.at_ms)
+                return HoldsResponse(self._partition, tip, page, None, cursor)
+        return HoldsResponse(self._partition, tip, page, None)
+
     def _find_for_former_owner(self, query: HoldQuery) -> HoldResponse | None:
         accounts = self._projection.accounts
         number = accounts.numbers.get(query.account_id)
@@ -62,8 +122,10 @@ class HoldQueryHandler:
     def _find(self, query: HoldQuery, currency: str) -> HoldResponse | None:
         if (hold := self._open.get(query.account_id, query.hold_id)) is not None:
             return self._response(hold, currency)
-        if (row := self._history.ended_hold(query.account_id, query.hold_id)) is None:
-            return None
+        row = self._history.ended_hold(query.account_id, query.hold_id)
+        return None if row is None else self._ended(row, currency)
+
+    def _ended(self, row: PostingsRow, currency: str) -> HoldResponse:
         assert row.hold is not None
         response = self._response(row.replaced or row.hold, currency)
         if response.status is HoldStatus.REJECTED:

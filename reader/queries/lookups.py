@@ -29,6 +29,9 @@ SMALL_ROWS: Final = 128
 LOOKUP_ROWS_MAX: Final = 8_192
 """The cost, about 0.1 s, beyond which a query about many accounts is split into several lookups."""
 
+FILTERED_ROWS_MAX: Final = 2_048
+"""Rows of one account that a filtered page examines. It then ends, however few have matched."""
+
 _TURN_ROWS: Final = 256
 """Rows that are read in one turn, which takes a few milliseconds at most."""
 

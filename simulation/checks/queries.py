@@ -212,7 +212,7 @@ class Queries:
             assert isinstance(response, EntriesResponse), context
             check(len(response.entries) <= _PAGE, context)
             entries += response.entries
-            before, remaining = response.next_before_sequence, response.next_remaining
+            before, _, remaining = response.next_cursor or (None, 0, 0)
             self._auditor.cases[PAGE_WITHIN_EVENT] += remaining > 0
             if before is None:
                 break

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from contracts.coordination import CREDIT_STEPS, Coordination, Step
+from contracts.cursors import EventCursor
 from contracts.memos import metadata_of, reference_of
 from contracts.messages.changes import Kind
 from contracts.messages.commands import AccountStatus
@@ -417,7 +418,8 @@ class Books:
         older += [entry for entry in entries if entry.sequence == before][:remaining]
         wanted = [entry for entry in reversed(older) if from_ms is None or entry.at_ms >= from_ms]
         rest = wanted[limit:]
-        split = [entry for entry in rest if entry.sequence == wanted[limit - 1].sequence]
+        last = wanted[limit - 1] if rest else None
+        split = [entry for entry in rest if last and entry.sequence == last.sequence]
         opening = self.opening(account_id)
         assert opening is not None
         assert isinstance(opening.event, AccountOpened)
@@ -426,8 +428,7 @@ class Books:
             sequence=tip,
             currency=opening.event.currency,
             entries=wanted[:limit],
-            next_before_sequence=rest[0].sequence + (0 if split else 1) if rest else None,
-            next_remaining=len(split),
+            next_cursor=EventCursor(last.sequence, last.at_ms, len(split)) if last else None,
         )
 
     def statement(self, query: StatementQuery, *, tip: int) -> Response:

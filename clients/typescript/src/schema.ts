@@ -74,9 +74,12 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * List an account's statement entries, newest first
+         * List an account's statement entries, by default newest first
          * @description Both ends of the range are included. A range without entries gives an empty page, also if it is
          *     in the future or ends before the account was opened.
+         *
+         *     With `counterparty_id` or `direction`, a page may be short, even empty, and still have a
+         *     `next_page_token`. A token is valid only with the same filters and `order`.
          */
         get: operations["list_entries"];
         put?: never;
@@ -290,7 +293,12 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List an account's open holds, ordered by id */
+        /**
+         * List an account's open holds by id, or its closed ones, most recently closed first
+         * @description A page of closed holds may be short, even empty, and still have a `next_page_token`. A former
+         *     owner gets the closed holds that were placed while it owned the account. Rejected holds reserved
+         *     nothing, and are in neither list.
+         */
         get: operations["list_holds"];
         put?: never;
         post?: never;
@@ -804,7 +812,7 @@ export interface components {
         };
         /**
          * Statement
-         * @description A page of a statement, newest entries first.
+         * @description A page of a statement. With a filter, even an empty page may have a next one.
          */
         Statement: {
             /** @example alice */
@@ -1857,10 +1865,10 @@ export interface components {
         };
         /**
          * HoldPage
-         * @description A page of an account's open holds.
+         * @description A page of an account's holds. Of closed holds, even an empty page may have a next one.
          */
         HoldPage: {
-            /** @description Sorted by id. */
+            /** @description Open holds by id; closed ones most recently closed first. */
             holds: components["schemas"]["Hold"][];
             /** @description null on the last page. */
             next_page_token: string | null;
@@ -2769,7 +2777,7 @@ export interface components {
          * @description What is wrong with a field of a request, or with a component.
          * @enum {string}
          */
-        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
+        FieldCode: "missing_field" | "unknown_field" | "duplicate_field" | "invalid_type" | "invalid_identifier" | "unknown_currency" | "invalid_asset_code" | "invalid_decimals" | "invalid_amount" | "too_many_decimals" | "amount_too_large" | "amount_not_positive" | "invalid_reference" | "invalid_metadata" | "invalid_transfers" | "invalid_transfer" | "invalid_original" | "invalid_boolean" | "invalid_owner" | "unknown_status" | "invalid_spending_limit" | "unknown_period" | "unknown_consistency" | "unknown_direction" | "unknown_order" | "invalid_timestamp" | "invalid_date" | "reversed_range" | "invalid_number" | "number_out_of_range" | "invalid_page_token" | "invalid_cursor" | "conflicting_fields" | "unknown_coordination" | "not_connected" | "no_writer" | "no_reader" | "quarantined" | "server_unhealthy" | "clock_skew" | "low_memory" | "jwks_stale" | "jwks_unavailable";
     };
     responses: never;
     parameters: never;
@@ -3122,6 +3130,12 @@ export interface operations {
                 from?: string | unknown | unknown;
                 /** @description The last day (UTC) or instant. If it is in the past, the result is immutable. A future one means now. */
                 until?: string | unknown | unknown;
+                /** @description List only entries with this other account. */
+                counterparty_id?: string;
+                /** @description List only debits, or only credits. */
+                direction?: "credit" | "debit";
+                /** @description `desc` is newest first, `asc` oldest first. */
+                order?: "asc" | "desc";
                 /** @description Entries per page. */
                 limit?: number;
                 /** @description `next_page_token` of the previous page. */
@@ -4014,6 +4028,8 @@ export interface operations {
     list_holds: {
         parameters: {
             query?: {
+                /** @description `closed` lists the captured, voided and expired holds. */
+                status?: "closed" | "open";
                 /** @description Holds per page. */
                 limit?: number;
                 /** @description `next_page_token` of the previous page. */
@@ -4032,7 +4048,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description A page of open holds. */
+            /** @description A page of holds. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4053,14 +4069,17 @@ export interface operations {
                     };
                 };
             };
-            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. */
+            /** @description `sequence_not_reached`: The account's partition has not reached this sequence. Retry, or query a lower sequence. `history_replaced`: The cursor or page token refers to an event that this wallet does not have, most likely because it was restored from a backup. Discard what you have read and start over without it. */
             409: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
                     "application/problem+json": components["schemas"]["ProblemDocument"] & {
-                        /** @example sequence_not_reached */
+                        /**
+                         * @example sequence_not_reached
+                         * @example history_replaced
+                         */
                         code?: string;
                     };
                 };

@@ -147,10 +147,13 @@ async def account(app: App, request: Request) -> WholeResponse:
 
 
 async def entries(app: App, request: Request) -> WholeResponse:
-    """List an account's statement entries, newest first.
+    """List an account's statement entries, by default newest first.
 
     Both ends of the range are included. A range without entries gives an empty page, also if it is
     in the future or ends before the account was opened.
+
+    With `counterparty_id` or `direction`, a page may be short, even empty, and still have a
+    `next_page_token`. A token is valid only with the same filters and `order`.
     """
     query = entries_query(request.values, request.identity.owner)
     if query.at_ms is not None and query.at_ms > app.now_ms() + _SURELY_FUTURE_MS:

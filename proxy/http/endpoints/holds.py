@@ -8,7 +8,6 @@ from contracts.messages.queries import (
     AccountResponse,
     HoldQuery,
     HoldResponse,
-    HoldsQuery,
     HoldsResponse,
 )
 from proxy import problems
@@ -26,7 +25,7 @@ from proxy.http.endpoints.endpoint import (
 from proxy.http.submission import query_reader, submit
 from proxy.http.whole_response import WholeResponse, json_response
 from proxy.problems import Problem
-from proxy.requests.parameters import HoldIdParameters, HoldParameters, HoldsParameters
+from proxy.requests.parameters import HoldIdParameters, HoldParameters, HoldsParameters, holds_query
 from proxy.requests.transactions import HoldRequest, parse_hold
 from proxy.responses.holds import Hold, HoldPage, HoldPending, hold_list, hold_state
 
@@ -104,9 +103,13 @@ async def hold(app: App, request: Request) -> WholeResponse:
 
 
 async def holds(app: App, request: Request) -> WholeResponse:
-    """List an account's open holds, ordered by id."""
-    values = {**request.values, "after_hold_id": request.values["after_hold_id"] or ""}
-    query = HoldsQuery(**values, owner=request.identity.owner)
+    """List an account's open holds by id, or its closed ones, most recently closed first.
+
+    A page of closed holds may be short, even empty, and still have a `next_page_token`. A former
+    owner gets the closed holds that were placed while it owned the account. Rejected holds reserved
+    nothing, and are in neither list.
+    """
+    query = holds_query(request.values, request.identity.owner)
     return json_response(200, hold_list(await query_reader(app, query, HoldsResponse)))
 
 
@@ -181,8 +184,12 @@ HOLDS: Final = EndpointSection(
             Scope.READ,
             operation_id="list_holds",
             parameters=HoldsParameters,
-            replies=(Reply(200, "A page of open holds.", (HoldPage,)),),
-            problems=(problems.ACCOUNT_NOT_FOUND, problems.SEQUENCE_NOT_REACHED),
+            replies=(Reply(200, "A page of holds.", (HoldPage,)),),
+            problems=(
+                problems.ACCOUNT_NOT_FOUND,
+                problems.SEQUENCE_NOT_REACHED,
+                problems.HISTORY_REPLACED,
+            ),
         ),
     ),
 )

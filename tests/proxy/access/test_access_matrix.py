@@ -48,7 +48,8 @@ NEAR = next(
 
 VARIANTS = {
     "account": ("?sequence=1", "?at=2001-01-01T00:00:00Z", "?min_sequence=1"),
-    "entries": ("?until=2001-01-01T00:00:00Z", "?limit=1"),
+    "entries": ("?until=2001-01-01T00:00:00Z", "?limit=1", "?direction=debit&order=asc"),
+    "holds": ("?status=closed",),
     "recorded_transfer": ("?final_at=2001-01-01T00:00:00Z",),
 }
 """Additional queries about an account, by endpoint."""
@@ -118,6 +119,13 @@ async def test_every_client_may_do_what_the_rules_say_and_nothing_else(stage: St
         if done[name][endpoint] != outcome
     ]
     assert wrong == []
+
+
+async def test_read_and_every_account_suffice_for_the_totals_at_any_time(stage: Stage) -> None:
+    headers = {"Authorization": f"Bearer {stage.issuer.token(scope='read every-account')}"}
+    for query, currencies in (("", ["USD"]), ("?at=2001-01-01T00:00:00Z", [])):
+        async with stage.wallet.client.get(f"/wallet/totals{query}", headers=headers) as response:
+            assert [each["currency"] for each in (await response.json())["totals"]] == currencies
 
 
 async def test_an_operator_without_issue_manages_accounts_but_gains_no_overdraft(

@@ -351,7 +351,7 @@ async def test_a_cached_currency_that_a_restore_has_made_wrong_does_no_harm(wall
     assert (await books(wallet, "held"))[0] == "14.00"
 
 
-async def test_open_holds_are_listed_in_pages(wallet: Wallet) -> None:
+async def test_open_and_closed_holds_are_listed_in_pages(wallet: Wallet) -> None:
     path = f"/wallet/accounts/{ANN}/holds"
     for hold_id in "dbca":
         await call(wallet, "PUT", f"{path}/{hold_id}", {"amount": "1.00"})
@@ -360,6 +360,17 @@ async def test_open_holds_are_listed_in_pages(wallet: Wallet) -> None:
     last = (await call(wallet, "GET", f"{path}?limit=2&page_token={first['next_page_token']}")).body
     assert [each["hold_id"] for each in first["holds"] + last["holds"]] == ["a", "c", "d"]
     assert last["next_page_token"] is None
+
+    await pay(wallet, "ride", leg(ANN, SHOP, "0.50"), hold_id="d")
+    await call(wallet, "PUT", f"{path}/e", {"amount": "2.00", "replaces": "a"})
+    newest = (await call(wallet, "GET", f"{path}?status=closed&limit=2")).body
+    token = f"page_token={newest['next_page_token']}"
+    oldest = (await call(wallet, "GET", f"{path}?status=closed&{token}")).body
+    each_alone = [(await call(wallet, "GET", f"{path}/{hold_id}")).body for hold_id in "adb"]
+    assert (newest["holds"] + oldest["holds"], oldest["next_page_token"]) == (each_alone, None)
+    for mixed in (token, f"status=closed&page_token={first['next_page_token']}"):
+        (error,) = (await call(wallet, "GET", f"{path}?{mixed}")).body["errors"]
+        assert error["code"] == "invalid_page_token"
 
 
 async def test_a_transaction_that_waits_for_a_partition_gets_a_location_to_poll() -> None:

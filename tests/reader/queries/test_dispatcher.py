@@ -410,9 +410,9 @@ async def test_pages_of_a_long_statement_join_without_a_gap(tmp_path: Path) -> N
                 assert page == writer.books.entries(account_id, limit, before, tip=tip)
                 assert isinstance(page, EntriesResponse)
                 entries += page.entries
-                if page.next_before_sequence is None:
+                if page.next_cursor is None:
                     break
-                before = page.next_before_sequence
+                before = page.next_cursor.sequence
             everything = writer.books.entries(account_id, 1_000, None, tip=tip)
             assert entries == everything.entries
 

@@ -1,0 +1,37 @@
+"""Page tokens of an account's entries and closed holds.
+
+A token names its listing, because its cursor would skip or repeat items in another order or with
+other filters. It doesn't name the range of time, which leaves the meaning of a cursor unchanged.
+"""
+
+from typing import Final, NamedTuple
+
+from contracts.cursors import EventCursor, parse_cursor
+from contracts.messages.queries import EntriesQuery
+
+CLOSED_HOLDS: Final = "closed"
+"""The listing of closed holds."""
+
+
+class PageToken(NamedTuple):
+    """Where the previous page of a listing ended. `str` returns its API representation."""
+
+    cursor: EventCursor
+    listing: str
+
+    def __str__(self) -> str:
+        return f"{self.cursor}.{self.listing}" if self.listing else str(self.cursor)
+
+
+def parse_page_token(text: str) -> PageToken | None:
+    """Parse a token sent by a client; return None if it is malformed."""
+    position, _, listing = text.partition(".")
+    cursor = parse_cursor(position)
+    return None if cursor is None else PageToken(cursor, listing)
+
+
+def entries_listing(query: EntriesQuery) -> str:
+    """Return the name of a listing of entries. It is empty for the default order and no filter."""
+    if query.order == "desc" and not query.is_filtered:
+        return ""
+    return f"{query.order}.{query.direction or 'all'}.{query.counterparty_id or ''}".rstrip(".")
