@@ -2,7 +2,8 @@
 
 A client presents an API key or a token, in the `Authorization` header, a WebSocket subprotocol or
 the console's session cookie. Verified credentials are cached, so later requests cost one lookup.
-API keys are reloaded every two seconds, so that revocations take effect.
+API keys are reloaded every two seconds, so that revocations take effect. An unknown key is rejected
+only after another reload, so a new key works at once.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from aiohttp import hdrs, web
 from infra.broker.port import Broker, BrokerError
 from proxy.access.hosts import is_same_origin
 from proxy.access.identity import UNRESTRICTED, Identity, Scope
-from proxy.access.keys import KEY_PREFIX, ApiKey, digest_of, read_keys
+from proxy.access.keys import KEY_PREFIX, REFRESH_S, ApiKey, digest_of, read_keys
 from proxy.problems import (
     INSUFFICIENT_SCOPE,
     ORIGIN_NOT_ALLOWED,
@@ -38,8 +39,8 @@ _BEARER_SUBPROTOCOL: Final = "bearer."
 browser's WebSocket can set, and URLs end up in logs.
 """
 
-REFRESH_S: Final = 2.0
-"""Interval between reloads of the API keys."""
+RELOAD_PAUSE_S: Final = 0.25
+"""Shortest interval between reloads of the API keys, however many unknown keys arrive."""
 
 CACHE_ENTRIES_MAX: Final = 10_000
 
@@ -59,6 +60,9 @@ class Authenticator:
         self._key_ids: frozenset[str] = frozenset()
         self._cache: dict[str, Identity] = {}
         """Cache of verified credentials, oldest first: API keys, and digests of tokens."""
+        self._reload_wanted = asyncio.Event()
+        self._next_reload: asyncio.Event | None = None
+        """Is set after the first reload that has yet to start. None until `run` is called."""
 
     async def authorize(
         self, request: web.BaseRequest, scope: Scope | None, alternative: Scope | None = None
@@ -97,10 +101,21 @@ class Authenticator:
             raise Problem(UNAUTHENTICATED, _UNKNOWN_KEY)
         if self._tokens is not None and not credential.startswith(KEY_PREFIX):
             return await self._tokens.verify(credential)
-        identity = self._by_digest.get(digest_of(credential))
+        digest = digest_of(credential)
+        if digest not in self._by_digest and credential.startswith(KEY_PREFIX):
+            await self._await_reload()
+        identity = self._by_digest.get(digest)
         if identity is None or not self.is_current(identity):
             raise Problem(UNAUTHENTICATED, _UNKNOWN_KEY)
         return identity
+
+    async def _await_reload(self) -> None:
+        """Wait for a reload that starts after now. One in progress may have missed a new key."""
+        if self._next_reload is not None:
+            self._reload_wanted.set()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RELOAD_PAUSE_S + 2 * REFRESH_S):
+                    await self._next_reload.wait()
 
     def is_current(self, identity: Identity) -> bool:
         """Return whether a client's key or token is still valid."""
@@ -132,8 +147,14 @@ class Authenticator:
             tasks.create_task(self._reload_keys(broker, on_change))
 
     async def _reload_keys(self, broker: Broker, on_change: Callable[[], None]) -> None:
+        self._next_reload = asyncio.Event()
         while True:
-            await asyncio.sleep(REFRESH_S)
+            await asyncio.sleep(RELOAD_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REFRESH_S - RELOAD_PAUSE_S):
+                    await self._reload_wanted.wait()
+            self._reload_wanted.clear()
+            reloaded, self._next_reload = self._next_reload, asyncio.Event()
             with suppress(BrokerError, TimeoutError):
                 async with asyncio.timeout(REFRESH_S):
                     self.use_keys(await read_keys(broker))
@@ -141,6 +162,7 @@ class Authenticator:
             self._cache = {
                 entry: identity for entry, identity in known if self.is_current(identity)
             }
+            reloaded.set()
             on_change()
 
 

@@ -28,6 +28,9 @@ KEY_PREFIX: Final = "ewk_"
 KEYS_MAX: Final = 1_000
 """Limit on the number of keys, because every proxy reloads all of them every few seconds."""
 
+REFRESH_S: Final = 2.0
+"""Longest interval between a proxy's reloads of the keys."""
+
 _ATTEMPTS_MAX: Final = 10
 
 _UNCONFIRMED: Final = (

@@ -1,6 +1,5 @@
 """`ewallet keys`: create, list and revoke API keys."""
 
-import asyncio
 import re
 import secrets
 import time
@@ -14,9 +13,8 @@ from ewallet.cli.operator.connection import connected, nats_options, run_command
 from ewallet.cli.options import IDENTIFIER
 from ewallet.cli.tables import render_table
 from infra.broker.slot_map import read_slot_map
-from proxy.access.authentication import REFRESH_S
 from proxy.access.identity import Scope
-from proxy.access.keys import KEYS_MAX, ApiKey, change_keys, make_key, read_keys
+from proxy.access.keys import KEYS_MAX, REFRESH_S, ApiKey, change_keys, make_key, read_keys
 
 _DURATION: Final = re.compile(r"([0-9]{1,5})([dhm])")
 _UNITS_S: Final = {"d": 86_400, "h": 3_600, "m": 60}
@@ -25,7 +23,7 @@ _KEY_ID_BYTES: Final = 4
 _SECRET_BYTES: Final = 32
 
 _PROPAGATION_S: Final = REFRESH_S + 1
-"""How long a key change takes to reach every proxy."""
+"""How long a revocation takes to reach every proxy. A new key works at once."""
 
 _HEADER: Final = ("id", "name", "scopes", "created", "expires")
 
@@ -131,17 +129,17 @@ def revoke_key(key_id: str, **options: Any) -> None:
         return left
 
     _change(remove, options)
+    time.sleep(_PROPAGATION_S)
     click.echo(f"Key {key_id} is revoked.")
 
 
 def _change(change: Callable[[list[ApiKey]], list[ApiKey]], options: dict[str, Any]) -> None:
-    """Update the stored keys, and wait for the change to reach every proxy."""
+    """Update the stored keys."""
 
     async def work() -> None:
         async with connected("keys", options) as broker:
             await read_slot_map(broker)  # raises if there is no wallet
             await change_keys(broker, change)
-        await asyncio.sleep(_PROPAGATION_S)
 
     run_command(work())
 

@@ -11,9 +11,9 @@ import pytest
 from contracts.slot_map import SlotMap
 from infra.broker.slot_map import ensure_slot_map
 from proxy.access import authentication
-from proxy.access.authentication import Authenticator
+from proxy.access.authentication import RELOAD_PAUSE_S, Authenticator
 from proxy.access.identity import Scope
-from proxy.access.keys import change_keys
+from proxy.access.keys import REFRESH_S, change_keys
 from proxy.http.endpoints.table import ENDPOINTS, SECTIONS
 from proxy.http.openapi import describe
 from proxy.problems import Problem
@@ -88,3 +88,25 @@ async def test_known_keys_stay_valid_while_the_broker_is_unreachable() -> None:
             await looks.get()
         with pytest.raises(Problem):  # the list is empty
             await authenticator.authenticate(key)
+
+
+@pytest.mark.virtual_time
+async def test_a_new_key_works_at_once_and_unknown_keys_share_few_reloads() -> None:
+    broker, reloads = MemoryServer(lambda: 1).connect(), asyncio.Queue[None]()
+    (key, stored), (unknown, _) = (key_for(name, Scope.READ) for name in ("shop", "nobody"))
+    authenticator = Authenticator()
+    await broker.ensure_streams(1)
+    async with running(authenticator.run(broker, lambda: reloads.put_nowait(None))):
+        await reloads.get()
+        await change_keys(broker, lambda _: [stored])
+        async with asyncio.timeout(REFRESH_S / 2):
+            assert await authenticator.authenticate(key) == stored.identity
+        await reloads.get()
+
+        async def guess(delay_s: float) -> None:
+            await asyncio.sleep(delay_s)
+            with pytest.raises(Problem):
+                await authenticator.authenticate(unknown)
+
+        await asyncio.gather(*(guess(number / 100) for number in range(100)))
+        assert 1 <= reloads.qsize() <= 1 / RELOAD_PAUSE_S + 1
