@@ -14,6 +14,7 @@ from ewallet.cli.payment_file.columns import InvalidFileError, listed, quoted
 from ewallet.cli.payment_file.csv_reader import detect_encoding
 from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, Wallet
 from ewallet.cli.transfer_file import InvalidFileExit
+from ewallet_client._columns import metadata_column, with_nested_metadata
 from ewallet_client.errors import describe_problem
 
 _REQUIRED: Final = frozenset({"account_id", "currency"})
@@ -67,12 +68,13 @@ def read_accounts(data: bytes) -> dict[int, dict[str, Any]]:
         raise InvalidFileError(f"Line {reader.line_num} is not valid CSV ({error}).") from error
     if not rows:
         raise InvalidFileError("The file is empty.")
-    names = [name.strip().lower() for name in rows[0][1]]
-    if len(set(names)) < len(names) or not _REQUIRED <= set(names) <= _COLUMNS:
+    names = [metadata_column(name) or name.strip().lower() for name in rows[0][1]]
+    fields = {name for name in names if not metadata_column(name)}
+    if len(set(names)) < len(names) or not _REQUIRED <= fields <= _COLUMNS:
         raise InvalidFileError(
             f"The header has {listed(names)}. It needs account_id and currency, may have"
-            " overdraft_limit, owner, max_balance and spending_limit, and can't have other or"
-            " repeated columns."
+            " overdraft_limit, owner, max_balance, spending_limit and metadata.<key>, and can't"
+            " have other or repeated columns."
         )
     accounts: dict[int, dict[str, Any]] = {}
     for number, cells in rows[1:]:
@@ -82,7 +84,7 @@ def read_accounts(data: bytes) -> dict[int, dict[str, Any]]:
                 f" {listed(cells)}."
             )
         pairs = zip(names, map(str.strip, cells), strict=True)
-        accounts[number] = {name: cell for name, cell in pairs if cell}
+        accounts[number] = with_nested_metadata({name: cell for name, cell in pairs if cell})
         if limit := accounts[number].get("spending_limit"):
             try:
                 accounts[number]["spending_limit"] = parse_spending_limit(limit)

@@ -8,9 +8,9 @@ import click
 
 from ewallet.cli.account_file import open_file, parse_spending_limit
 from ewallet.cli.escaping import escape_line, json_line
-from ewallet.cli.options import CONSISTENCY, IDENTIFIER, Function
+from ewallet.cli.options import CONSISTENCY, IDENTIFIER, METADATA, Function, metadata_option
 from ewallet.cli.requests import Wallet, wallet_options
-from ewallet.cli.tables import ACCOUNT_FIELDS, page_text, render_documents
+from ewallet.cli.tables import ACCOUNT_FIELDS, memo_text, metadata_text, page_text, render_documents
 from ewallet_client import NO_LIMIT, AsyncWalletClient
 from ewallet_client.types import AccountOpened, AccountUpdate
 from proxy.requests.fields import STATUSES
@@ -50,6 +50,7 @@ def accounts() -> None:
 @click.option("--overdraft-limit", help="How far below zero the balance may go, such as 10.00.")
 @click.option("--owner", help="Name of the client that may pay from it. Defaults to you.")
 @_limit_options
+@METADATA
 @click.option(
     "--file",
     "files",
@@ -57,7 +58,8 @@ def accounts() -> None:
     multiple=True,  # otherwise click would silently drop all but the last
     help=(
         "Open the accounts in a CSV file instead, or - for stdin. Its columns are account_id,"
-        " currency and, optionally, overdraft_limit, owner, max_balance and spending_limit."
+        " currency and, optionally, overdraft_limit, owner, max_balance, spending_limit and"
+        " metadata.<key>."
     ),
 )
 @wallet_options
@@ -81,7 +83,7 @@ def opened_text(opened: AccountOpened) -> str:
     """Return a one-line summary of an opened account."""
     return (
         f"{opened['account_id']} is open: {opened['currency']}, overdraft limit "
-        f"{opened['overdraft_limit']}, partition {opened['partition']}"
+        f"{opened['overdraft_limit']}, partition {opened['partition']}{memo_text(opened)}"
     )
 
 
@@ -95,8 +97,10 @@ def opened_text(opened: AccountOpened) -> str:
 @wallet_options
 def list_accounts(wallet: Wallet, **page: Any) -> None:
     """List the accounts that you may read, ordered by id."""
-    wallet.show(
-        lambda client: client.accounts(**page),
+    wallet.show_page(
+        AsyncWalletClient.accounts,
+        "accounts",
+        page,
         lambda page: page_text(ACCOUNT_FIELDS, page["accounts"], page["next_page_token"]),
     )
 
@@ -111,6 +115,7 @@ def list_accounts(wallet: Wallet, **page: Any) -> None:
     help="A frozen account cannot pay; a closed one can neither pay nor receive.",
 )
 @_limit_options
+@metadata_option("Replace all metadata with these pairs, or remove it with none.", may_clear=True)
 @wallet_options
 def change_account(wallet: Wallet, **settings: Any) -> None:
     """Change the settings of account ID. Omitted options keep their values; none removes a limit.
@@ -179,6 +184,7 @@ def change_text(update: AccountUpdate) -> str:
         if counterparty_id := update["counterparty_id"]:
             change += f" {'from' if update['direction'] == 'credit' else 'to'} {counterparty_id}"
         name = update["transaction_id"] or update["hold_id"]
-        return f"{change}, {update['kind']} {name}{reference}"
+        metadata = f" ({metadata_text(update['metadata'])})" if update.get("metadata") else ""
+        return f"{change}, {update['kind']} {name}{metadata}{reference}"
     status = update.get("status", "open")
     return f"{update['currency']}, account {status}"

@@ -4,14 +4,15 @@ from typing import Any, Final
 
 import click
 
-from ewallet.cli.options import CONSISTENCY, IDENTIFIER
+from ewallet.cli.options import CONSISTENCY, IDENTIFIER, METADATA
 from ewallet.cli.requests import Wallet, wallet_options
 from ewallet.cli.tables import page_text, render_documents
+from ewallet_client import AsyncWalletClient
 from ewallet_client.types import Hold
 
 HOLD_FIELDS: Final = (
     *("hold_id", "status", "amount", "currency", "placed_at", "expires_at"),
-    *("captured_amount", "transaction_id", "replaces", "replaced_by", "reference"),
+    *("captured_amount", "transaction_id", "replaces", "replaced_by", "reference", "metadata"),
 )
 
 _ACCOUNT: Final = click.argument("account_id", metavar="ACCOUNT", type=IDENTIFIER)
@@ -33,6 +34,7 @@ def holds() -> None:
 @click.option("--currency", help="Reject the hold unless the account is in this currency.")
 @click.option("--expires-at", help="Release the funds at this time, such as 2026-01-31T12:00:00Z.")
 @click.option("--reference", help="Up to 140 characters that say what the hold is for.")
+@METADATA
 @click.option(
     "--replaces", type=IDENTIFIER, help="Void this open hold in the same step, or change nothing."
 )
@@ -63,14 +65,17 @@ def show_hold(wallet: Wallet, **query: Any) -> None:
 
 @holds.command("list")
 @_ACCOUNT
+@click.option("--status", type=click.Choice(["open", "closed"]), help="Which holds; open if unset.")
 @click.option("--limit", type=click.IntRange(min=1), help="Holds per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
 def list_holds(wallet: Wallet, **page: Any) -> None:
-    """List the open holds of ACCOUNT, ordered by id."""
-    wallet.show(
-        lambda client: client.holds(**page),
+    """List the open holds of ACCOUNT by id, or its closed ones, newest first."""
+    wallet.show_page(
+        AsyncWalletClient.holds,
+        "holds",
+        page,
         lambda page: page_text(HOLD_FIELDS, page["holds"], page["next_page_token"]),
     )
 

@@ -44,6 +44,32 @@ CONSISTENCY: Final = click.option(
 )
 
 
+def metadata_option(help_text: str, *, may_clear: bool = False) -> Callable[[Function], Function]:
+    """Return --metadata. Its value is a dict, or None if it is not given."""
+
+    def parse(_context: click.Context, _option: click.Parameter, pairs: tuple[str, ...]) -> Any:
+        if may_clear and pairs == ("none",):
+            return {}
+        metadata: dict[str, str] = {}
+        for pair in pairs:
+            key, _, value = pair.partition("=")
+            if not key or not value:
+                raise click.BadParameter(f"{pair!r} is not a pair such as order=8812.")
+            if key in metadata:
+                raise click.BadParameter(f"The key {key!r} is given twice.")
+            metadata[key] = value
+        return metadata or None
+
+    return click.option(
+        "--metadata", multiple=True, metavar="KEY=VALUE", callback=parse, help=help_text
+    )
+
+
+METADATA: Final = metadata_option(
+    "A label, such as order=8812; repeat it for up to 16. It is kept for ever: no personal data."
+)
+
+
 def setting(flag: str, **attributes: Any) -> Callable[[Function], Function]:
     """Return an option whose value may also come from the variable EWALLET_<FLAG>."""
     variable = "EWALLET_" + flag.removeprefix("--").upper().replace("-", "_")

@@ -12,7 +12,7 @@ from ewallet_client.types import Statement, WalletTotals
 
 ENTRY_FIELDS: Final = (
     *("sequence", "at", "amount", "balance"),
-    *("kind", "counterparty_id", "transaction_id", "reference"),
+    *("kind", "counterparty_id", "transaction_id", "reference", "metadata"),
 )
 
 
@@ -36,13 +36,16 @@ def balance(wallet: Wallet, **query: Any) -> None:
 @click.argument("account_id", metavar="ID", type=IDENTIFIER)
 @click.option("--from", "since", help="Omit entries before this time.")
 @click.option("--until", help="Omit entries after this time, such as 2026-01-31T12:00:00Z.")
+@click.option("--counterparty-id", type=IDENTIFIER, help="Only payments to or from this account.")
+@click.option("--direction", type=click.Choice(["debit", "credit"]), help="Only this direction.")
+@click.option("--order", type=click.Choice(["asc", "desc"]), help="asc shows the oldest first.")
 @click.option("--limit", type=click.IntRange(min=1), help="Lines per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
 def entries(wallet: Wallet, **page: Any) -> None:
-    """Show an account's statement, newest first."""
-    wallet.show(lambda client: client.entries(**page), statement_text)
+    """Show an account's statement, by default newest first."""
+    wallet.show_page(AsyncWalletClient.entries, "entries", page, statement_text)
 
 
 def statement_text(page: Statement) -> str:

@@ -60,6 +60,26 @@ class Wallet(Struct, frozen=True):
         response = self.request(query)
         click.echo(json_line(response) if self.as_json else text_of(response))
 
+    def show_page(
+        self,
+        page_of: Callable[..., Awaitable[Any]],
+        field: str,
+        query: Mapping[str, Any],
+        text_of: Callable[[Any], str],
+    ) -> None:
+        """Print the first page that has items in `field`, or the last page.
+
+        The wallet bounds the work for each page, so a page before the last may be empty.
+        """
+
+        async def first_page(client: AsyncWalletClient) -> Any:
+            page = await page_of(client, **query)
+            while not page[field] and (token := page["next_page_token"]):
+                page = await page_of(client, **{**query, "page_token": token})
+            return page
+
+        self.show(first_page, text_of)
+
 
 def _request_id(error: WalletError) -> str:
     """Name the request if only the wallet's logs can say more about it."""

@@ -1,21 +1,25 @@
 """Text tables for a terminal. Pure."""
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from ewallet.cli.escaping import escape_line
 
 ACCOUNT_FIELDS: Final = (
     *("account_id", "currency", "balance", "held", "available", "overdraft_limit"),
     *("owner", "status", "partition", "sequence", "as_of"),
-    *("max_balance", "spending_limit", "spent"),
+    *("max_balance", "spending_limit", "spent", "metadata"),
 )
 
 _RARE_FIELDS: Final = frozenset(
     {"max_balance", "spending_limit", "spent", "replaces", "replaced_by"}
-    | {"refund_of", "force", "requested_amount"}
+    | {"refund_of", "force", "requested_amount", "metadata"}
 )
 """Fields that get a column only if some row has a value."""
+
+_QUOTED: Final = frozenset(' "=')
+"""Characters that would make a metadata value look like several pairs."""
 
 
 def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -44,7 +48,7 @@ def render_documents(fields: Sequence[str], documents: Iterable[Mapping[str, obj
         for field in fields
         if field not in _RARE_FIELDS or any(document.get(field) for document in documents)
     ]
-    rows = [[document.get(field) for field in fields] for document in documents]
+    rows = [[_cell(document, field) for field in fields] for document in documents]
     return render_table([field.replace("_", " ") for field in fields], rows)
 
 
@@ -54,6 +58,27 @@ def page_text(
     """Return a table, and how to see the next page if there is one."""
     text = render_documents(fields, documents)
     return text if page_token is None else f"{text}\nmore: --page-token {page_token}"
+
+
+def metadata_text(metadata: Mapping[str, str]) -> str:
+    """Return, for example, `order=8812 note="two words"`. Control characters are escaped."""
+    pairs = (
+        f"{key}={json.dumps(value, ensure_ascii=False) if set(value) & _QUOTED else value}"
+        for key, value in metadata.items()
+    )
+    return escape_line(" ".join(pairs))
+
+
+def memo_text(document: Mapping[str, Any]) -> str:
+    """Return a document's metadata and reference, as clauses that start with a comma."""
+    metadata = metadata_text(document.get("metadata", {}))
+    texts = {"metadata": metadata, "reference": escape_line(document.get("reference", ""))}
+    return "".join(f", {name}: {text}" for name, text in texts.items() if text)
+
+
+def _cell(document: Mapping[str, Any], field: str) -> object:
+    cell = document.get(field)
+    return metadata_text(cell or {}) if field == "metadata" else cell
 
 
 def _is_number_column(rows: Sequence[Sequence[object]], column: int) -> bool:

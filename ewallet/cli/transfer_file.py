@@ -9,6 +9,7 @@ from typing import IO, Any
 import click
 from msgspec import Struct
 
+from contracts.limits import ARROW_METADATA_COLUMNS_MAX
 from contracts.money import CurrencyLookup, currency_code, format_amount, parse_amount
 from ewallet.cli.assets import currency_lookup
 from ewallet.cli.escaping import escape_line, json_line
@@ -17,6 +18,7 @@ from ewallet.cli.payment_file.loader import CsvOptions, PaymentFile, load
 from ewallet.cli.payment_file.validation import Batch
 from ewallet.cli.requests import EXIT_UNKNOWN_OUTCOME, UnknownOutcomeExit, Wallet
 from ewallet_client import ArrowTable, AsyncWalletClient, RejectedError
+from ewallet_client._columns import METADATA_PREFIX, with_nested_metadata
 from ewallet_client.errors import describe_problem
 
 
@@ -184,7 +186,7 @@ def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
     report = Report(file.unit, file.count)
     numbers = deque[int]()
 
-    def transfers() -> Iterator[dict[str, str] | ArrowTable]:
+    def transfers() -> Iterator[dict[str, Any] | ArrowTable]:
         for batch in file.batches():
             numbers.extend(batch.numbers)
             report.sending(len(batch.numbers))
@@ -210,12 +212,17 @@ def _pay(wallet: Wallet, file: PaymentFile, coordination: str | None) -> None:
     sys.exit(report.exit_code)
 
 
-def _payload(batch: Batch) -> Sequence[dict[str, str] | ArrowTable]:
+def _payload(batch: Batch) -> Sequence[dict[str, Any] | ArrowTable]:
     """Return a full batch as an Arrow table, which takes the wallet half as long as JSON.
 
     For fewer transfers, importing pyarrow would cost more than it saves.
     """
-    if len(batch.numbers) == BATCH_ROWS and find_spec("pyarrow"):
+    key_count = sum(field.startswith(METADATA_PREFIX) for field in batch.texts)
+    if (
+        len(batch.numbers) == BATCH_ROWS
+        and key_count <= ARROW_METADATA_COLUMNS_MAX
+        and find_spec("pyarrow")
+    ):
         import pyarrow as pa  # noqa: PLC0415 - optional
 
         table: ArrowTable = pa.table({**batch.texts, "amount_minor": batch.amounts_minor})
@@ -223,7 +230,8 @@ def _payload(batch: Batch) -> Sequence[dict[str, str] | ArrowTable]:
     amounts = map(format_amount, batch.amounts_minor, batch.row_currencies())
     fields = [*batch.texts, "amount"]
     # An explicit empty reference would take the request off the wallet's fast path.
-    return [
+    rows = [
         {field: cell for field, cell in zip(fields, row, strict=True) if cell}
         for row in zip(*batch.texts.values(), amounts, strict=True)
     ]
+    return list(map(with_nested_metadata, rows)) if key_count else rows

@@ -7,19 +7,27 @@ from typing import IO, Any, Final
 
 import click
 
-from ewallet.cli.escaping import escape_line
-from ewallet.cli.options import CONSISTENCY, COORDINATION, IDENTIFIER, Function, setting
+from ewallet.cli.options import (
+    CONSISTENCY,
+    COORDINATION,
+    IDENTIFIER,
+    METADATA,
+    Function,
+    metadata_option,
+    setting,
+)
 from ewallet.cli.payment_file.loader import CsvOptions
 from ewallet.cli.requests import Wallet, wallet_options
-from ewallet.cli.tables import counted, page_text, render_documents
+from ewallet.cli.tables import counted, memo_text, page_text, render_documents
 from ewallet.cli.transfer_file import FileOptions, transfer_file
+from ewallet_client import AsyncWalletClient
 from ewallet_client.types import RefundOf, TransferPage, UnfinishedTransfers
 
 STEP_FIELDS: Final = ("name", "partition", "sequence", "at", "code")
 
 LIST_FIELDS: Final = (
     *("at", "status", "code", "from_account_id", "to_account_id", "amount", "currency"),
-    *("transaction_id", "refund_of", "force", "requested_amount", "reference"),
+    *("transaction_id", "refund_of", "force", "requested_amount", "reference", "metadata"),
 )
 
 LEG_FIELDS: Final = ("from_account_id", "to_account_id", "amount", "currency", "reference")
@@ -28,7 +36,7 @@ REFUNDS_FIELDS: Final = ("from_account_id", "to_account_id", "amount", "currency
 
 UNFINISHED_FIELDS: Final = (
     *("transaction_id", "from_account_id", "to_account_id", "amount", "currency"),
-    *("coordination", "partition", "started_at", "age_ms", "last_step"),
+    *("coordination", "partition", "started_at", "age_ms", "last_step", "metadata"),
 )
 
 
@@ -69,7 +77,7 @@ _REFUND_OF: Final = _single_option(
     multiple=True,  # otherwise click would silently drop all but the last
     help=(
         "Pay a CSV or Parquet file instead, or - for stdin. Its columns are transaction_id, from,"
-        " to, amount, currency and, optionally, reference."
+        " to, amount, currency and, optionally, reference and metadata.<key>."
     ),
 )
 @click.option(
@@ -102,6 +110,7 @@ _REFUND_OF: Final = _single_option(
 )
 @_TRANSACTION_ID
 @_REFERENCE
+@METADATA
 @_single_option("--hold-id", type=IDENTIFIER, help="Capture this hold of the payer.")
 @_REFUND_OF
 @click.option(
@@ -164,6 +173,7 @@ def transfer(
 )
 @_TRANSACTION_ID
 @_REFERENCE
+@METADATA
 @_single_option("--hold-id", type=IDENTIFIER, help="Capture this hold of the first payer.")
 @_REFUND_OF
 @wallet_options
@@ -211,16 +221,19 @@ def transfers() -> None:
 
 
 @transfers.command("list")
+@click.option("--transaction-id", type=IDENTIFIER, help="Only payments with this id.")
+@click.option("--reference", help="Only payments with exactly this reference.")
+@metadata_option("Only payments with this pair. Repeat it to require several.")
+@click.option("--status", type=click.Choice(["completed", "rejected"]), help="Only this outcome.")
+@click.option("--from", "since", help="First day (UTC), such as 2026-01-01, or an RFC 3339 time.")
+@click.option("--until", help="Last day (UTC), such as 2026-01-31, or an RFC 3339 time.")
 @click.option("--limit", type=click.IntRange(min=1), help="Transfers per page.")
 @click.option("--page-token", help="Page token, as printed below the previous page.")
 @CONSISTENCY
 @wallet_options
 def list_transfers(wallet: Wallet, **page: Any) -> None:
-    """List the transfers of all accounts, newest first."""
-    wallet.show(
-        lambda client: client.transfers(**page),
-        list_text,
-    )
+    """List the transfers of all accounts that match all filters, newest first."""
+    wallet.show_page(AsyncWalletClient.transfers, "transfers", page, list_text)
 
 
 def list_text(page: TransferPage) -> str:
@@ -247,7 +260,7 @@ def transfer_text(found: Any) -> str:
     reason = f" ({found['code']})" if "code" in found else ""
     balance = f", new balance {found['balance']}" if "balance" in found else ""
     terms = _terms_text(found)
-    reference = f", reference: {escape_line(found['reference'])}" if found.get("reference") else ""
+    memo = memo_text(found)
     at = found.get("completed_at") or found.get("rejected_at") or found["started_at"]
     where = f"partition {found['partition']}, sequence {found['sequence']}, {at}"
     if "transfers" in found:
@@ -257,11 +270,11 @@ def transfer_text(found: Any) -> str:
         if any(Decimal(each["refunded"]) for each in found.get("refunds", ())):
             table += f"\n\n{render_documents(REFUNDS_FIELDS, found['refunds'])}"
         count = counted(len(legs), "transfer")
-        return f"{found['status']}{reason}{failed}: {count}{terms} ({where})\n{table}"
+        return f"{found['status']}{reason}{failed}: {count}{terms} ({where}){memo}\n{table}"
     text = (
         f"{found['status']}{reason}: {found['amount']} {found['currency']} from "
         f"{found['from_account_id']} to {found['to_account_id']}{terms}{balance} ({where}, "
-        f"coordination {found['coordination']}){reference}"
+        f"coordination {found['coordination']}){memo}"
     )
     steps = found.get("steps")
     return f"{text}\n{render_documents(STEP_FIELDS, steps)}" if steps else text

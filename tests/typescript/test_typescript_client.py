@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -117,3 +118,11 @@ def test_the_readme_and_the_guide_work_in_a_new_project(
     output = capfd.readouterr().out
     assert output.startswith("-10.50\n-21.00\n")
     assert "may-1 completed\n" in output
+
+
+@pytest.mark.usefixtures("package")
+def test_the_guides_test_starts_a_wallet_and_stops_it() -> None:
+    (code,) = re.findall(r"(?s)```javascript\n(.*?)```", (GUIDE / "testing.md").read_text())
+    (PACKAGE / "build" / "checkout.test.mjs").write_text(code)
+    program = str(Path(sys.executable).with_name("ewallet"))
+    run("node", "build/checkout.test.mjs", settings={"WALLET_COMMAND": program})

@@ -1,12 +1,13 @@
 /** Sending any number of transfers or openings in batches, each until its items have outcomes. */
 
 import { WalletError, invalidRequest } from "./errors.js";
+import { withCheckedMetadata } from "./metadata.js";
 import { Backoff } from "./retries.js";
 import { parseJson } from "./transport.js";
 import type { Transport, Write } from "./transport.js";
 import type { TransferOutcome, TransferRequest } from "./types.js";
 
-/** So many of the largest valid transfers fit into the 4 MiB of a JSON batch. */
+/** So many of the largest valid transfers fit into the 4 MiB of a JSON batch; half with metadata. */
 const BATCH_ITEMS_MAX = 4_000;
 
 /** Each item counts as a request, so one batch can make the next wait for the rate limit for minutes. */
@@ -26,18 +27,21 @@ type Outcome = Omit<TransferOutcome, "transaction_id">;
  * pending items. Only the first request can throw. After it money may have moved, so a failure must
  * not hide the outcomes that are known: the other items stay pending, with the failure's code.
  */
-export async function sendBatches<Item, Result extends Outcome>(
+export async function sendBatches<Item extends { metadata?: unknown }, Result extends Outcome>(
   transport: Transport,
   write: Write,
   items: Iterable<Item>,
   pending: (item: Item) => Result,
 ): Promise<Result[]> {
-  const rows = Array.from(items, (item) => ({ item: { ...item }, outcome: pending(item) }));
+  const rows = Array.from(items, (item) => {
+    return { item: withCheckedMetadata(item), outcome: pending(item) };
+  });
+  const size = rows.some((row) => row.item.metadata) ? BATCH_ITEMS_MAX / 2 : BATCH_ITEMS_MAX;
   let isFirst = true;
   try {
-    for (let start = 0; start < rows.length; start += BATCH_ITEMS_MAX) {
+    for (let start = 0; start < rows.length; start += size) {
       const backoff = new Backoff(transport.timeoutMs, RATE_LIMIT_WAITS_MAX);
-      let open = rows.slice(start, start + BATCH_ITEMS_MAX);
+      let open = rows.slice(start, start + size);
       do {
         const body = open.map((row) => row.item);
         const outcomes = await transport.write({ ...write, body }, listOf<Result>(body), backoff);

@@ -2,6 +2,7 @@
 
 import { checkNoTerms, sendBatches } from "./batches.js";
 import { checkedId } from "./errors.js";
+import { checkedMetadata, withCheckedMetadata } from "./metadata.js";
 import { subscribe } from "./subscription.js";
 import { Transport, documentWith } from "./transport.js";
 import type { QueryValues, Write } from "./transport.js";
@@ -46,7 +47,7 @@ export class WalletClient {
 
   /**
    * Change an account's settings. Omitted fields stay as they are, and `null` removes the
-   * `max_balance` or the `spending_limit`.
+   * `max_balance` or the `spending_limit`. `metadata` replaces all pairs.
    *
    * A change has no idempotency key, so it is not retried once it may have taken effect. After
    * UnknownOutcomeError, read the account.
@@ -70,7 +71,7 @@ export class WalletClient {
     yield* this.#items<T.AccountState>("/wallet/accounts", "accounts", options);
   }
 
-  /** Yield the entries of an account's statement, newest first. */
+  /** Yield an account's entries that match all filters, by default newest first. */
   async *entries(accountId: string, options: T.QueryOptions<"list_entries"> = {}) {
     yield* this.#items<T.StatementEntry>(`${accountPath(accountId)}/entries`, "entries", options);
   }
@@ -139,9 +140,13 @@ export class WalletClient {
     return this.#query<T.TransferRecord | T.TransactionRecord>(path, "transaction_id", options);
   }
 
-  /** Yield the transfers of all accounts, newest first. */
-  async *transfers(options: T.QueryOptions<"list_transfers"> = {}) {
-    yield* this.#items<T.TransferSummary>("/wallet/transfers", "transfers", options);
+  /** Yield the transfers of all accounts that match all filters exactly, newest first. */
+  async *transfers({ metadata, ...options }: T.SearchOptions = {}) {
+    const values: QueryValues = options;
+    for (const [key, value] of Object.entries(checkedMetadata(metadata ?? {}))) {
+      values[`metadata.${key}`] = value;
+    }
+    yield* this.#items<T.TransferSummary>("/wallet/transfers", "transfers", values);
   }
 
   /** Return the oldest transfers that have no outcome yet. */
@@ -177,7 +182,7 @@ export class WalletClient {
     return this.#query<T.Hold>(holdPath(accountId, holdId), "hold_id", options);
   }
 
-  /** Yield an account's open holds, by id. */
+  /** Yield an account's open holds by id, or with `status: "closed"` the others, newest first. */
   async *holds(accountId: string, options: T.QueryOptions<"list_holds"> = {}) {
     yield* this.#items<T.Hold>(`${accountPath(accountId)}/holds`, "holds", options);
   }
@@ -243,7 +248,8 @@ export class WalletClient {
   }
 
   #write<Result>(write: Write, field: keyof Result & string, status?: string): Promise<Result> {
-    return this.#transport.write(write, documentWith<Result>(field, status));
+    const body = write.body && withCheckedMetadata(write.body);
+    return this.#transport.write({ ...write, body }, documentWith<Result>(field, status));
   }
 
   #query<Result>(path: string, field: keyof Result & string, options: T.CallOptions) {

@@ -35,6 +35,9 @@ export type TransferSummary = Schemas["TransferSummary"];
 export type UnfinishedTransfers = Schemas["UnfinishedTransfers"];
 export type WalletTotals = Schemas["WalletTotals"];
 
+/** Your own labels: up to 16 pairs and 512 bytes. They are kept for ever, so use no personal data. */
+export type Metadata = Record<string, string>;
+
 export type AccountUpdate = StateMessage | ChangeMessage;
 
 /** What is known of an error. Those of subscriptions and of the client itself have no `status`. */
@@ -75,4 +78,9 @@ type Query<Id extends keyof operations> = NonNullable<operations[Id]["parameters
 /** The query parameters of an operation, and a signal. */
 export type QueryOptions<Id extends keyof operations> = CallOptions & {
   [Name in keyof Query<Id>]?: Query<Id>[Name] | undefined;
+};
+
+/** The filters of a search. A payment must match all of them, including each pair of `metadata`. */
+export type SearchOptions = Omit<QueryOptions<"list_transfers">, `metadata${string}`> & {
+  metadata?: Readonly<Metadata> | undefined;
 };

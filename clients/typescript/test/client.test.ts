@@ -246,3 +246,19 @@ test("a batch with a refund, a forced debit or up_to sends nothing", async () =>
   }
   assert.equal(await balanceOf(payee), "0.00");
 });
+
+test("metadata is sent as it is, or not at all, and finds its payment", async () => {
+  const { payer, payment } = await twoAccounts();
+  const metadata = { payer, note: "a+b & c=d" };
+  for (const wrong of [{ order: undefined }, { at: new Date() }, new Map([["order", "1"]])]) {
+    const invalid = { ...payment("first"), metadata: wrong as never };
+    await assert.rejects(wallet.transfer(invalid), { code: "invalid_request" });
+    await assert.rejects(wallet.transferBatch([payment("x"), invalid]), { code: "invalid_request" });
+    await assert.rejects(collect(wallet.transfers({ metadata: wrong as never })), /metadata/);
+  }
+  assert.deepEqual((await wallet.transfer({ ...payment("first"), metadata })).metadata, metadata);
+  await wallet.transferBatch([{ ...payment("second"), metadata }, payment("third")]);
+  const found = await collect(wallet.transfers({ metadata, limit: 1 }));
+  assert.deepEqual(found.map((each) => each.transaction_id).sort(), ["first", "second"]);
+  assert.equal(await balanceOf(payer), "-3.00");
+});

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from ewallet_client._columns import normalised, problem_of_ignoring
+from ewallet_client._columns import metadata_column, normalised, problem_of_ignoring
 
 BATCH_ROWS: Final = 20_000
 """Transfers that are in memory at a time."""
@@ -50,7 +50,7 @@ class Header(NamedTuple):
 
 def field_of(name: str) -> str | None:
     """Return the API field that a column name stands for, ignoring case and punctuation."""
-    return _FIELDS.get(normalised(name))
+    return metadata_column(name) or _FIELDS.get(normalised(name))
 
 
 def parse_header(names: Sequence[str]) -> Header:
@@ -72,7 +72,7 @@ def parse_header(names: Sequence[str]) -> Header:
     if missing := [name for name in REQUIRED if field_of(name) not in present]:
         raise InvalidFileError(
             f"Missing columns: {', '.join(missing)}. The header has {listed(names)}. A payment file"
-            f" needs {', '.join(REQUIRED)}, and may have reference."
+            f" needs {', '.join(REQUIRED)}, and may have reference and metadata.<key>."
         )
     if problem := problem_of_ignoring(header.ignored, has_reference="reference" in present):
         name, reason = problem

@@ -23,6 +23,7 @@ from ewallet.cli.payment_file.columns import (
     parse_header,
     quoted,
 )
+from ewallet_client._columns import METADATA_PREFIX
 
 _BYTE_ORDER_MARKS: Final = {
     codecs.BOM_UTF32_LE: "utf-32",  # starts with the UTF-16 mark, so it comes first
@@ -73,7 +74,11 @@ class CsvReader:
         self._records = self._parse(chain([first], lines))
         _, self._names = next(self._records)
         self.header = parse_header(self._names)
-        required = {field: at for field, at in self.header.indexes.items() if field != "reference"}
+        required = {
+            field: at
+            for field, at in self.header.indexes.items()
+            if field != "reference" and not field.startswith(METADATA_PREFIX)
+        }
         self._last_required = max(required, key=required.__getitem__)
 
     def batches(self) -> Iterator[RawBatch]:

@@ -15,14 +15,10 @@ from ewallet.cli.payment_file.columns import (
     parse_header,
     quoted,
 )
+from ewallet_client._columns import metadata_column
 
-_EXACT_TYPES: Final = (
-    pa.types.is_string,
-    pa.types.is_large_string,
-    pa.types.is_string_view,
-    pa.types.is_integer,
-    pa.types.is_decimal,
-)
+_TEXT_TYPES: Final = (pa.types.is_string, pa.types.is_large_string, pa.types.is_string_view)
+_EXACT_TYPES: Final = (*_TEXT_TYPES, pa.types.is_integer, pa.types.is_decimal)
 
 
 class ParquetReader:
@@ -72,6 +68,10 @@ def _texts(name: str, column: Any) -> list[str]:
         column = column.dictionary_decode()
     if column.null_count == len(column):  # pandas stores an empty column as float64
         return [""] * len(column)
+    if metadata_column(name) and not any(is_type(column.type) for is_type in _TEXT_TYPES):
+        raise InvalidFileError(
+            f"The column {quoted(name)} has the type {column.type}. Use strings."
+        )
     if not any(is_type(column.type) for is_type in _EXACT_TYPES):
         raise InvalidFileError(
             f"The column {quoted(name)} has the type {column.type}. Use strings, integers or"

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from contracts.identifiers import are_identifiers, is_identifier
 from contracts.limits import AMOUNT_MINOR_MAX, ID_LENGTH_MAX
+from contracts.memos import metadata_problem
 from contracts.money import (
     AmountProblem,
     CurrencyLookup,
@@ -23,6 +24,7 @@ from contracts.money import (
 )
 from contracts.references import is_reference, reference_problem
 from ewallet.cli.payment_file.columns import RawBatch, quoted
+from ewallet_client._columns import METADATA_PREFIX
 
 Problem = tuple[int, str]
 """A line or row number, and what is wrong there."""
@@ -43,7 +45,7 @@ class Batch(Struct, frozen=True):
     numbers: list[int]
     """The line or row number of each transfer."""
     texts: dict[str, list[str]]
-    """One column per API field, except the amount. `reference` is absent if none has one."""
+    """One column per API field, except the amount. An optional one is absent if it is empty."""
     amounts_minor: list[int]
     currencies: dict[str, str]
     """The currency (`contracts.money`) of each code in `texts`."""
@@ -71,6 +73,12 @@ def validate(
     references = raw.cells.get("reference", ())
     if any(references):
         texts["reference"] = list(references)
+    labels = {
+        field: list(column)
+        for field, column in raw.cells.items()
+        if field.startswith(METADATA_PREFIX) and any(column)
+    }
+    metadata_problems = _metadata_problems(raw.numbers, labels)
     amount_field = "amount" if "amount" in raw.cells else "amount_minor"
     cells = list(map(str.strip, raw.cells[amount_field]))
     amounts: Sequence[int | str] | None = None
@@ -86,8 +94,9 @@ def validate(
         and all(are_identifiers(texts[field]) for field in _IDS)
         and all(known.values())
         and all(map(is_reference, set(references)))
+        and not metadata_problems
     ):
-        return Batch(raw.numbers, texts, amounts_minor, known)
+        return Batch(raw.numbers, texts | labels, amounts_minor, known)
     problems = []
     for index, number in enumerate(raw.numbers):
         for field, column in texts.items():
@@ -95,7 +104,7 @@ def validate(
                 problems.append((number, f"{field} {quoted(column[index])} {problem}"))
         if isinstance(amount := amounts[index], str) and currencies[index]:
             problems.append((number, f"{amount_field} {quoted(cells[index])} {amount}"))
-    return problems
+    return sorted(problems + metadata_problems, key=lambda problem: problem[0])
 
 
 def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterator[Problem]:
@@ -113,6 +122,15 @@ def find_duplicates(batches: Callable[[], Iterable[Batch]], unit: str) -> Iterat
             if hash(key) in suspects and (first := first_numbers.setdefault(key, number)) != number:
                 used = f"is already used for the payer {key[0]!r} in {unit} {first}"
                 yield number, f"duplicate transaction_id: {key[1]!r} {used}"
+
+
+def _metadata_problems(numbers: list[int], columns: dict[str, list[str]]) -> list[Problem]:
+    keys = [field.removeprefix(METADATA_PREFIX) for field in columns]
+    problems = (
+        metadata_problem({key: cell for key, cell in zip(keys, row, strict=True) if cell})
+        for row in zip(*columns.values(), strict=True)
+    )
+    return [(numbers[at], f"metadata {problem}") for at, problem in enumerate(problems) if problem]
 
 
 def _text_problem(field: str, text: str, lookup: CurrencyLookup) -> str | None:

@@ -7,24 +7,28 @@ import warnings
 import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any, Final, Self
+from typing import Any, Final, Literal, Self
 
 import msgspec
 
 from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batch_split import Transfers, split
+from ewallet_client._columns import METADATA_PREFIX
 from ewallet_client._feed import PAGE_EVENTS, Feed, read_events
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
+from ewallet_client._pages import async_items
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import Transport, Write, document_with
 from ewallet_client._values import (
     NO_LIMIT,
     Amount,
+    Metadata,
     NoLimit,
     amount_text,
     checked_id,
     flags,
     given,
+    metadata_texts,
     object_of,
 )
 from ewallet_client._watched_accounts import WatchedAccounts
@@ -75,6 +79,10 @@ class AsyncWalletClient:
     During a failover the wallet holds requests for seconds. At most `connections` requests are in
     flight; further ones wait, and the wait counts towards their deadline.
 
+    `metadata` is a dict of up to 16 strings. It is stored for ever, like a `reference`, so put your
+    own ids into both, and no personal data. Listings return one page, which may be short or empty
+    and still have a `next_page_token`; their `iter_` forms yield the items of all pages.
+
     Every method may raise RejectedError. When the deadline passes, a write raises
     UnknownOutcomeError and a query raises UnavailableError.
     """
@@ -111,6 +119,7 @@ class AsyncWalletClient:
         owner: str | None = None,
         max_balance: Amount | None = None,
         spending_limit: SpendingLimitRequest | None = None,
+        metadata: Metadata | None = None,
     ) -> AccountOpened:
         """Open an account, or confirm that it exists as requested. By default you own it.
 
@@ -119,7 +128,7 @@ class AsyncWalletClient:
         """
         limit = None if overdraft_limit is None else amount_text(overdraft_limit)
         body = _json(
-            _limits(max_balance, spending_limit),
+            _limits(max_balance, spending_limit) | _metadata(metadata),
             currency=currency,
             overdraft_limit=limit,
             owner=owner,
@@ -161,18 +170,23 @@ class AsyncWalletClient:
         status: str | None = None,
         max_balance: Amount | NoLimit | None = None,
         spending_limit: SpendingLimitRequest | NoLimit | None = None,
+        metadata: Metadata | None = None,
     ) -> AccountState:
         """Change an account's settings. Arguments that are None change nothing.
 
         The status is `open`, `frozen` (can't pay) or `closed` (can neither pay nor receive).
-        NO_LIMIT removes the `max_balance` or the `spending_limit`.
+        NO_LIMIT removes the `max_balance` or the `spending_limit`. `metadata` replaces all pairs,
+        so {} removes them.
 
         A change has no idempotency key, so it is not retried once it may have taken effect. After
         UnknownOutcomeError, read the account.
         """
         limit = None if overdraft_limit is None else amount_text(overdraft_limit)
         body = _json(
-            _limits(max_balance, spending_limit), owner=owner, overdraft_limit=limit, status=status
+            _limits(max_balance, spending_limit) | _metadata(metadata),
+            owner=owner,
+            overdraft_limit=limit,
+            status=status,
         )
         request = Write("PATCH", _account_path(account_id), body)
         return await self._transport.write(request, document_with("account_id", status))
@@ -186,6 +200,7 @@ class AsyncWalletClient:
         transaction_id: str,
         *,
         reference: str | None = None,
+        metadata: Metadata | None = None,
         hold_id: str | None = None,
         refund_of: RefundOf | None = None,
         force: bool = False,
@@ -207,7 +222,7 @@ class AsyncWalletClient:
         - `up_to` pays as much of the amount as the payer can. The result has the `amount` paid.
         """
         body = _json(
-            _refund(refund_of) | flags(force=force, up_to=up_to),
+            _refund(refund_of) | flags(force=force, up_to=up_to) | _metadata(metadata),
             from_account_id=from_account_id,
             to_account_id=to_account_id,
             amount=amount_text(amount),
@@ -226,6 +241,7 @@ class AsyncWalletClient:
         *,
         hold_id: str | None = None,
         refund_of: RefundOf | None = None,
+        metadata: Metadata | None = None,
     ) -> TransactionCompleted:
         """Make 1 to 16 transfers atomically and exactly once: all of them happen, or none does.
 
@@ -234,9 +250,14 @@ class AsyncWalletClient:
         again with the same transfers, in the same order, returns the first outcome. `hold_id`
         captures that hold of the first payer, and `refund_of` makes this a refund, as in
         `transfer`. The `leg` of a RejectedError is the index of the transfer that failed.
+        `metadata` belongs to the whole transaction.
         """
         legs = {"transfers": [object_of("A transfer", each) for each in transfers]}
-        body = _json(legs | _refund(refund_of), transaction_id=transaction_id, hold_id=hold_id)
+        body = _json(
+            legs | _refund(refund_of) | _metadata(metadata),
+            transaction_id=transaction_id,
+            hold_id=hold_id,
+        )
         request = Write("POST", "/wallet/transactions", body)
         return await self._transport.write(request, document_with("transaction_id", "completed"))
 
@@ -249,6 +270,7 @@ class AsyncWalletClient:
         currency: str | None = None,
         expires_at: str | None = None,
         reference: str | None = None,
+        metadata: Metadata | None = None,
         replaces: str | None = None,
     ) -> Hold:
         """Reserve an amount until it is captured or voided, or until `expires_at` (RFC 3339).
@@ -260,7 +282,7 @@ class AsyncWalletClient:
         or stays open if the new one is rejected.
         """
         body = _json(
-            {},
+            _metadata(metadata),
             amount=amount_text(amount),
             currency=currency,
             expires_at=expires_at,
@@ -286,14 +308,20 @@ class AsyncWalletClient:
         self,
         account_id: str,
         *,
+        status: Literal["open", "closed"] | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         consistency: Consistency | None = None,
     ) -> HoldPage:
-        """Return a page of an account's open holds, by id."""
+        """Return a page of an account's open holds by id, or of its closed ones, newest first."""
         path = f"{_account_path(account_id)}/holds"
         return await self._query(
-            path, "holds", limit=limit, page_token=page_token, consistency=consistency
+            path,
+            "holds",
+            status=status,
+            limit=limit,
+            page_token=page_token,
+            consistency=consistency,
         )
 
     def transfer_batch(
@@ -302,9 +330,10 @@ class AsyncWalletClient:
         """Send any number of transfers in batches, and yield their outcomes in the same order.
 
         Batches are sent as you iterate. A transfer is a dict with `transaction_id`,
-        `from_account_id`, `to_account_id`, `amount`, `currency` and optionally `reference`. A
-        pyarrow, pandas or Polars table (or an iterable of tables) has the same columns, and is
-        fastest with integer `amount_minor` instead of `amount`.
+        `from_account_id`, `to_account_id`, `amount`, `currency` and optionally `reference` and
+        `metadata`. A pyarrow, pandas or Polars table (or an iterable of tables) has the same
+        columns, with one named `metadata.<key>` for each key. It is fastest with integer
+        `amount_minor` instead of `amount`.
 
         The outcomes are those of making the transfers one after the other. A `pending` one was not
         known in time, or depends on one that wasn't: send all pending transfers again, in order. A
@@ -338,14 +367,32 @@ class AsyncWalletClient:
     async def transfers(
         self,
         *,
+        transaction_id: str | None = None,
+        reference: str | None = None,
+        metadata: Metadata | None = None,
+        status: Literal["completed", "rejected"] | None = None,
+        since: str | None = None,
+        until: str | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         consistency: Consistency | None = None,
     ) -> TransferPage:
-        """Return a page of the transfers of all accounts, newest first."""
+        """Return a page of the transfers of all accounts, newest first.
+
+        The filters are exact matches, and a payment must match all of them, including each pair of
+        `metadata`. `since` and `until` are days in UTC or RFC 3339 timestamps, and are included.
+        """
+        pairs = {} if metadata is None else metadata_texts(metadata)
+        filters = {METADATA_PREFIX + key: value for key, value in pairs.items()}
+        span = {"from": since, "until": until}
         return await self._query(
             "/wallet/transfers",
             "transfers",
+            transaction_id=transaction_id,
+            reference=reference,
+            **filters,
+            status=status,
+            **span,
             limit=limit,
             page_token=page_token,
             consistency=consistency,
@@ -411,16 +458,32 @@ class AsyncWalletClient:
         *,
         since: str | None = None,
         until: str | None = None,
+        counterparty_id: str | None = None,
+        direction: Literal["debit", "credit"] | None = None,
+        order: Literal["asc", "desc"] | None = None,
         limit: int | None = None,
         page_token: str | None = None,
         consistency: Consistency | None = None,
     ) -> Statement:
-        """Return a page of an account's statement, newest first, optionally for a time range."""
+        """Return a page of an account's entries that match all filters, by default newest first."""
         path = f"{_account_path(account_id)}/entries"
         span = {"from": since, "until": until}
         return await self._query(
-            path, "entries", **span, limit=limit, page_token=page_token, consistency=consistency
+            path,
+            "entries",
+            **span,
+            counterparty_id=counterparty_id,
+            direction=direction,
+            order=order,
+            limit=limit,
+            page_token=page_token,
+            consistency=consistency,
         )
+
+    iter_accounts = async_items(accounts, lambda page: page["accounts"])
+    iter_entries = async_items(entries, lambda page: page["entries"])
+    iter_holds = async_items(holds, lambda page: page["holds"])
+    iter_transfers = async_items(transfers, lambda page: page["transfers"])
 
     def statement_csv(
         self, account_id: str, *, since: str | None = None, until: str | None = None
@@ -508,6 +571,10 @@ def _json(values: Mapping[str, object], /, **texts: str | None) -> bytes:
 
 def _refund(original: RefundOf | None) -> dict[str, Any]:
     return {} if original is None else {"refund_of": object_of("refund_of", original)}
+
+
+def _metadata(metadata: Metadata | None) -> dict[str, Any]:
+    return {} if metadata is None else {"metadata": metadata_texts(metadata)}
 
 
 def _limits(

@@ -9,11 +9,14 @@ from typing import Any, Final, Protocol, Self, runtime_checkable
 import msgspec
 
 from ewallet_client._transport import Response
-from ewallet_client._values import amount_text, exact_text
+from ewallet_client._values import amount_text, exact_text, metadata_texts
 from ewallet_client.types import TransferOutcome
 
 JSON_TRANSFERS_MAX: Final = 4_000
-"""Transfers in a JSON batch. Even with the longest values, the body is within the API's limit."""
+"""Transfers in a JSON batch. Even with the longest values, the body is within the API's limit.
+
+Metadata can double the size of a transfer, so a batch with any has half as many.
+"""
 
 _STATUSES: Final = ("completed", "rejected", "pending")
 
@@ -74,7 +77,10 @@ class JsonBatch:
 def json_batches(transfers: Iterator[Mapping[str, object]]) -> Iterator[JsonBatch]:
     """Yield batches of dicts. Each is copied, because a generator may reuse its dict."""
     while batch := [_normalised(each) for each in islice(transfers, JSON_TRANSFERS_MAX)]:
-        yield JsonBatch(batch)
+        has_metadata = any("metadata" in each for each in batch)
+        size = JSON_TRANSFERS_MAX // 2 if has_metadata else JSON_TRANSFERS_MAX
+        for start in range(0, len(batch), size):
+            yield JsonBatch(batch[start : start + size])
 
 
 def _normalised(transfer: Mapping[str, object]) -> dict[str, object]:
@@ -97,8 +103,13 @@ def _is_missing(value: object) -> bool:
     return value is None or (isinstance(value, float) and isnan(value))  # pandas writes NaN
 
 
-def _json_value(field: str, value: object) -> object:
+def _json_value(field: str, value: Any) -> object:
     """Convert what is unambiguous. The rest, such as a float, is null, which the wallet rejects."""
+    if field == "metadata":
+        try:
+            return metadata_texts(value)
+        except TypeError:
+            return False  # null could be taken for no metadata
     if field == "spending_limit" and isinstance(value, Mapping):
         return _normalised(value)
     if field in {"max_balance", "spending_limit"}:  # here null would open it without the limit

@@ -1,8 +1,13 @@
-"""Which columns of a table or a payment file may be ignored. The command line shares this rule."""
+"""Which columns of a table or a file hold metadata, and which may be ignored.
 
-from collections.abc import Iterable
+The command line shares these rules.
+"""
+
+from collections.abc import Iterable, Mapping
 from difflib import SequenceMatcher
-from typing import Final
+from typing import Any, Final
+
+METADATA_PREFIX: Final = "metadata."
 
 _CAPTURE: Final = "a batch can't capture holds. Send each capture as a single transfer"
 _ATOMIC: Final = "a batch is not atomic. Send each transaction on its own"
@@ -39,6 +44,23 @@ def normalised(name: str) -> str:
     return "".join(each for each in name.casefold() if each.isalnum() or each in "¢%")
 
 
+def metadata_column(name: str) -> str | None:
+    """Return the API's spelling of a column `metadata.<key>`, or None. The key keeps its case."""
+    prefix, dot, key = name.strip().partition(".")
+    return METADATA_PREFIX + key if prefix.lower() + dot == METADATA_PREFIX else None
+
+
+def with_nested_metadata(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a row with its columns `metadata.<key>` as one object. An empty cell is no pair."""
+    fields, metadata = {}, {}
+    for name, cell in row.items():
+        if not name.startswith(METADATA_PREFIX):
+            fields[name] = cell
+        elif cell:
+            metadata[name.removeprefix(METADATA_PREFIX)] = cell
+    return {**fields, "metadata": metadata} if metadata else fields
+
+
 def problem_of_ignoring(names: Iterable[str], *, has_reference: bool) -> tuple[str, str] | None:
     """Return the first column that must not be ignored, and the rest of a sentence about it."""
     for name in names:
@@ -47,6 +69,11 @@ def problem_of_ignoring(names: Iterable[str], *, has_reference: bool) -> tuple[s
         if reason := _UNSUPPORTED.get("refundof" if key.startswith("refundof") else key):
             return name, f"would be ignored, since {reason}, or remove the column"
         # Ignoring a misspelt column would pay without references, and payments can't be amended.
+        if key.startswith("metadata"):
+            return name, (
+                "looks like metadata. Use one column 'metadata.<key>' for each key to send it, or"
+                " rename it to something unrelated to ignore it"
+            )
         if not has_reference and _resembles_reference(key):
             return name, (
                 "looks like 'reference'. Rename it to 'reference' to send it, or to something"

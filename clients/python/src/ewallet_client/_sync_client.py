@@ -23,6 +23,7 @@ from ewallet_client._batch_sender import BatchSeries
 from ewallet_client._batch_split import Transfers, split
 from ewallet_client._feed import PAGE_EVENTS, Feed
 from ewallet_client._openings import NewAccounts, account_batches, open_batch
+from ewallet_client._pages import blocking_items
 from ewallet_client._subscription import AsyncSubscription
 from ewallet_client._transport import CLOSED
 from ewallet_client.types import AccountOutcome, AccountUpdate, EventPage, TransferOutcome
@@ -105,6 +106,11 @@ class WalletClient:
     entries = _blocking(AsyncWalletClient.entries)
     events = _blocking(AsyncWalletClient.events)
     status = _blocking(AsyncWalletClient.status)
+
+    iter_accounts = blocking_items(accounts, lambda page: page["accounts"])
+    iter_entries = blocking_items(entries, lambda page: page["entries"])
+    iter_holds = blocking_items(holds, lambda page: page["holds"])
+    iter_transfers = blocking_items(transfers, lambda page: page["transfers"])
 
     def open_accounts(self, accounts: NewAccounts) -> list[AccountOutcome]:
         """Open any number of accounts in batches, and return their outcomes in the same order.

@@ -11,13 +11,24 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ewallet_client._batches import JSON_TRANSFERS_MAX, ArrowTable, Batch, json_batches
-from ewallet_client._columns import problem_of_ignoring
+from ewallet_client._columns import (
+    METADATA_PREFIX,
+    metadata_column,
+    problem_of_ignoring,
+    with_nested_metadata,
+)
 from ewallet_client._transport import Response
 from ewallet_client.errors import RejectedError, invalid_request
 from ewallet_client.types import TransferOutcome
 
 ARROW_TRANSFERS_MAX: Final = 20_000
-"""Rows in an Arrow batch. Even with the longest values, the body is within the API's limit."""
+"""Rows in an Arrow batch. Even with the longest values, the body is within the API's limit.
+
+A batch with metadata has half as many.
+"""
+
+ARROW_METADATA_COLUMNS_MAX: Final = 32
+"""The API's limit on the metadata columns of an Arrow batch."""
 
 _REQUIRED: Final = ("transaction_id", "from_account_id", "to_account_id", "currency")
 _AMOUNTS: Final = ("amount", "amount_minor")
@@ -68,7 +79,7 @@ class ArrowBatch:
         return type(self)(self._table.take(indices))
 
     def rows(self) -> list[dict[str, Any]]:
-        return list(self._table.to_pylist())
+        return list(map(with_nested_metadata, self._table.to_pylist()))
 
 
 def table_batches(source: ArrowTable) -> Iterator[Batch]:
@@ -80,21 +91,33 @@ def table_batches(source: ArrowTable) -> Iterator[Batch]:
     if not table.num_rows:
         return
     table = pa.table({name: _column(name, table.column(at)) for name, at in _find(table).items()})
-    if "reference" in table.column_names and table["reference"].null_count == len(table):
-        table = table.drop_columns("reference")
+    optional = [name for name in table.column_names if name not in (*_REQUIRED, *_AMOUNTS)]
+    table = table.drop_columns([name for name in optional if table[name].null_count == len(table)])
+    key_count = sum(name.startswith(METADATA_PREFIX) for name in table.column_names)
     if "amount_minor" in table.column_names:
-        for start in range(0, len(table), ARROW_TRANSFERS_MAX):
-            yield ArrowBatch(table.slice(start, ARROW_TRANSFERS_MAX))
+        if key_count > ARROW_METADATA_COLUMNS_MAX:
+            raise _rejected(
+                f"it has amount_minor and more than {ARROW_METADATA_COLUMNS_MAX} metadata columns."
+                " Use a decimal amount instead, or split the table"
+            )
+        size = ARROW_TRANSFERS_MAX // 2 if key_count else ARROW_TRANSFERS_MAX
+        for start in range(0, len(table), size):
+            yield ArrowBatch(table.slice(start, size))
         return
     # Only the wallet knows each currency's decimals, so decimal amounts go as JSON.
     chunks = table.to_batches(JSON_TRANSFERS_MAX)
-    yield from json_batches(row for chunk in chunks for row in chunk.to_pylist())
+    rows = (row for chunk in chunks for row in chunk.to_pylist())
+    yield from json_batches(map(with_nested_metadata, rows) if key_count else rows)
 
 
 def _find(table: Any) -> dict[str, int]:
     """Return the index of each transfer column. Unrelated ones, such as an index, are ignored."""
-    names = [name.strip().lower() for name in table.column_names]
-    found = {name: index for index, name in enumerate(names) if name in _COLUMNS}
+    names = [metadata_column(name) or name.strip().lower() for name in table.column_names]
+    found = {
+        name: index
+        for index, name in enumerate(names)
+        if name in _COLUMNS or name.startswith(METADATA_PREFIX)
+    }
     has = f"Its columns are {', '.join(table.column_names)}"
     if duplicate := [name for name in found if names.count(name) > 1]:
         raise _rejected(f"it has more than one column {duplicate[0]}. {has}")
@@ -121,9 +144,12 @@ def _column(name: str, column: Any) -> Any:
         if name == "reference" and _are_whole_floats(column):
             column = column.cast(pa.int64())
         _check_type(name, column.type)
-        return column.cast(target)  # a safe cast: it neither truncates nor overflows
+        column = column.cast(target)  # a safe cast: it neither truncates nor overflows
+        if name.startswith(METADATA_PREFIX):  # an empty cell is no pair, as in a CSV file
+            column = pc.if_else(pc.equal(column, ""), None, column)
     except pa.ArrowException as error:
         raise _rejected(f"its column {name} can't be converted to {target}: {error}") from error
+    return column
 
 
 def _decoded(chunk: Any) -> Any:
@@ -155,6 +181,8 @@ def _check_type(name: str, kind: Any) -> None:
     elif name == "amount_minor":
         is_valid = is_text or is_integer or pa.types.is_decimal(kind)
         advice = "Use integers: floats can't represent money exactly"
+    elif name.startswith(METADATA_PREFIX):
+        is_valid, advice = is_text, "Use strings"
     else:
         is_valid = is_text or is_integer or (pa.types.is_decimal(kind) and kind.scale == 0)
         advice = "Use strings or integers"

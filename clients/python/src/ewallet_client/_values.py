@@ -16,6 +16,9 @@ ID_PATTERN: Final = "^[A-Za-z0-9_-]{1,64}$"
 Amount = str | Decimal
 """An amount in the currency's major unit, such as "10.50"."""
 
+Metadata = Mapping[str, str]
+"""Your own labels: up to 16 pairs of strings, and 512 bytes of UTF-8 in all."""
+
 
 class NoLimit(Enum):
     """The type of NO_LIMIT."""
@@ -79,6 +82,21 @@ def object_of(name: str, fields: Mapping[str, Any]) -> dict[str, str]:
         raise TypeError(f"{name} must be a dict, not {type(fields).__name__}.")
     amount = fields.get("amount")
     return given({**fields, "amount": None if amount is None else amount_text(amount)})
+
+
+def metadata_texts(metadata: Metadata) -> dict[str, str]:
+    """Return a copy of metadata. Raise TypeError unless all its keys and values are strings.
+
+    Nothing is converted or left out, because a payment's metadata can't be corrected later.
+    """
+    if not hasattr(metadata, "items"):
+        raise TypeError(f"metadata must be a dict, not {type(metadata).__name__}.")
+    for key, value in metadata.items():
+        if not all(isinstance(each, str) for each in (key, value)):
+            raise TypeError(
+                f"The keys and values of metadata must be strings, but it has {key!r}: {value!r}."
+            )
+    return {str.__str__(key): str.__str__(value) for key, value in metadata.items()}
 
 
 def flags(**values: bool) -> dict[str, bool]:

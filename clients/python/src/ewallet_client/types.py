@@ -75,6 +75,7 @@ class AccountOpened(_Limits):
     owner: str
     partition: int
     sequence: int
+    metadata: dict[str, str]
     opened_at: str
 
 
@@ -120,6 +121,7 @@ class AccountState(_Limits):
     available: str
     overdraft_limit: str
     spent: str | None
+    metadata: dict[str, str]
     owner: str
     status: str
     partition: int
@@ -165,10 +167,11 @@ class StatementEntry(TypedDict):
     amount: str
     balance: str
     reference: str
+    metadata: dict[str, str]
 
 
 class Statement(TypedDict):
-    """A page of an account's statement, newest entry first."""
+    """A page of an account's statement, by default newest entry first."""
 
     account_id: str
     currency: str
@@ -185,6 +188,7 @@ class _Transfer(_Terms):
     amount: str
     currency: str
     reference: str
+    metadata: dict[str, str]
     hold_id: NotRequired[str]
     partition: int
     sequence: int
@@ -278,6 +282,7 @@ class Leg(TypedDict):
 class _Transaction(_Refund):
     transaction_id: str
     transfers: list[Leg]
+    metadata: dict[str, str]
     hold_id: NotRequired[str]
     partition: int
     sequence: int
@@ -341,6 +346,7 @@ class Hold(TypedDict):
     amount: str
     currency: str
     reference: str
+    metadata: dict[str, str]
     expires_at: str | None
     placed_at: str
     closed_at: str | None
@@ -353,7 +359,7 @@ class Hold(TypedDict):
 
 
 class HoldPage(TypedDict):
-    """A page of an account's open holds, ordered by id."""
+    """A page of an account's open holds by id, or of its closed ones, newest first."""
 
     holds: list[Hold]
     next_page_token: str | None
@@ -425,6 +431,7 @@ class ChangeMessage(_AccountMessage):
     direction: str
     amount: str
     reference: str
+    metadata: dict[str, str]
 
 
 AccountUpdate = StateMessage | ChangeMessage
@@ -448,6 +455,7 @@ class AccountEvent(_Event, _Limits):
     overdraft_limit: str
     owner: str
     status: str
+    metadata: dict[str, str]
 
 
 class AssetEvent(_Event):
@@ -477,6 +485,7 @@ class TransferEvent(_Event, EventTransfer, _Terms):
     hold_id: str | None
     code: str | None
     coordination: str | None
+    metadata: dict[str, str]
 
 
 class TransactionEvent(_Event, _Refund):
@@ -486,6 +495,7 @@ class TransactionEvent(_Event, _Refund):
     kind: Literal["transaction"]
     transaction_id: str
     transfers: list[EventTransfer]
+    metadata: dict[str, str]
     hold_id: str | None
     code: str | None
     leg: int | None
@@ -501,6 +511,7 @@ class HoldEvent(_Event):
     currency: str
     expires_at: str | None
     reference: str
+    metadata: dict[str, str]
     replaces: NotRequired[str]
 
 

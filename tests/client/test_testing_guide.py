@@ -1,0 +1,26 @@
+"""The pytest fixture of the guide "Testing your application" works as printed."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.system.commands import COMMAND_S_MAX, environment
+
+GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "testing.md"
+
+
+@pytest.mark.server
+def test_the_fixture_starts_a_wallet_and_stops_it(tmp_path: Path) -> None:
+    (code,) = re.findall(r"(?s)```python\n(.*?)```", GUIDE.read_text())
+    (tmp_path / "test_checkout.py").write_text(code)
+    program = str(Path(sys.executable).with_name("ewallet"))
+    subprocess.run(
+        [sys.executable, "-m", "pytest", f"--basetemp={tmp_path / 'temp'}"],
+        cwd=tmp_path,
+        env=environment(WALLET_COMMAND=program, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"),
+        timeout=COMMAND_S_MAX,
+        check=True,
+    )
