@@ -318,5 +318,5 @@ def weight_of(command: Command) -> int:
     if type(command) is Transfer or type(command) is PlaceHold:
         return 2 if command.memo and is_long(command.memo) else 1
     if type(command) is Transaction:
-        return 1 + len(command.transfers)  # this leaves room for its metadata
+        return 1 + len(command.transfers) + is_long(command.transfers[0].memo)
     return 2 if isinstance(command, OpenAccount | ChangeAccount) and command.memo else 1

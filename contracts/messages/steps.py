@@ -202,7 +202,7 @@ def weight_of(step: StepMessage) -> int:
     if type(step) is Credit or type(step) is TakeStep or type(step) is Coordinate:
         return 2 if step.memo and is_long(step.memo) else 1
     if isinstance(step, OfTransaction):
-        return 1 + len(step.transfers)
+        return 1 + len(step.transfers) + is_long(step.transfers[0].memo)
     if type(step) is ShareResponse:
         return 1 + step.transfer_count if step.may_decide else 1
     # The event of a rejected credit has the transfer's memo, which may be long.

@@ -13,9 +13,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.limits import CHANGE_FRAME_CHANGES_MAX
+from contracts.limits import CHANGE_FRAME_CHANGES_MAX, FRAME_BYTES_MAX
 from contracts.messages.changes import Change, ChangeFrame
-from contracts.messages.commands import AccountStatus, ChangeAccount
+from contracts.messages.commands import AccountStatus, ChangeAccount, Transfer
 from contracts.messages.frames import CHANGE_FRAME
 from contracts.messages.queries import (
     AccountQuery,
@@ -27,6 +27,7 @@ from contracts.messages.queries import (
     NotFound,
 )
 from contracts.subjects import change_subject, journal_stream, listen_subject
+from tests.memos import LARGEST_MEMO
 from tests.reader.changed_books import all_changes, changes
 from tests.reader.desk import Desk
 from tests.reader.histories import (
@@ -151,6 +152,33 @@ async def test_accounts_that_do_not_fit_in_a_response_are_left_out(tmp_path: Pat
     assert 1 < len(response.accounts) < len(gaps)
     expected = changes(writer.books, "anna", 0, tip)
     assert all(each is not None and each.changes == expected for each in response.accounts)
+
+
+async def test_changes_with_the_largest_memo_fit_in_frames_and_responses(tmp_path: Path) -> None:
+    """A replay that is too large for any response is conflated."""
+    journals, writer = Journals(), opened_writer()
+    await journals.append(writer.frames)
+    start = writer.tip.sequence
+    async with Running(journals, tmp_path) as reader:
+        heard = Heard(reader)
+        await heard.start()
+        await heard.listen()
+        await heard.reach(start)
+        for first in (1, 501):
+            ids = (f"{number:064}" for number in range(first, first + 500))
+            transfers = [
+                Transfer("issuer", "anna", 1, "USD", each, memo=LARGEST_MEMO) for each in ids
+            ]
+            await journals.append([writer.write([("p1", first, [*transfers])])])
+        await heard.reach(tip := writer.tip.sequence)
+        whole = await reader.query(ChangesQuery([Gap("anna", start)], 1_000))
+        most = await reader.query(ChangesQuery([Gap("anna", tip - 700)], 1_000))
+    assert sum(len(frame.changes) for frame in heard.frames) == 2_000
+    assert max(len(CHANGE_FRAME.encode(frame)) for frame in heard.frames) <= FRAME_BYTES_MAX
+    assert isinstance(whole, ChangesResponse)
+    assert isinstance(most, ChangesResponse)
+    found = [(x.complete_after, len(x.changes)) for x in (*whole.accounts, *most.accounts) if x]
+    assert found == [(tip, 0), (tip - 700, 700)]
 
 
 @contextmanager

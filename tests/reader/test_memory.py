@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.limits import REFERENCE_LENGTH_MAX, TRANSACTION_TRANSFERS_MAX
+from contracts.limits import TRANSACTION_TRANSFERS_MAX
 from contracts.messages.commands import Command, LinkedTransfer, PlaceHold, Transaction, Transfer
 from contracts.messages.events import HoldPlaced
 from contracts.messages.frames import EVENT_FRAME, EventFrame, Source
@@ -15,22 +15,23 @@ from reader.core.holds import OpenHolds
 from reader.core.rows import Hold
 from reader.core.snapshot import dump_state
 from reader.service.flusher import Flusher
+from tests.memos import LARGEST_MEMO
 from tests.reader.desk import Desk
 from tests.reader.histories import issuer_and_anna, opened_writer
 
-LONGEST = "😀" * REFERENCE_LENGTH_MAX
+LONGEST = LARGEST_MEMO
 
 
-@pytest.mark.parametrize("memo", ["", LONGEST], ids=["no memo", "longest reference"])
+@pytest.mark.parametrize("memo", ["", LONGEST], ids=["no memo", "largest memo"])
 def test_an_open_hold_takes_little_more_than_its_size_in_snapshots_and_restarts(
     tmp_path: Path, memo: str
 ) -> None:
     count, desk, writer = 5_000, Desk(tmp_path), issuer_and_anna()
     holds = [HoldPlaced("issuer", f"{n:036}", 1, "USD", 0, memo) for n in range(count)]
     desk.take_all(writer.frames)
-    for at in range(0, count, 1_000):
-        tip, sources = desk.projection.cursor.tip, [Source("p1", at, writer.at_ms, 1_000)]
-        frame = EventFrame(1, tip.sequence + 1, tip.hash, 0, sources, [*holds[at : at + 1_000]])
+    for at in range(0, count, 500):
+        tip, sources = desk.projection.cursor.tip, [Source("p1", at, writer.at_ms, 500)]
+        frame = EventFrame(1, tip.sequence + 1, tip.hash, 0, sources, [*holds[at : at + 500]])
         desk.take(EVENT_FRAME.encode(frame))
     desk.store_pending()
     size = count * (len("issuer") + 36 + 32 + len(memo.encode()))

@@ -29,6 +29,7 @@ from proxy.gateway.batch_split import (
 from proxy.gateway.gateway import Gateway
 from proxy.requests.columns import Transfers, columns_of
 from proxy.responses.outcomes import PENDING
+from tests.memos import LARGEST_MEMO
 from tests.proxy.world import WAIT_MS, World, opening, stored, submit, transfer
 
 SLOTS = SlotMap(3)
@@ -97,7 +98,11 @@ def test_each_transfer_is_in_one_lane_in_its_order(
     assert sorted(seen) == list(range(len(transfers)))
 
 
-@pytest.mark.parametrize(("length", "reference"), [(8, ""), (64, ""), (64, "\U0001f600" * 140)])
+@pytest.mark.parametrize(
+    ("length", "reference"),
+    [(8, ""), (64, ""), (64, LARGEST_MEMO)],
+    ids=["short", "long ids", "largest memo"],
+)
 def test_no_batch_frame_is_too_large(length: int, reference: str) -> None:
     number = 2 * BATCH_FRAME_TRANSFERS_MAX + 1
     transfers = [

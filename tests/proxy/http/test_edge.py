@@ -96,7 +96,7 @@ async def exchange(wallet: Wallet, sent: bytes) -> tuple[int, dict[str, str], di
         ),
         (post(b" " * 8_193), 413, "body_too_large"),
         (post(b" " * 200_000), 413, "body_too_large"),
-        (chunked(b" " * 4_000, b" " * 4_000, b""), 413, "body_too_large"),
+        (chunked(b" " * 8_000, b" " * 8_000, b""), 413, "body_too_large"),
         (chunked(b"{}", b""), 400, "invalid_request"),
         (chunked(b"{}") + b"zz\r\n", 400, "malformed_http"),
         (post(BODY, headers=JSON + b"Content-Length: 3\r\n"), 400, "malformed_http"),

@@ -11,7 +11,6 @@ from contracts.limits import (
     DESTINATION_TRANSFERS_MAX,
     EVENT_BYTES_MAX,
     ID_LENGTH_MAX,
-    REFERENCE_LENGTH_MAX,
     TRANSACTION_TRANSFERS_MAX,
     WAITING_COMMANDS_MAX,
 )
@@ -35,6 +34,7 @@ from contracts.messages.events import (
 from contracts.messages.frames import EVENT_FRAME, STEP_FRAME, StepFrame
 from contracts.messages.steps import Ping, Pong, PostShare, ReserveShare
 from contracts.rejections import Rejection
+from tests.memos import LARGEST_MEMO, LONGEST_REFERENCE
 from tests.writer.core.test_snapshot import frozen, restored
 from tests.writer.transactions.market import ANN, BOB, Market, outcome_of
 from tests.writer.world import COORDINATED, World, changed
@@ -250,8 +250,8 @@ def test_the_largest_transaction_and_its_events_are_no_larger_than_their_weight(
         ids = [next(n for n in names if world.slots.partition_of(n) == home) for home in homes]
         for account_id in ids[: 1 if is_rejected and index == 0 else 2]:
             world.command(OpenAccount(account_id, currency, AMOUNT_MINOR_MAX))
-        reference = "\U0001f600" * REFERENCE_LENGTH_MAX
-        transfers.append(LinkedTransfer(ids[0], ids[1], AMOUNT_MINOR_MAX, currency, reference))
+        memo = LONGEST_REFERENCE if index else LARGEST_MEMO
+        transfers.append(LinkedTransfer(ids[0], ids[1], AMOUNT_MINOR_MAX, currency, memo))
     longest = "t" * ID_LENGTH_MAX
     terms = Refund(longest, longest, (AMOUNT_MINOR_MAX,) * count) if is_refund else None
     command = Transaction(longest, tuple(transfers), "", caller, terms)
