@@ -29,7 +29,7 @@ from contracts.memos import metadata_problem
 from contracts.messages.commands import AccountStatus, Period
 from contracts.messages.queries import Consistency, EntryDirection, Order, Rank
 from contracts.money import AMOUNT_PATTERN, CODE_PATTERN, is_asset_code, is_code
-from contracts.references import REFERENCE_PATTERN, UNSAFE_CHARACTERS, reference_problem
+from contracts.references import REFERENCE_PATTERN, reference_problem
 from proxy.problems import FieldProblem
 from proxy.requests.feed_cursor import NOW, parse_feed_cursor
 from proxy.requests.page_tokens import PageToken, parse_page_token
@@ -271,21 +271,11 @@ def _is_rejected(text: str) -> bool | InvalidValue:
     return InvalidValue("unknown_status", "must be completed or rejected")
 
 
-_UNSAFE: Final = re.compile(f"[{UNSAFE_CHARACTERS}]")
-
-
 def _searched_metadata(pairs: object) -> dict[str, str] | InvalidValue:
     """Check the `metadata.<key>` parameters, which `split_query` has gathered."""
     if not isinstance(pairs, list):
-        return InvalidValue("invalid_type", "must name a key, as in metadata.type=payout")
-    metadata: dict[str, str] = dict(pairs)
-    if len(metadata) < len(pairs):
-        return InvalidValue("duplicate_field", "must not have a key more than once")
-    if not all(map(is_identifier, metadata)):
-        return InvalidValue("invalid_identifier", f"keys {FIELD_ERRORS['invalid_identifier']}")
-    if not all(value and _UNSAFE.search(value) is None for value in metadata.values()):
-        return InvalidValue("invalid_type", "values must not be empty or have control characters")
-    return metadata
+        return InvalidValue("invalid_metadata", "must name a key, as in metadata.type=payout")
+    return _metadata(Members(pairs))
 
 
 def _metadata(value: object) -> dict[str, str] | InvalidValue:

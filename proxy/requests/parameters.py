@@ -236,6 +236,7 @@ class TransfersParameters(Struct, frozen=True, forbid_unknown_fields=True):
                     "List only payments with all of these pairs. Each is a parameter of its own,"
                     " named `metadata.<key>`, as in `metadata.type=payout`."
                 ),
+                examples=[{"metadata.type": "payout"}],  # API explorers would invent invalid names
                 extra_json_schema={"propertyNames": {"pattern": r"^metadata\."}},
             ),
         ]

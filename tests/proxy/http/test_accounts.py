@@ -163,7 +163,9 @@ async def test_transfers_of_all_partitions_are_listed_newest_first(open_wallet: 
             payer, payee = [("issuer", "ann"), ("ann", "bob"), ("bob", "issuer")][number % 3]
             all_partitions = {"from_account_id": payer, "to_account_id": payee}
             await wallet.transfer(f"t{number}", "1", reference=f"Order: {number}", **all_partitions)
-        await wallet.transfer("t5", "99")
+        await wallet.transfer("t5", "99", metadata={"type": "big one", "by": "ann"})
+        (page,) = await pages(wallet, "/wallet/transfers?metadata.type=big+one", "transfers")
+        assert [each["transaction_id"] for each in page] == ["t5"]
         found = await pages(wallet, "/wallet/transfers?limit=4", "transfers")
         assert [[each["transaction_id"] for each in page] for page in found] == [
             ["t5", "t4", "t3", "t2"],
