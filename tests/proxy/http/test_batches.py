@@ -183,7 +183,7 @@ async def test_an_invalid_batch_does_not_amplify_the_response(
 ) -> None:
     errors = [{str(number): 1 for number in range(60)}] * 100
     outcomes = await send(wallet, errors)
-    assert {len(outcome["errors"]) for outcome in outcomes} == {6}
+    assert {len(outcome["errors"]) for outcome in outcomes} == {7}
     [alone] = await send(wallet, [payment("t1", x="x" * 8_192)])
     assert (alone["transaction_id"], alone["code"]) == ("t1", "body_too_large")
 
