@@ -28,7 +28,7 @@ class BatchColumns:
             batch.count, pa.py_buffer(offsets), pa.py_buffer(text)
         )
         self._transaction_ids.validate(full=True)
-        self._references = pa.array(batch.memos, pa.string()) if batch.memos else None
+        self._memos = pa.array(batch.memos, pa.string()) if batch.memos else None
 
     def transfers(self, rows: Numbers, **columns: Any) -> pa.RecordBatch:
         """Return the transfers at these indexes. `columns` has their outcomes."""
@@ -66,7 +66,7 @@ class BatchColumns:
     def _common(self, rows: Numbers) -> dict[str, Any]:
         return {
             "transaction_id": self._transaction_ids.take(rows),
-            "reference": "" if self._references is None else self._references.take(rows),
+            "memo": "" if self._memos is None else self._memos.take(rows),
             "sequence": self._first_sequence + rows,
             **self._shared,
         }

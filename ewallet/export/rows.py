@@ -1,7 +1,7 @@
 """The rows of each table, as docs/guide/sql.md describes them, and their Arrow types.
 
-A row holds integers: minor units, Unix ms and the numbers of labels. `finished` converts whole
-columns of them to decimals, timestamps and text.
+A row holds memos and integers: minor units, Unix ms and the numbers of labels. `finished` converts
+whole columns of them to references, metadata, decimals, timestamps and text.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from contracts.coordination import COORDINATION_NAMES
 from contracts.limits import ASSET_DECIMALS_MAX
+from contracts.memos import PAIR_SEPARATOR, metadata_of, reference_of
 from contracts.messages.commands import AccountStatus, Period
 from contracts.money import currency_code, decimals_of, is_currency
 from proxy.problems import BY_REJECTION
@@ -24,6 +25,7 @@ from proxy.responses.representations import KIND_NAMES
 DECIMAL: Final = pa.decimal128(38, ASSET_DECIMALS_MAX)
 """Exact for every amount of every currency. It is BigQuery's NUMERIC."""
 TIMESTAMP: Final = pa.timestamp("ms", "UTC")
+MAP: Final = pa.map_(pa.string(), pa.string())
 
 
 class TransferStatus(IntEnum):
@@ -48,6 +50,8 @@ class _Column(NamedTuple):
     final: pa.DataType
     labels: pa.Array | None = None
     """The text for each number."""
+    name: str = ""
+    """Its name in the table, if that differs from its field's."""
 
 
 def _labelled(names: Mapping[Any, str] | type[IntEnum]) -> _Column:
@@ -64,6 +68,7 @@ _NUMBER: Final = _Column(pa.int32(), pa.int32())
 _AMOUNT: Final = _Column(pa.int64(), DECIMAL)
 _TIME: Final = _Column(pa.int64(), TIMESTAMP)
 _CURRENCY: Final = _Column(pa.int16(), _LABEL)
+_REFERENCE: Final = _Column(pa.string(), pa.string(), name="reference")
 _CODES: Final = {reason: problem.code for reason, problem in BY_REJECTION.items()}
 
 Text = Annotated[str, _TEXT]
@@ -78,6 +83,9 @@ Time = Annotated[int, _TIME]
 OptionalTime = Annotated[int | None, _TIME]
 Currency = Annotated[int, _CURRENCY]
 """An index into the list of currencies that `finished` takes."""
+Memo = Annotated[str, _REFERENCE]
+"""The table shows its reference here, and its metadata in the place of `Metadata`."""
+Metadata = Annotated[None, _Column(pa.null(), MAP)]
 
 
 class Row(Struct, array_like=True, gc=False):
@@ -99,6 +107,7 @@ class AccountRow(Row):
     max_balance: OptionalAmount = None
     spending_limit: OptionalAmount = None
     spending_limit_per: Annotated[int | None, _labelled(Period)] = None
+    memo: Annotated[str, _Column(pa.string(), MAP, name="metadata")] = ""
 
 
 class TransferRow(Row):
@@ -109,7 +118,7 @@ class TransferRow(Row):
     to_account_id: Text
     amount: Amount
     currency: Currency
-    reference: Text
+    memo: Memo
     status: Annotated[int, _labelled(TransferStatus)]
     code: Annotated[int | None, _labelled(_CODES)]
     coordination: Annotated[int, _labelled(COORDINATION_NAMES)]
@@ -126,6 +135,7 @@ class TransferRow(Row):
     refund_of_transaction_id: OptionalText = None
     force: Flag = False
     requested_amount: OptionalAmount = None
+    metadata: Metadata = None
 
 
 class EntryRow(Row):
@@ -138,12 +148,13 @@ class EntryRow(Row):
     currency: Currency
     counterparty_id: Text
     transaction_id: Text
-    reference: Text
+    memo: Memo
     time: Time
     partition: Number
     sequence: EventSequence
     kind: Annotated[int, _labelled(KIND_NAMES)]
     transfer_index: OptionalNumber = None
+    metadata: Metadata = None
 
 
 class ClearingRow(Row):
@@ -162,7 +173,7 @@ class HoldRow(Row):
     hold_id: Text
     amount: Amount
     currency: Currency
-    reference: Text
+    memo: Memo
     status: Annotated[int, _labelled(HoldStatus)]
     expires_at: OptionalTime
     placed_at: Time
@@ -173,6 +184,7 @@ class HoldRow(Row):
     transaction_id: OptionalText = None
     replaces: OptionalText = None
     replaced_by: OptionalText = None
+    metadata: Metadata = None
 
 
 class AssetRow(Row):
@@ -207,7 +219,7 @@ def raw_schema(kind: type[Row]) -> pa.Schema:
 
 def final_schema(kind: type[Row]) -> pa.Schema:
     """Return the schema of the result of `finished`."""
-    return pa.schema([(name, column.final) for name, column in _columns(kind).items()])
+    return pa.schema([(each.name or name, each.final) for name, each in _columns(kind).items()])
 
 
 def batch_of_rows(kind: type[Row], rows: Sequence[Row]) -> pa.RecordBatch:
@@ -244,10 +256,11 @@ def with_columns(batch: pa.RecordBatch, **columns: Any) -> pa.RecordBatch:
 
 
 def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) -> pa.RecordBatch:
-    """Convert a raw batch to decimals, timestamps and text."""
+    """Convert a raw batch to decimals, timestamps, text and maps."""
     # As in `format_amount`, amounts in a forged currency stay in minor units.
     decimals = [decimals_of(each) if is_currency(each) else 0 for each in currencies]
     factors = 10 ** (ASSET_DECIMALS_MAX - np.array(decimals, np.int64))
+    references, metadata = _split(raw["memo"]) if "memo" in _columns(kind) else (None, None)
     arrays = []
     for column, array in zip(_columns(kind).values(), raw.columns, strict=True):
         if column is _AMOUNT and array.null_count == len(array):
@@ -258,11 +271,27 @@ def finished(kind: type[Row], raw: pa.RecordBatch, currencies: Sequence[str]) ->
             codes = pa.array(map(currency_code, currencies), pa.string()).dictionary_encode()
             indexes = codes.indices.cast(pa.int16()).take(array)
             arrays.append(pa.DictionaryArray.from_arrays(indexes, codes.dictionary, safe=False))
+        elif column is _REFERENCE:
+            arrays.append(references)
+        elif column.final is MAP:
+            arrays.append(metadata)
         elif column.labels is not None:
             arrays.append(pa.DictionaryArray.from_arrays(array, column.labels, safe=False))
         else:
             arrays.append(array.view(column.final))
     return pa.RecordBatch.from_arrays(arrays, schema=final_schema(kind))
+
+
+def _split(memos: pa.Array) -> tuple[pa.Array, pa.Array]:
+    """Return the references and the metadata of memos. Equal memos are decoded once."""
+    if PAIR_SEPARATOR.encode() not in memos.buffers()[2].to_pybytes():
+        offsets, nothing = np.zeros(len(memos) + 1, np.int32), pa.array([], pa.string())
+        return memos, pa.MapArray.from_arrays(offsets, nothing, nothing)
+    encoded = memos.dictionary_encode()
+    distinct = encoded.dictionary.to_pylist()
+    references = pa.array(map(reference_of, distinct), pa.string())
+    metadata = pa.array(map(metadata_of, distinct), MAP)
+    return references.take(encoded.indices), metadata.take(encoded.indices)
 
 
 def _amounts(minor: pa.Array, factors: NDArray[np.int64]) -> pa.Array:

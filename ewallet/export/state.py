@@ -37,7 +37,7 @@ Key = tuple[int, str, str]
 """A partition, an account id, and a transaction id or hold id."""
 
 
-class Snapshot(Struct, array_like=True, tag=4):
+class Snapshot(Struct, array_like=True, tag=5):
     """A `State` between two runs of `ewallet sql`. Increase the tag when it or a row changes."""
 
     currencies: list[str] = []

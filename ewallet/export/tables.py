@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from contracts import postings
 from contracts.coordination import Coordination, Step
+from contracts.memos import with_metadata_of
 from contracts.messages import events
 from contracts.messages.batches import (
     COMPLETED,
@@ -160,6 +161,7 @@ def _account_opened(state: State, event: events.AccountOpened, at: _Context) -> 
     settings = (event.overdraft_limit_minor, event.owner, AccountStatus.OPEN)
     currency = state.currency(event.currency)
     account = AccountRow(event.account_id, currency, 0, *settings, at.at_ms, at.partition)
+    account.memo = event.memo
     _set_limits(account, event.limits)
     state.open(account)
 
@@ -168,6 +170,8 @@ def _account_changed(state: State, event: events.AccountChanged, _at: _Context) 
     account = state.accounts[state.indexes[event.account_id]]
     account.overdraft_limit = event.overdraft_limit_minor
     account.owner, account.status = event.owner, event.status
+    if event.memo is not None:
+        account.memo = event.memo
     _set_limits(account, event.limits)
 
 
@@ -285,7 +289,7 @@ def _post(
                 account.currency,
                 transfer.to_account_id if is_payer else transfer.from_account_id,
                 transfer.transaction_id,
-                transfer.reference if isinstance(transfer, TransferRow) else transfer.memo,
+                transfer.memo,
                 at.at_ms,
                 at.partition,
                 at.sequence,
@@ -349,7 +353,7 @@ def _transaction_rows(
             each.to_account_id,
             each.amount_minor,
             state.currency(each.currency),
-            each.memo,
+            with_metadata_of(event.transfers[0].memo, each.memo) if index else each.memo,
             _COMPLETED,
             None,
             coordination,
@@ -415,7 +419,7 @@ def _hold_placed(state: State, event: events.HoldPlaced, at: _Context) -> None:
         hold_id=event.hold_id,
         amount=event.amount_minor,
         currency=state.currency(event.currency),
-        reference=event.memo,
+        memo=event.memo,
         status=HoldStatus.OPEN,
         expires_at=event.expires_at_ms or None,
         placed_at=at.at_ms,

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.coordination import Coordination, Sides, Step
+from contracts.memos import memo_of
 from contracts.messages.batches import ReceivedRange
 from contracts.messages.commands import AccountStatus, Caller, LinkedTransfer, Transfer
 from contracts.messages.events import (
@@ -465,7 +466,9 @@ def test_a_time_that_no_calendar_has_is_a_finding() -> None:
 
 def decided(events: list[Any], caller: Caller | None = None) -> DecidedBatch:
     transfers = [
-        Transfer(*pay(e.amount_minor, e.from_account_id, e.to_account_id, e.transaction_id))
+        Transfer(
+            *pay(e.amount_minor, e.from_account_id, e.to_account_id, e.transaction_id), memo=e.memo
+        )
         for e in events
     ]
     batch = replace(batch_frame_of(transfers), caller=caller)
@@ -533,6 +536,14 @@ def test_a_changed_credit_in_a_range_is_located(second: _Content) -> None:
     sent = decided([TransferSent(*first, 1, 0), TransferSent(*pay(2, A, X, "u"), 1, 1)])
     credits_ = received([CreditApplied(*first, 0, 0), CreditApplied(*second, 0, 1)])
     assert places(rechained([*story([]), (0, sent), (1, credits_)]), 2) == [(1, 4, "credit")]
+
+
+def test_a_credit_with_other_metadata_than_its_debit_is_located() -> None:
+    debit = TransferSent(*pay(1, A, X), 1, 0, memo_of("order", {"type": "sale"}))
+    credit = CreditApplied(*pay(1, A, X), 0, 0, memo_of("order", {"type": "gift"}))
+    for frame in (frame_of(credit), received([credit])):
+        frames = rechained([*story([]), (0, decided([debit])), (1, frame)])
+        assert places(frames, 2) == [(1, 3, "credit")]
 
 
 def test_a_range_that_is_dated_before_its_cause_is_located() -> None:

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from contracts.limits import AMOUNT_MINOR_MAX
+from contracts.memos import memo_of
 from contracts.messages.commands import (
     AccountStatus,
     DefineAsset,
@@ -34,7 +35,7 @@ from contracts.money import decimals_of
 from contracts.rejections import Rejection
 from ewallet.backup.file import Header
 from ewallet.cli.main import main
-from ewallet.export.rows import TABLES, Row
+from ewallet.export.rows import TABLES, Row, final_schema
 from ewallet.export.state import Snapshot, State
 from ewallet.export.tables import add_frame
 from proxy.problems import BY_REJECTION
@@ -233,6 +234,42 @@ def test_refunds_forced_debits_and_up_to_transfers_show_their_terms(partitions: 
     ]
 
 
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_metadata_is_on_every_leg_and_entry_and_never_in_a_reference(partitions: int) -> None:
+    market, metadata = Market(partitions), {"order": "8812", "type": "café"}
+    order = market.transaction("ann bob 10, bob cat 1", "order")
+    first, second = order.transfers
+    legs = replace(first, memo=memo_of("goods", metadata)), replace(second, memo="fee")
+    market.run(replace(order, transfers=legs))
+    market.command(replace(market.transfer("ann bob 1", "single"), memo=memo_of("", metadata)))
+    line = replace(market.transfer("ann bob 1", "line"), memo=memo_of("wage", metadata))
+    market.transfer_batch(line, replace(market.transfer("ann bob 1", "plain"), memo="text"))
+    market.command(replace(market.hold(20, "h"), memo=memo_of("ride", metadata)))
+    market.settle()
+    tables, pairs = tables_of(frames_of(market)), [*metadata.items()]
+    expected = [
+        ("line", "wage", pairs),
+        ("order", "fee", pairs),
+        ("order", "goods", pairs),
+        ("plain", "text", []),
+        ("single", "", pairs),
+    ]
+    for table, copies in (("transfers", 1), ("entries", 2)):
+        rows = columns(tables[table], "transaction_id reference metadata")
+        ours = [row for row in rows if row[0] in {"line", "order", "plain", "single"}]
+        assert sorted(ours) == sorted(expected * copies)
+    assert columns(tables["holds"], "reference metadata") == [("ride", pairs)]
+
+
+def test_accounts_show_their_current_metadata() -> None:
+    world, changes = World(1), {"ann": None, "bob": memo_of("", {"tier": "gold"}), "cat": ""}
+    for account_id, memo in changes.items():
+        world.command(OpenAccount(account_id, "USD", 0, memo=memo_of("", {"crm": "7"})))
+        world.command(replace(changed(world, account_id, AccountStatus.FROZEN), memo=memo))
+    accounts = tables_of(frames_of(world), [])["accounts"]
+    assert [row["metadata"] for row in accounts] == [[("crm", "7")], [("tier", "gold")], []]
+
+
 def test_accounts_show_their_current_limits() -> None:
     world, monthly = World(1), SpendingLimit(300, Period.MONTH)
     world.command(OpenAccount("ann", "USD", 0, limits=Limits(0, monthly)))
@@ -313,4 +350,4 @@ def test_columns_are_named_like_the_fields_of_the_api(
     table: str, responses: list[type], only_in_sql: set[str]
 ) -> None:
     fields = {name for response in responses for name in response.__annotations__}
-    assert set(TABLES[table].__struct_fields__) - fields == only_in_sql
+    assert set(final_schema(TABLES[table]).names) - fields == only_in_sql

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import subprocess
 import sys
 from decimal import Decimal
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from contracts.chain import Tip, advance_tip, genesis
 from contracts.coordination import Coordination
+from contracts.memos import memo_of
 from contracts.messages.events import (
     AccountOpened,
     Event,
@@ -42,6 +44,7 @@ from tests.journals.recorded import FOLDER, read
 from tests.reader.desk import Desk
 from tests.writer.transactions.market import Market
 
+GUIDE: Final = Path(__file__).parents[3] / "docs/guide/sql.md"
 HOLD: Final = "import duckdb, sys; held = duckdb.connect(sys.argv[1]); print(flush=True); input()"
 
 
@@ -106,6 +109,24 @@ async def test_a_copy_with_an_earlier_versions_columns_says_how_to_rebuild(tmp_p
             database.execute(f"ALTER TABLE stored.transfers_{part} DROP refund_of_transaction_id")
     with pytest.raises(FatalError, match=r"Another version .* Delete .* to rebuild it"):
         await catch_up(file, broker, 1)
+
+
+async def test_the_guides_monthly_report_groups_by_metadata(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    market, broker, file = Market(1), new_broker(), tmp_path / "copy"
+    for number, kind in enumerate(("sale", "tip", "sale"), 1):
+        paid = market.transfer(f"ann bob {number}", f"paid-{number}")
+        market.command(replace(paid, memo=memo_of("", {"type": kind})))
+    await store(broker, [(0, data) for data in market.journals[0]])
+    await catch_up(file, broker, 1)
+    (report,) = re.findall(r"```sql\n(select strftime.*?)```", GUIDE.read_text(), re.DOTALL)
+    _, sale, tip, unlabelled = run_query(file, report)
+    assert sale == ("1970-01", "sale", "USD", 2, Decimal("0.04"))
+    assert (tip[1], unlabelled[1]) == ("tip", None)
+    rows = run_query(file, "SELECT metadata FROM transfers WHERE amount = 0.02")
+    show(rows, sys.stdout, as_csv=False, as_json=True)
+    assert json.loads(capsys.readouterr().out) == {"metadata": {"type": "tip"}}
 
 
 async def test_refunds_shows_what_each_payment_paid_and_got_back(tmp_path: Path) -> None:
