@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from contracts.coordination import Coordination
 from contracts.limits import AMOUNT_MINOR_MAX, RESERVATION_MS
+from contracts.memos import memo_of
 from contracts.messages.commands import (
     AccountStatus,
     Caller,
@@ -264,8 +265,8 @@ def _pay_with_terms(world: World, ids: dict[str, str]) -> None:
         refund("fee-refund", (carol, alice, 1), paid=(2,)),
         refund("too-much", (bob, alice, 17), paid=(20,)),
         refund("not-paid", (dave, alice, 1), paid=(0,)),
-        OpenAccount(shopper, "USD", 0),
-        transfer(carol, shopper, 12, "top-up"),
+        OpenAccount(shopper, "USD", 0, memo=memo_of("", {"tier": "gold"})),
+        transfer(carol, shopper, 12, "top-up", memo=memo_of("card", {"order": "8812"})),
         PlaceHold(shopper, "fare", 4),
         PlaceHold(shopper, "fare-and-tip", 5, replaces="fare"),
         PlaceHold(shopper, "again", 5, replaces="fare"),
@@ -290,7 +291,13 @@ def _reach_limits(world: World, ids: dict[str, str]) -> None:
         transfer(capped, carol, 1, "beyond"),
     )
     monthly = Limits(None, SpendingLimit(5, Period.MONTH))
-    world.command(replace(changed(world, capped, AccountStatus.OPEN, 0), limits=monthly))
+    world.command(
+        replace(
+            changed(world, capped, AccountStatus.OPEN, 0),
+            limits=monthly,
+            memo=memo_of("", {"kyc": "2"}),
+        )
+    )
 
 
 def _add_what_machines_do_not_decide(world: World, ids: dict[str, str]) -> None:
