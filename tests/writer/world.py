@@ -12,7 +12,14 @@ from contracts.coordination import Coordination, Step
 from contracts.identifiers import IdempotencyKey
 from contracts.limits import OUTBOX_TRANSFERS_MAX, STEP_RESPONSE_TICKS_MAX
 from contracts.messages.batches import indexes_in
-from contracts.messages.commands import AccountStatus, ChangeAccount, Command, OpenAccount, Transfer
+from contracts.messages.commands import (
+    AccountStatus,
+    ChangeAccount,
+    Command,
+    Force,
+    OpenAccount,
+    Transfer,
+)
 from contracts.messages.events import (
     Event,
     OutboxSettled,
@@ -221,13 +228,17 @@ class World:
         return dict(found)
 
     def check_money(self) -> None:
-        """Assert that money is conserved, and that no account is below its limit."""
+        """Assert that money is conserved, and that only forced debits overdrew accounts."""
         for partition in self.partitions():
             accounts = partition.accounts
             sums = dict(partition.accounts.in_transit_minor)
             for number, currency in enumerate(map(accounts.currency, range(len(accounts)))):
                 sums[currency] = sums.get(currency, 0) + accounts.posted_minor[number]
-                assert accounts.available_minor(number) >= 0
+                assert accounts.available_minor(number) >= 0 or any(
+                    getattr(event, "terms", None) == Force()
+                    and getattr(event, "from_account_id", "") == accounts.account_ids[number]
+                    for event in self.events(partition.number)
+                )
                 assert accounts.headroom_minor(number) >= 0
             assert not any(sums.values()), sums
             partition.layer.reservations.check()
